@@ -112,14 +112,14 @@ def format_progress(done: int, total: int | None, unit: str, left_s: float | Non
 class ProgressLog:
     """Periodically logs the progress of a node's startup work."""
 
-    def __init__(self, title: str, total: int, unit: str) -> None:
+    def __init__(self, title: str, total: int | None, unit: str) -> None:
         self._title, self._total, self._unit = title, total, unit
         self._time_left = TimeLeft()
         self._line_at = time.monotonic() + LOG_INTERVAL_S
 
-    def update(self, done: int) -> None:
-        """Record progress, and log it at most once per LOG_INTERVAL_S."""
-        now_s = time.monotonic()
+    def update(self, done: int, total: int | None = None) -> None:
+        """Record progress and optionally a new total, and log them at most once per LOG_INTERVAL_S."""
+        now_s, self._total = time.monotonic(), total or self._total
         left_s = self._time_left.estimate(now_s, done, self._total)
         if now_s >= self._line_at:
             self._line_at = now_s + LOG_INTERVAL_S

@@ -1,10 +1,13 @@
-"""Formats counts, sizes and durations for display.  An unknown value is shown as a dash."""
+"""Formats counts, sizes and durations for display, with a dash for an unknown value, and reads times."""
 
 from __future__ import annotations
 
+import re
+from datetime import datetime
 from typing import Final
 
 UNKNOWN: Final = "-"
+LATEST: Final = "latest"
 
 
 def format_count(count: float | None) -> str:
@@ -40,6 +43,18 @@ def format_size(size: float | None) -> str:
 
 def _three_digits(number: float) -> str:
     return f"{number:.{2 if number < 9.995 else 1 if number < 99.95 else 0}f}"
+
+
+def parse_unix_ms(text: str) -> int | None:
+    """Read a time in ISO 8601 or Unix seconds, or return None for `latest`.  Raises ValueError."""
+    if text.lower() == LATEST:
+        return None
+    if re.fullmatch(r"@?\d{10}(\.\d+)?", text):
+        return round(float(text.lstrip("@")) * 1000)
+    try:
+        return round(datetime.fromisoformat(text.upper().replace(" UTC", "Z")).timestamp() * 1000)
+    except OverflowError:
+        raise ValueError(text) from None
 
 
 def format_duration(seconds: float) -> str:

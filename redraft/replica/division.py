@@ -9,21 +9,13 @@ the topology group.  See docs/internals/splits.md.
 
 from __future__ import annotations
 
-from itertools import islice
-from typing import Final
-
 from redraft.replica.apply import Applier
-from redraft.replica.snapshot_conversion import encode_checkpoint, open_checkpoint
+from redraft.replica.snapshot_conversion import chunks_of_slot, encode_checkpoint, open_checkpoint
 from redraft.replica.state.splits import outgoing_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.value_record import collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import ImportDecision, SlotOwnership, SplitPoint
-
-COPY_NAMES: Final = 1000
-COPY_BYTES: Final = 4 << 20
-"""The size limit of one batch of collection members that a split copies between engines."""
 
 
 def split_point(parent: Applier, migration: int) -> SplitPoint | None:
@@ -41,7 +33,8 @@ def divide(parent: Applier, migration: int, child: Applier) -> None:
         _inherit_counts(parent.keyspace, child.keyspace)
     else:
         for slot in filter(source.slot_size, slots):
-            _copy_slot(parent.keyspace, slot, child.keyspace)
+            for chunk in chunks_of_slot(source, slot):
+                child.keyspace.load_chunk(chunk)
         target.finish_load()
 
 
@@ -91,16 +84,3 @@ def _inherit_counts(parent: Keyspace, child: Keyspace) -> None:
     child.weights.copy_slots(parent.weights, child.slots)
     child.key_count = parent.count(child.slots)
     child.expiring_count, child.data_bytes = child.weights.of(child.slots)
-
-
-def _copy_slot(parent: Keyspace, slot: int, child: Keyspace) -> None:
-    items = parent.engine.items(slot)
-    while batch := list(islice(items, COPY_NAMES)):
-        keys, records = zip(*batch, strict=True)
-        child.load(slot, keys, records)
-        for number in filter(None, map(collection_id, records)):
-            low: bytes | None = b""
-            while low is not None:
-                found, low = parent.engine.members(slot, number).scan(low, COPY_NAMES, COPY_BYTES)
-                if found:
-                    child.load_members(slot, number, *zip(*found, strict=True))

@@ -10,7 +10,8 @@ entries.  `SnapshotLoader` fills an empty applier.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -20,7 +21,8 @@ from redraft.raft.history import History
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.interface import Chunk, Engine
+from redraft.storage.engine.interface import Chunk, Engine, Rows
+from redraft.storage.engine.value_record import collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import (
@@ -39,6 +41,9 @@ from redraft.storage.snapshot.format import (
     TransactionsState,
 )
 
+PAGE_ROWS: Final = 1000
+PAGE_BYTES: Final = 4 << 20
+"""The size limit of a chunk that is copied from one engine to another."""
 _COUNTS: Final = struct.Struct(">QQQ")
 """The layout of the keyspace's counts in a checkpoint.  Snapshot blocks without keys follow them."""
 _WEIGHED: Final = struct.Struct(">8sI")
@@ -140,10 +145,7 @@ class SnapshotLoader:
         """Load the next item of the snapshot, and return whether it was the footer."""
         applier = self.applier
         if isinstance(item, Chunk):
-            if item.id:
-                applier.keyspace.load_members(item.slot, item.id, item.keys, item.records)
-            else:
-                applier.keyspace.load(item.slot, item.keys, item.records)
+            applier.keyspace.load_chunk(item)
         elif isinstance(item, SessionState):
             applier.sessions.load(item)
         elif isinstance(item, ModifiedIndexes):
@@ -190,6 +192,25 @@ def load_snapshot(applier: Applier, items: Iterable[Item]) -> Header | None:
         loader.take(item)
     applier.keyspace.engine.finish_load()
     return loader.header
+
+
+def chunks_of_slot(
+    engine: Engine, slot: int, is_wanted: Callable[[bytes, bytes], bool] = lambda _key, _record: True
+) -> Iterator[Chunk]:
+    """Yield a slot's current keys, or those chosen by key and record, and the members of those keys."""
+    for rows in _pages(partial(engine.scan_records, slot)):
+        if wanted := [row for row in rows if is_wanted(*row)]:
+            yield Chunk(slot, [key for key, _ in wanted], [record for _, record in wanted])
+        for number in filter(None, (collection_id(record) for _key, record in wanted)):
+            for members in filter(None, _pages(engine.members(slot, number).scan)):
+                yield Chunk(slot, [name for name, _ in members], [value for _, value in members], number)
+
+
+def _pages(scan: Callable[[bytes, int, int], tuple[Rows, bytes | None]]) -> Iterator[Rows]:
+    low: bytes | None = b""
+    while low is not None:
+        rows, low = scan(low, PAGE_ROWS, PAGE_BYTES)
+        yield rows
 
 
 def _state_without_keys(applier: Applier, group: int, term: int, configuration: bytes) -> list[Item]:

@@ -115,7 +115,7 @@ class TopologyApplier(Applier):
         if isinstance(command, Place | Remove) and self.semantics >= MOVES_OF_NEW_GROUPS:
             after = with_moves_of_new_groups(after, self.applied_index + 1)
         if after is not before:
-            self._store(before, after)
+            self.store(before, after)
         if isinstance(answer, Refused):
             return _error(answer.reason)
         if isinstance(command, Join):
@@ -123,7 +123,8 @@ class TopologyApplier(Applier):
             return b"$%d\r\n%s\r\n" % (len(encoded), encoded)
         return b":%d\r\n" % answer
 
-    def _store(self, before: Topology, after: Topology) -> None:
+    def store(self, before: Topology, after: Topology) -> None:
+        """Replace the topology, and write the change to the keyspace."""
         self._topology = after
         if not (self.semantics >= INCREMENTAL_TOPOLOGY and self._store_change(before, after)):
             self._store_whole(after)

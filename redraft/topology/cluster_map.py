@@ -91,14 +91,18 @@ class ClusterMap:
         return self.groups[at]
 
 
+def initial_groups(nodes: Sequence[int], groups: int, replication_factor: int) -> tuple[Group, ...]:
+    """Return the groups of a new cluster: equal, contiguous ranges of slots, and replicas in rotation."""
+    return tuple(
+        Group(number, (slots,), place_replicas(number, nodes, replication_factor))
+        for number, slots in enumerate(contiguous_ranges(groups), start=1)
+    )
+
+
 def initial_map(
     cluster_id: str, members: Sequence[Member], *, groups: int, replication_factor: int
 ) -> ClusterMap:
-    """Return the map of a new cluster: equal, contiguous ranges of slots, and replicas placed in rotation."""
-    ids = [member.node_id for member in members]
-    placed = tuple(
-        Group(number, (slots,), place_replicas(number, ids, replication_factor))
-        for number, slots in enumerate(contiguous_ranges(groups), start=1)
-    )
+    """Return the map of a new cluster."""
+    placed = initial_groups([member.node_id for member in members], groups, replication_factor)
     owned = [(group.group_id, group.slots) for group in placed]
     return ClusterMap(1, cluster_id, tuple(members), placed, owner_table(owned))

@@ -74,6 +74,7 @@ class Config(Settings):
             _check_announced,
             _check_times,
             _check_sizes,
+            _check_restore,
         ):
             check(self)
 
@@ -359,6 +360,13 @@ def _check_secret_size(what: str, secret: str) -> None:
             f"{what} has {size} bytes: it must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes "
             "(openssl rand -hex 32 generates a suitable one)."
         )
+
+
+def _check_restore(config: Config) -> None:
+    if config.restore_from is None and (config.restore_archive or config.restore_to):
+        raise ConfigError("restore_archive and restore_to need a backup to start from: set restore_from.")
+    if config.restore_archive and not config.restore_to:
+        raise ConfigError("restore_archive needs restore_to: set a time, or `latest` for the whole archive.")
 
 
 def _check_times(config: Config) -> None:

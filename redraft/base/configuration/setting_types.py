@@ -16,6 +16,7 @@ from redraft.base.address import Address, AnnouncedAddress, parse_address, parse
 from redraft.base.configuration.entry_settings import parse_event_classes
 from redraft.base.errors import ConfigError
 from redraft.base.locality import parse_locality
+from redraft.base.units import LATEST, parse_unix_ms
 
 NUMBER_MAX = 2**64 - 1
 """The upper bound of a numeric setting that declares none.  Redis bounds its sizes by the same number."""
@@ -193,6 +194,18 @@ def _optional_path(text: str) -> Path | None:
         raise ValueError(text) from None
 
 
+def _places(text: str) -> tuple[str, ...]:
+    return tuple(
+        str(OPTIONAL_DIRECTORY_OR_URL.parse(each.strip())) for each in text.split(",") if each.strip()
+    )
+
+
+def _time(text: str) -> str:
+    if text := text.strip():
+        parse_unix_ms(text)
+    return text
+
+
 def _optional_address(text: str) -> Address | None:
     return parse_address(text) if text.strip() else None
 
@@ -287,6 +300,8 @@ OPTIONAL_DIRECTORY_OR_URL = SettingType(
     lambda text: text if _URL.match(text) else _optional_path(text),
     _show_optional,
 )
+DIRECTORIES_OR_URLS = SettingType("paths or URLs separated by commas", "DIR|URL,...", _places, ",".join)
+TIME = SettingType(f"a time such as 2026-03-01T14:30:00Z, a Unix time in seconds, or {LATEST}", "TIME", _time)
 OPTIONAL_DIRECTORY = OPTIONAL_PATH._replace(placeholder="DIR")
 
 

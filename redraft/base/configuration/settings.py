@@ -20,6 +20,7 @@ from redraft.base.configuration.setting_types import (
     AGE_KEYS,
     COUNT,
     COUNT_OR_AUTO,
+    DIRECTORIES_OR_URLS,
     LOCALITY,
     LOG_FORMAT,
     LOG_LEVEL,
@@ -40,6 +41,7 @@ from redraft.base.configuration.setting_types import (
     SIZE,
     SIZE_OR_SHARE,
     TEXT,
+    TIME,
     WORD,
     WORDS,
     YES_OR_NO,
@@ -339,6 +341,28 @@ class Settings(SecuritySettings):
         "The number of replicas of each group. A group never has more replicas than there are nodes.",
         low=1,
         high=VOTERS_MAX,
+    )
+    restore_from: Path | str | None = setting(
+        None,
+        OPTIONAL_DIRECTORY_OR_URL,
+        CLUSTER,
+        """Start a new cluster [from this backup](../operating/recovery.md#restore-from-a-backup), or from the
+        newest in this directory of backups. A node that is a member or joins a cluster ignores it.""",
+    )
+    restore_archive: tuple[str, ...] = setting(
+        (), DIRECTORIES_OR_URLS, CLUSTER, "The old cluster's archives, which are replayed up to `restore_to`."
+    )
+    restore_to: str = setting(
+        "", TIME, CLUSTER, "The time to restore, or `latest`. Without an archive, it only chooses the backup."
+    )
+    restore_identity: Path | None = setting(
+        None, OPTIONAL_PATH, CLUSTER, "The file with the private keys of an encrypted backup or archive."
+    )
+    restore_parents: tuple[str, ...] = setting(
+        (), DIRECTORIES_OR_URLS, CLUSTER, "Where to look for the parents of a backup that has moved."
+    )
+    restore_data_only: bool = setting(
+        False, YES_OR_NO, CLUSTER, "Leave out the backup's users and cluster-wide settings."
     )
     upgrade_delay_ms: int = setting(
         600_000,

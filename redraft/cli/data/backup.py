@@ -6,8 +6,7 @@ import copy
 import re
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
-from datetime import datetime
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -15,9 +14,10 @@ from typing import Final
 import click
 
 from redraft.base.address import Address
+from redraft.base.configuration.setting_types import TIME
 from redraft.base.errors import RedraftError
 from redraft.base.plurals import counted
-from redraft.base.units import format_size
+from redraft.base.units import LATEST, format_size, parse_unix_ms
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
@@ -26,7 +26,6 @@ from redraft.cli.data.key_options import identity_option, recipient_option
 from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.storage.archive.encryption import Keys, show_encryption
 from redraft.storage.archive.locations import Location
-from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.archive_check import ArchiveCheck, check_key
 from redraft.tools.backup.archive_record import read_record
 from redraft.tools.backup.chain import Chain, Link
@@ -34,15 +33,13 @@ from redraft.tools.backup.coverage import coverage_of
 from redraft.tools.backup.destinations import CLOCK_SKEW_MAX_MS, Catalog, is_backup
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
 from redraft.tools.backup.manifest import BackupError, Manifest, files_of, show_time
-from redraft.tools.backup.point_in_time import Replay, read_archive
 from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
+from redraft.tools.backup.restore_point import BackupReader, file_errors
 from redraft.tools.backup.rotation import Rotation
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.state import BackupState, open_backup
 from redraft.tools.client import Client, Endpoint, TransferError
 from redraft.tools.transfer.reporter import Reporter
-
-LATEST: Final = "latest"
 
 _UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
 _REPORTER: Final = Reporter(click.echo, Progress)
@@ -138,7 +135,7 @@ def save(
     keys = Keys(recipients, identities)
     endpoint = node_endpoint(address, timeout_s)
     with file_errors(directory):
-        earlier = _chain(since, parents, keys) if since else None
+        earlier = _reader(parents, keys).chain(since) if since else None
         try:
             with Progress("backup") as progress:
                 manifest = take_backup(endpoint, directory, progress.update, since=earlier, keys=keys)
@@ -226,7 +223,7 @@ def rotate(
             raise BackupError(
                 f"{error.cause} No backup was added, and the next run starts a new one."
             ) from None
-        with open_backup(_chain(place, (), keys), work_dir) as state:
+        with open_backup(_reader((), keys).chain(place), work_dir) as state:
             _verify(state)
         if parent:
             click.echo(f"It is incremental and builds on {parent.directory}.")
@@ -273,28 +270,14 @@ def _verify(state: BackupState) -> None:
     click.echo(f"The backup as of {show_time(state.unix_ms)} is intact: {counted(count, 'key')}.")
 
 
-def _chain(directory: Location, parents: Sequence[Location], keys: Keys) -> Chain:
-    chain = Chain(directory, parents, _REPORTER, keys)
-    if keys.identities and not chain.manifest.recipients:
-        click.echo(f"Warning: the backup in {directory} is not encrypted.", err=True)
-    return chain
+def _reader(
+    parents: Sequence[Location], keys: Keys, archives: Sequence[Location] = (), work_dir: Path | None = None
+) -> BackupReader:
+    return BackupReader(parents, archives, keys, work_dir, _REPORTER, partial(click.echo, err=True))
 
 
 def _say_needed(links: Sequence[Link]) -> None:
     click.echo(f"It is incremental and needs {', '.join(str(link.directory) for link in links)}.")
-
-
-def _choose(catalog: Catalog, to_ms: int | None) -> Location:
-    chosen = catalog.choose(to_ms, int(time.time() * 1000))
-    for why in catalog.unreadable.values():
-        click.echo(f"Warning: an older backup can't be read. {why}", err=True)
-    for path in catalog.unfinished:
-        click.echo(f"Ignoring {path}, which is unfinished.")
-    limit = "" if to_ms is None else f" up to {show_time(to_ms)}"
-    click.echo(
-        f"Using the newest backup{limit}: {chosen}, as of {show_time(catalog.complete[chosen].unix_ms)}."
-    )
-    return chosen
 
 
 @backup.command("list")
@@ -321,7 +304,7 @@ def list_command(
     for line in _lines_of(catalog):
         click.echo(line)
     if archives:
-        _show_periods(catalog, parents, archives, keys, work_dir)
+        _show_periods(catalog, _reader(parents, keys, archives, work_dir))
     catalog.check_readable()
     if not catalog.complete:
         raise BackupError(f"{directory} contains no complete backup. Folders further down were not searched.")
@@ -340,13 +323,7 @@ def _lines_of(catalog: Catalog) -> Iterator[str]:
         yield from (f"{'-':24}  {kind:11}  {path}" for path in paths)
 
 
-def _show_periods(
-    catalog: Catalog,
-    parents: Sequence[Location],
-    archives: Sequence[Location],
-    keys: Keys,
-    work_dir: Path | None,
-) -> None:
+def _show_periods(catalog: Catalog, reader: BackupReader) -> None:
     """Replay from each backup to the next one of its cluster, as a restore would."""
     newer, failures = dict[str, Manifest](), 0
     for path in catalog.newest_first():
@@ -354,20 +331,20 @@ def _show_periods(
         following, newer[manifest.cluster_id] = newer.get(manifest.cluster_id), manifest
         to_ms, is_accepted = following.unix_ms if following else None, False
         try:
-            with file_errors(path), open_backup(_chain(path, parents, keys), work_dir) as state:
+            with file_errors(path), open_backup(reader.chain(path), reader.work_directory) as state:
                 own = (
                     each
                     for each in catalog.newest_first()
                     if catalog.complete[each].cluster_id == manifest.cluster_id
                 )
-                record = read_record(own, archives)
+                record = read_record(own, reader.archives)
                 is_accepted = to_ms is not None and to_ms <= record.accepted_ms
-                archive = _open_archive(state, archives, to_ms, keys)
+                archive = reader.open_archive(state, to_ms)
                 coverage = coverage_of(archive, manifest, following)
                 if coverage.begins_later and not record.promises(manifest.unix_ms):
                     click.echo(f"{path.name} restores only its own time, because the archive began later.")
                     continue
-                _replay(state, archive, to_ms if coverage.end_ms == to_ms else None)
+                reader.replay(state, archive, to_ms if coverage.end_ms == to_ms else None)
                 if coverage.hole:
                     raise BackupError(coverage.hole)
                 click.echo(
@@ -399,25 +376,25 @@ def verify(
     In a directory of backups, check the newest. With --archive, also report the latest time that can be
     restored. Exits with 1 if a file is damaged, a key can't be restored, or the archive has a hole.
     """
-    keys = Keys(identities=identities)
+    reader = _reader(parents, Keys(identities=identities), archives)
     with file_errors(directory):
         if not is_backup(directory):
             (catalog := Catalog(directory)).check_readable()
-            directory = _choose(catalog, None)
-    with file_errors(directory), open_backup(chain := _chain(directory, parents, keys), work_dir) as state:
+            directory = reader.choose(catalog, None)
+    with file_errors(directory), open_backup(chain := reader.chain(directory), work_dir) as state:
         _verify(state)
         if chain.links[1:]:
             _say_needed(chain.links[1:])
         if archives:
-            archive = _open_archive(state, archives, None, keys)
+            archive = reader.open_archive(state, None)
             coverage = coverage_of(archive, chain.manifest, None)
-            _replay(state, archive, None)
+            reader.replay(state, archive, None)
             if coverage.hole:
                 raise BackupError(coverage.hole)
             check_restorable(state, _REPORTER)
             if state.unix_ms == chain.manifest.unix_ms:
                 click.echo("The archive doesn't reach beyond the backup yet.")
-                check_key(archives, chain.manifest.cluster_id, keys, click.echo)
+                check_key(archives, chain.manifest.cluster_id, reader.keys, click.echo)
             click.echo(f"With the archive it can be restored to any time up to {show_time(state.unix_ms)}.")
             if archive.damage:
                 raise BackupError("The archive has damaged files: take a new backup.")
@@ -425,15 +402,10 @@ def verify(
 
 def parse_time(text: str, option: str = "--to") -> int | None:
     """Parse a restore target into Unix milliseconds.  Return None for `latest`."""
-    if text.lower() == LATEST:
-        return None
     try:
-        if re.fullmatch(r"@?\d{10}(\.\d+)?", text):
-            return round(float(text.lstrip("@")) * 1000)
-        return round(datetime.fromisoformat(text.upper().replace(" UTC", "Z")).timestamp() * 1000)
-    except (ValueError, OverflowError):
-        message = f"{text!r} is not a time such as 2026-03-01T14:30:00Z, a Unix time in seconds, or {LATEST}"
-        raise click.BadParameter(message, param_hint=option) from None
+        return parse_unix_ms(text)
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is not {TIME.noun}", param_hint=option) from None
 
 
 @click.command("restore")
@@ -464,10 +436,10 @@ def restore_command(
     work_dir: Path | None,
     timeout_s: float,
 ) -> None:
-    """Restore a backup, or the newest one in a directory of backups, into a new cluster.
+    """Restore a backup, or the newest one in a directory of backups, into a running cluster.
 
     The cluster can have any number of nodes and groups, and any engine. Nothing is written to it until the
-    backup and the archive have been checked.
+    backup and the archive have been checked. For a new cluster, `redraft server --restore-from` is faster.
     """
     with file_errors(directory):
         is_single = is_backup(directory)
@@ -476,47 +448,13 @@ def restore_command(
             f"--to and --archive must be used together; `--to {LATEST}` uses the whole archive."
         )
     to_ms = None if to is None else parse_time(to)
-    keys = Keys(identities=identities)
+    reader = _reader(parents, Keys(identities=identities), archives, work_dir)
     endpoint = node_endpoint(address, timeout_s)
     with Client(endpoint) as client:
         if not flush:
             check_is_empty(client)
-    if not is_single:
-        with file_errors(directory):
-            directory = _choose(Catalog(directory), to_ms)
-    with file_errors(directory), open_backup(_chain(directory, parents, keys), work_dir) as state:
-        if archives:
-            _replay(state, _open_archive(state, archives, to_ms, keys), to_ms)
+    with reader.open_at(directory, to_ms) as state:
         count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)
         click.echo(f"Restored {counted(count, 'key')} as of {show_time(state.unix_ms)}.")
         if state.topology.acl.version and not data_only:
             click.echo("The backup's users were restored too; ACL LIST shows all users.")
-
-
-def _open_archive(
-    state: BackupState, directories: Sequence[Location], to_ms: int | None, keys: Keys
-) -> Archive:
-    archive = read_archive(state, directories, to_ms, keys)
-    if keys.identities and archive.has_plain_entries:
-        click.echo("Warning: the archive has entries that are not encrypted.", err=True)
-    for sentence in (*archive.notes, *archive.damage.values()):
-        click.echo(sentence, err=True)
-    return archive
-
-
-def _replay(state: BackupState, archive: Archive, to_ms: int | None) -> None:
-    replay, from_ms = Replay(state, archive), state.unix_ms
-    with Progress("replay", to_ms and (to_ms - from_ms) // 1000, "seconds of log") as progress:
-        replay.advance(to_ms, lambda unix_ms: progress.update((unix_ms - from_ms) // 1000))
-    replay.settle()
-
-
-@contextmanager
-def file_errors(directory: Location) -> Iterator[None]:
-    """Convert OSError and MemoryError into a BackupError with a readable message."""
-    try:
-        yield
-    except OSError as error:
-        raise BackupError(f"{error.filename or directory}: {error.strerror or error}.") from None
-    except MemoryError:
-        raise BackupError("The backup's keys do not fit in memory: use --work-dir.") from None

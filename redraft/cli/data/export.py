@@ -15,12 +15,13 @@ from redraft.base.units import format_size
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
-from redraft.cli.data.backup import file_errors, work_dir_option
+from redraft.cli.data.backup import work_dir_option
 from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.commands.generic.dialects import Dialect
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.upload import upload_file
 from redraft.tools.backup.export import export
+from redraft.tools.backup.restore_point import file_errors
 from redraft.tools.client import TransferError
 from redraft.tools.transfer.reporter import Reporter
 

@@ -24,6 +24,7 @@ import trio
 
 from redraft.accel.table import use_malloc
 from redraft.base.address import Address
+from redraft.base.apply_format import GROUPS_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.container import host_addresses
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError
@@ -36,14 +37,15 @@ from redraft.node.allocator import ProcessHeap
 from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
 from redraft.node.hosting.engine_conversion import convert_engines
+from redraft.node.hosting.first_states import settle_load
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.memory.memory_budget import NoCache, SharedCache
 from redraft.node.node import Node
 from redraft.node.runtime.clock import SystemClock
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.startup.bootstrap import Bootstrap
-from redraft.node.startup.data_directory import DataDirectory
-from redraft.node.startup.discovery import find_cluster, form_cluster
+from redraft.node.startup.data_directory import DataDirectory, explaining_errors
+from redraft.node.startup.discovery import LoadBackup, find_cluster, form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.other_cluster import ClusterCheck
@@ -69,6 +71,7 @@ from redraft.storage.stores.registry import opener
 from redraft.storage.wal.file_system import OsFileSystem
 from redraft.storage.wal.options import WalOptions
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.cluster_map import Group
 from redraft.topology.users import INITIAL_ACL
 
 if TYPE_CHECKING:
@@ -141,8 +144,13 @@ async def _serve_as_one_node(
         async with background_tasks() as nursery:
             await nursery.start(peers.listen, config.peer_host, config.peer_port)
             http = await _open_http_port(nursery, config, security, reactor, directory)
-            cluster = await _form_or_join(bootstrap, peers, config, stop)
+            load = partial(_load_backup, config, directory, users, heap)
+            cluster = await _form_or_join(bootstrap, peers, config, stop, load)
             if cluster is not None:
+                with explaining_errors(directory.path):
+                    settle_load(directory, bootstrap, node_log)
+                if config.restore_from and not (directory.identity.restored or config.process):
+                    log.warning("restore_from is ignored, because this node's cluster existed without it")
                 check = await _check_cluster(
                     nursery, bootstrap, peers, (supervision.machine_config if supervision else None) or config
                 )
@@ -270,22 +278,27 @@ def _log_access(front: FrontEnd, node: Node) -> None:
 
 
 def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) -> Bootstrap:
+    # A restored cluster begins with its data spread, so that each node loads only its share.
+    restores, groups = config.restore_from is not None, config.groups
+    if restores and not config.groups_given:
+        groups = max(groups, min(len(config.cluster), config.controller_groups_max or GROUPS_MAX))
     return Bootstrap(
         directory,
         own=config.own_address,
         primary_port=config.primary_port,
         replica_port=config.replica_port,
         cluster=config.cluster,
-        groups=config.groups,
+        groups=groups,
         replication_factor=config.replication_factor,
         groups_given=config.groups_given,
         gathers=config.controller
-        and not config.groups_given
+        and not (config.groups_given or restores)
         and config.controller_layout in {"auto", "adaptive"}
         and {"gather", "spread"}.isdisjoint(config.controller_off),
         joins=config.join is not None,
         auto_join=config.auto_join,
         has_users=users is not None and tuple(users.values()) != INITIAL_ACL.users,
+        restores=restores,
         previous=config.previous_address,
         machine=config.machine,
         process=config.process,
@@ -317,16 +330,27 @@ def _open_snapshots(directory: DataDirectory, worker: Worker) -> SnapshotStore:
 
 
 async def _form_or_join(
-    bootstrap: Bootstrap, peers: Peers, config: Config, stop: trio.Event
+    bootstrap: Bootstrap, peers: Peers, config: Config, stop: trio.Event, load: LoadBackup
 ) -> InitialCluster | None:
     """Bootstrap a cluster with the other initial nodes, or join one.  Return None if stopped first."""
     async with move_on_when(stop.wait):
         if config.auto_join:
-            return await find_cluster(bootstrap, peers, config.join)
+            return await find_cluster(bootstrap, peers, config.join, load)
         if bootstrap.is_joining and config.join is not None:
             return await join_cluster(bootstrap, peers, config.join)
-        return await form_cluster(bootstrap, peers)
+        return await form_cluster(bootstrap, peers, load)
     return None
+
+
+async def _load_backup(
+    config: Config, directory: DataDirectory, users: Users | None, heap: ProcessHeap, groups: list[Group]
+) -> str:
+    from redraft.cli.serve.founding_backup import load_backup  # noqa: PLC0415 - other nodes start sooner without it
+
+    open_storage = partial(_replica_storage, config, directory.engine_path)
+    label = await trio.to_thread.run_sync(load_backup, config, directory, users, open_storage, groups)
+    heap.trim()
+    return label
 
 
 async def _check_cluster(
@@ -374,6 +398,7 @@ def _node(
         ),
         config.own_address,
         identity.founding_semantics,
+        bool(identity.restored),
     )
     return Node(
         config,

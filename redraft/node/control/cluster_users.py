@@ -184,7 +184,7 @@ class ClusterUsers:
             after = edit(dict(before))
             if is_too_large(after):
                 raise CommandError(f"ERR {TOO_LARGE}. Not executed")
-            closes = _is_open(before) and not _is_open(after)
+            closes = is_open(before) and not is_open(after)
             if closes and acl.is_open and not self.lacks_first_users:
                 self._propose(ChangeUsers(acl.version, (), (), is_open=False))
             else:
@@ -289,11 +289,12 @@ class ClusterUsers:
         self._hashes_to_set = ()
 
 
-def _is_open(users: Users) -> bool:
+def is_open(users: Users) -> bool:
+    """Return whether everybody may do everything without a login."""
     default = User(users[DEFAULT_USER])
     return default.needs_no_password and default.may_do_everything
 
 
 def _difference(version: int, before: Users, after: Users) -> ChangeUsers:
     put = tuple(user for name, user in after.items() if user != before.get(name))
-    return ChangeUsers(version, put, tuple(sorted(before.keys() - after.keys())), _is_open(after))
+    return ChangeUsers(version, put, tuple(sorted(before.keys() - after.keys())), is_open(after))

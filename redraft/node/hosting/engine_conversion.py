@@ -129,17 +129,19 @@ def _convert_group(
                 header.index,
             )
             with closing(DiskEngine(opener(kind)(generation))) as engine:
-                return _write_snapshot(engine, group, store, is_stopped)
+                keys = sum(engine.sizes.nonzero().values())
+                return write_snapshot(SnapshotBuilder.of_checkpoint(engine), keys, store, is_stopped)
         return True
     return True
 
 
-def _write_snapshot(
-    engine: DiskEngine, group: int, store: SnapshotStore, is_stopped: Callable[[], bool]
+def write_snapshot(
+    builder: SnapshotBuilder, keys: int, store: SnapshotStore, is_stopped: Callable[[], bool] = lambda: False
 ) -> bool:
-    builder = SnapshotBuilder.of_checkpoint(engine)
+    """Write a snapshot of about `keys` keys without a running worker.  Returns False if asked to stop."""
+    group = builder.header.group
     writing = store.create(group, builder.header.index)
-    progress = ProgressLog(f"group {group}: converting", sum(engine.sizes.nonzero().values()), "keys")
+    progress = ProgressLog(f"group {group}: writing a snapshot", keys, "keys")
     try:
         while not builder.finished:
             if is_stopped():

@@ -78,7 +78,7 @@ class ReplicaStorage:
         """
         return self.stage(group, view), None
 
-    def stage(self, group: Group, view: LogView) -> Applier:
+    def stage(self, group: Group, view: LogView | None) -> Applier:
         """Create an empty state for a group beside its current one, to load a snapshot into."""
         raise NotImplementedError
 
@@ -123,14 +123,14 @@ class ReplicaStorage:
 class MemoryStorage(ReplicaStorage):
     """Keeps replica states in memory, so each starts empty and is loaded from its snapshot and log."""
 
-    def __init__(self, make: Callable[[Group, LogView], Applier] | None = None) -> None:
+    def __init__(self, make: Callable[[Group, LogView | None], Applier] | None = None) -> None:
         self._make = make or _in_memory
 
-    def stage(self, group: Group, view: LogView) -> Applier:
+    def stage(self, group: Group, view: LogView | None) -> Applier:
         return self._make(group, view)
 
 
-def _in_memory(group: Group, view: LogView) -> Applier:
+def _in_memory(group: Group, view: LogView | None) -> Applier:
     return Applier(Keyspace(HashEngine(), group.initial_slots, (0, 0, 0)), view)
 
 
@@ -239,7 +239,7 @@ class DiskStorage(ReplicaStorage):
             self._close(newer)
             self._current[number] = path, engine
 
-    def stage(self, group: Group, view: LogView) -> Applier:
+    def stage(self, group: Group, view: LogView | None) -> Applier:
         """Create an empty store beside the group's current one.  Raises OSError."""
         number = group.group_id
         self.discard_staged(number)
@@ -331,7 +331,7 @@ class DiskStorage(ReplicaStorage):
         for kept in (self._current, self._staged, self._busy):
             kept.clear()
 
-    def _empty_applier(self, group: Group, view: LogView, engine: DiskEngine) -> Applier:
+    def _empty_applier(self, group: Group, view: LogView | None, engine: DiskEngine) -> Applier:
         return Applier(Keyspace(engine, group.initial_slots, (0, 0, 0)), view)
 
     def _generations(self, group: int) -> list[Path]:

@@ -72,6 +72,7 @@ class Bootstrap:
         joins: bool = False,
         auto_join: bool = False,
         has_users: bool = False,
+        restores: bool = False,
         previous: Address | None = None,
         machine: str = "",
         process: int = 0,
@@ -84,6 +85,7 @@ class Bootstrap:
         - `auto_join` lets the node work out whether to form or join a cluster (`stages`).
         - `has_users` says that ACL users are configured.  All founders must agree on this, or one of them
           would accept clients without authentication.
+        - `restores` makes a founder load a backup before it promises (`stages`).
         - `previous` is the node's former address, if it has moved.
         - `machine` and `process` go into the node's record if it joins (`redraft.topology.machines`).
         """
@@ -92,7 +94,15 @@ class Bootstrap:
         self.submit_save: Submit | None = None
         """Runs a save in the worker.  It is None while the node is starting, and may wait for the disk."""
         self._wanted = Wanted(
-            own, tuple(cluster), groups, replication_factor, groups_given, has_users, joins, auto_join
+            own,
+            tuple(cluster),
+            groups,
+            replication_factor,
+            groups_given,
+            has_users,
+            joins,
+            auto_join,
+            restores,
         )
         self._machine = "" if machine == directory.identity.hex_id else machine
         self._describe = partial(
@@ -178,6 +188,7 @@ class Bootstrap:
             auto_join=self._wanted.auto_join,
             withdrawn_from=self.stages.withdrawn_from,
             abandoned=identity.abandoned,
+            restored=self.stages.restored,
         )
 
     def _seen_starts(self) -> tuple[tuple[str, int, str], ...]:
@@ -326,6 +337,7 @@ class Bootstrap:
             protected=join_info.protected,
             founded_with_users=join_info.founded_with_users,
             founding_semantics=join_info.founding_semantics,
+            restored=join_info.restored,
             address=self._own.client,
             members=join_info.founders,
             node_id=node_id,
@@ -348,6 +360,7 @@ class Bootstrap:
             identity.founded_with_users,
             identity.founding_semantics,
             identity.format == GATHERED_FORMAT,
+            identity.restored,
         )
 
     def _check_join(self, peer: NodeDescriptor) -> Refusal | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import random
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -15,11 +16,13 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import PeerRefusedError, RemovedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
+from redraft.base.wiring import unwired
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import ask_to_join, describe
 from redraft.node.transport.handshake import BootstrapStage, RefusalKind, RemoteRefusalError
 from redraft.node.transport.peers import INTRODUCE_AGAIN_S, Peers
+from redraft.topology.cluster_map import Group
 
 WAITING_LOG_MS: Final = 2000
 """How long a starting node waits before it logs which nodes are missing."""
@@ -34,12 +37,14 @@ MEMBERS_ASKED_MAX: Final = 3
 LOST_DATA: Final = (RefusalKind.WIPED, RefusalKind.OLDER_COPY)
 BY_A_MEMBER: Final = (RefusalKind.WIPED, RefusalKind.CLUSTER)
 
+LoadBackup = Callable[[list[Group]], Awaitable[str]]
+"""A function that loads a founder's groups from a backup, and returns the label of their data."""
 _Failures = dict[Address, OSError | PeerRefusedError]
 
 log = logging.getLogger("redraft.node")
 
 
-async def form_cluster(bootstrap: Bootstrap, peers: Peers) -> InitialCluster:
+async def form_cluster(bootstrap: Bootstrap, peers: Peers, load: LoadBackup = unwired) -> InitialCluster:
     """Wait until the listed nodes have formed a cluster, and return its founding members and settings.
 
     Raises PeerRefusedError if the cluster knows that this node has lost data.
@@ -51,12 +56,16 @@ async def form_cluster(bootstrap: Bootstrap, peers: Peers) -> InitialCluster:
         for error in failures.values():
             if _kind(error) in LOST_DATA:
                 raise error
-        if not bootstrap.is_formed:
-            await rounds.pause(changed, _missing(failures))
+        if (groups := bootstrap.stages.groups_to_load) is not None:
+            bootstrap.stages.loaded(await load(groups))
+        elif not bootstrap.is_formed:
+            await rounds.pause(changed, _missing(failures) or bootstrap.stages.disagreement)
     return _result(bootstrap)
 
 
-async def find_cluster(bootstrap: Bootstrap, peers: Peers, member: Address | None) -> InitialCluster:
+async def find_cluster(
+    bootstrap: Bootstrap, peers: Peers, member: Address | None, load: LoadBackup = unwired
+) -> InitialCluster:
     """Implement `auto_join`: keep an existing membership, or else join a cluster, or else bootstrap one.
 
     `member` is the address in the `join` setting, if any.  Raises RemovedError if this node was removed, and
@@ -84,7 +93,9 @@ async def find_cluster(bootstrap: Bootstrap, peers: Peers, member: Address | Non
             if _kind(error) in BY_A_MEMBER and stages.is_given(address.client)
         ]
         refusal = await _join_any(bootstrap, peers, [member] if member else members)
-        if not bootstrap.is_formed:
+        if (groups := stages.groups_to_load) is not None:
+            stages.loaded(await load(groups))
+        elif not bootstrap.is_formed:
             await rounds.pause(changed, refusal or _why_waiting(bootstrap, failures))
     return _result(bootstrap)
 

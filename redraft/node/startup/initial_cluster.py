@@ -68,6 +68,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     founded_with_users: bool = False
     founding_semantics: int = 0
     gathered: bool = False
+    restored: str = ""
 
 
 def address_of(member: MemberRecord) -> Address:
@@ -76,12 +77,18 @@ def address_of(member: MemberRecord) -> Address:
 
 
 def cluster_id_of(
-    members: Sequence[MemberRecord], groups: int, replication_factor: int, *, gathered: bool = False
+    members: Sequence[MemberRecord],
+    groups: int,
+    replication_factor: int,
+    *,
+    gathered: bool = False,
+    restored: str = "",
 ) -> str:
     """Derive a cluster's id by hashing its founding members and settings."""
     lines = [
         f"redraft cluster, {groups} groups, replication factor {replication_factor}",
         *["gathered"] * gathered,
+        *filter(None, [restored]),
     ]
     lines += [f"{each.node_id} {address_of(each).client} {each.hex_id}" for each in members]
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:40]

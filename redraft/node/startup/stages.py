@@ -15,6 +15,10 @@ FORMED before all have promised, no cluster can form while a listed node belongs
 The cluster starts with its slots gathered if all founders request that.  The choice is part of the cluster
 id, so nodes that chose differently never form a cluster.  A NEW node adopts the choice of a PROMISED one.
 
+Founders that restore a backup load it while they are NEW, once each has met all others.  They promise only if
+all have loaded the same data, whose label is also part of the cluster id.  A cluster therefore never exists
+with a part of its data, and a node that turns out to join one has not read the backup.
+
 With `auto_join`, the list may differ between nodes and between starts, which requires four more rules:
 
 1. A NEW node that learns of an existing cluster durably records that it *must join*, and never promises
@@ -23,8 +27,8 @@ With `auto_join`, the list may differ between nodes and between starts, which re
 2. A NEW node promises only when all listed nodes have the same list, it has listened for members dialing its
    address, and it has reached every node that was ever on its list, since any of those may hold data.
 3. A PROMISED node durably *withdraws* if its cluster might never form: a founder's address has a different
-   directory, a founder is NEW with a different list, or a founder has withdrawn.  It then stops counting
-   promises, and becomes FORMED only if another node is.
+   directory, a founder is NEW with a different list or backup, or a founder has withdrawn.  It then stops
+   counting promises, and becomes FORMED only if another node is.
 4. A PROMISED node *abandons* its cluster, and becomes NEW with a fresh hex id, once no founder can ever be
    FORMED.  That is certain if every other founder is gone, or has confirmed its withdrawal since the last one
    disappeared.  It is also certain if some founder will never promise, which a NEW founder ensures by
@@ -67,6 +71,7 @@ from redraft.node.transport.handshake import (
     Refusal,
     RefusalKind,
 )
+from redraft.topology.cluster_map import Group, initial_groups
 
 MUST_JOIN: Final = "an existing cluster"
 """The text that a node sends in place of its bootstrap settings once it must join an existing cluster."""
@@ -86,6 +91,7 @@ class Wanted:
     has_users: bool
     joins: bool
     auto_join: bool
+    restores: bool
 
 
 class Stages:
@@ -98,6 +104,7 @@ class Stages:
         self._wanted = wanted
         self._descriptor = descriptor
         self._listed = {each.client: each for each in sorted(wanted.listed, key=lambda each: each[:2])}
+        self._loaded = ""  # The label of the backup that this node has loaded while NEW.
         self._has_listened = not wanted.auto_join
         self._differing: dict[str, str] = {}  # Maps a listed node's address to how its settings differ.
         self._callers: dict[str, Address] = {}  # The unlisted members that have dialed this node.
@@ -114,7 +121,7 @@ class Stages:
         """
         if self.stage == BootstrapStage.NEW:
             self._remember_others()
-        elif self._is_founder:
+        elif self.is_founder:
             self._compare_with_promise()
         self._advance()
 
@@ -135,13 +142,14 @@ class Stages:
         return self.stage == BootstrapStage.NEW and (self._wanted.joins or self._identity.must_join)
 
     @property
-    def _is_founder(self) -> bool:
+    def is_founder(self) -> bool:
+        """Whether this node has promised to form a cluster, or has formed one."""
         return any(each.hex_id == self._identity.hex_id for each in self._identity.members)
 
     @property
     def _founders(self) -> dict[str, Address]:
         """The founding nodes by address, taken from this node's promise or else from its settings."""
-        if not self._is_founder:
+        if not self.is_founder:
             return self._listed
         promised = map(address_of, self._identity.members)
         return {each.client: self._listed.get(each.client, each) for each in promised}
@@ -169,8 +177,38 @@ class Stages:
 
     @property
     def disagreement(self) -> str:
-        """A message about a listed node whose bootstrap settings conflict with this node's, or ""."""
-        return min(self._differing.values(), default="") if self.stage == BootstrapStage.NEW else ""
+        """A message about a listed node whose bootstrap settings or backup differ from this node's, or ""."""
+        if self.stage != BootstrapStage.NEW:
+            return ""
+        if self._differing:
+            return min(self._differing.values())
+        others = {name: peer.restored for name, peer in self._seen.items() if peer.restored != self._loaded}
+        for name, label in sorted(others.items()):
+            if label:
+                return (
+                    f"this node has restored the data of {self._loaded}, but {name} that of {label}: start "
+                    "all nodes again with the same release, users and --restore-from, and the earlier time "
+                    "in --restore-to"
+                )
+        return f"waiting for {_names(others)} to restore the backup" if others else ""
+
+    @property
+    def restored(self) -> str:
+        """The label of the backup that this node has loaded, or that its cluster was founded from."""
+        return self._loaded if self.stage == BootstrapStage.NEW else self._identity.restored
+
+    @property
+    def groups_to_load(self) -> list[Group] | None:
+        """This node's groups if it must now load them from the backup and call `loaded`, or else None."""
+        wanted = self._wanted
+        if not wanted.restores or self._loaded or self.stage != BootstrapStage.NEW or not self._has_met_all():
+            return None
+        own, nodes = list(self._listed).index(wanted.own.client) + 1, range(1, len(self._listed) + 1)
+        return [
+            each
+            for each in initial_groups(nodes, wanted.groups, wanted.replication_factor)
+            if own in each.voters
+        ]
 
     @property
     def withdrawn_from(self) -> tuple[str, ...]:
@@ -183,10 +221,11 @@ class Stages:
         identity, wanted, founders = self._identity, self._wanted, self._founders
         if identity.must_join:
             return MUST_JOIN
-        chosen = identity if self._is_founder else wanted
+        chosen = identity if self.is_founder else wanted
         has_users = wanted.has_users if self.stage == BootstrapStage.NEW else identity.founded_with_users
-        names, users = ",".join(founders), "passwords, " if has_users else ""
-        rest = f" with {users}{chosen.groups} groups and replication factor {chosen.replication_factor}"
+        restores = wanted.restores if self.stage == BootstrapStage.NEW else bool(identity.restored)
+        names, extras = ",".join(founders), "passwords, " * has_users + "a backup, " * restores
+        rest = f" with {extras}{chosen.groups} groups and replication factor {chosen.replication_factor}"
         if len(founders) > NODES_MAX_0_2 or len(names + rest) > SETTINGS_CHARACTERS_MAX:
             names = f"{len(founders)} nodes (list {hashlib.sha256(names.encode()).hexdigest()[:32]})"
         return names + rest
@@ -203,7 +242,7 @@ class Stages:
                 RefusalKind.SETTINGS,
                 f"{own} was started for {self.settings}, but {peer.address} for {peer.bootstrap_settings}: "
                 "start every node with the same --cluster, --groups and --replication-factor, and the same "
-                "requirepass and aclfile.",
+                "requirepass, aclfile and restore_from.",
             )
         if peer.address not in self._listed:
             return Refusal(
@@ -245,7 +284,8 @@ class Stages:
                     "--cluster, or choose another directory."
                 )
             log.info("ignoring --cluster: this node knows the members of its cluster")
-        if (identity.groups, identity.replication_factor) != (wanted.groups, wanted.replication_factor):
+        groups = identity.groups if identity.restored and not wanted.groups_given else wanted.groups
+        if (identity.groups, identity.replication_factor) != (groups, wanted.replication_factor):
             log.warning(
                 "groups and replication_factor are ignored: they apply only at bootstrap, when they were "
                 "%d and %d",
@@ -258,6 +298,11 @@ class Stages:
     def end_listening(self) -> None:
         """Allow bootstrapping, now that any existing cluster has had time to dial this node."""
         self._has_listened = True
+        self._advance()
+
+    def loaded(self, label: str) -> None:
+        """Record that this node has durably loaded its groups from a backup."""
+        self._loaded = label
         self._advance()
 
     def member_seen(self, peer: NodeDescriptor) -> None:
@@ -310,6 +355,10 @@ class Stages:
             )
 
     def _may_promise(self) -> bool:
+        has_same_data = all(peer.restored == self._loaded for peer in self._seen.values())
+        return self._has_met_all() and has_same_data and bool(self._loaded) == self._wanted.restores
+
+    def _has_met_all(self) -> bool:
         if self.is_joining or not self._other_founders <= self._seen.keys():
             return False
         return not self._wanted.auto_join or (self._has_listened and not (self._callers or self.unlisted))
@@ -329,7 +378,9 @@ class Stages:
             )
             for number, (name, address) in enumerate(self._listed.items(), start=1)
         )
-        id_of = partial(cluster_id_of, members, wanted.groups, wanted.replication_factor)
+        id_of = partial(
+            cluster_id_of, members, wanted.groups, wanted.replication_factor, restored=self._loaded
+        )
         gathered = all(peer.gathers for peer in peers.values())
         if promised := {peer.cluster_id for peer in self._seen.values() if peer.cluster_id}:
             gathered = id_of(gathered=True) in promised
@@ -356,6 +407,7 @@ class Stages:
             founding_semantics=min(peer.semantics for peer in peers.values()),
             address=wanted.own.client,
             members=members,
+            restored=self._loaded,
             awaited=(),
         )
         for peer in self._seen.values():
@@ -386,7 +438,9 @@ class Stages:
         elif peer.withdrawn_from:
             self._directory.update(withdrawn=True)
             self._withdrawn.add(peer.address)
-        elif peer.stage == BootstrapStage.NEW and peer.bootstrap_settings != self.settings:
+        elif peer.stage == BootstrapStage.NEW and (
+            peer.bootstrap_settings != self.settings or peer.restored not in {"", identity.restored}
+        ):
             self._directory.update(withdrawn=True)
 
     def _founder_is_gone(self, address: str) -> None:

@@ -102,13 +102,15 @@ class StartupState:
     """This node's current address, used to correct the topology if the node has moved."""
     founding_semantics: int = NEWEST
     """The newest semantics version that all founders of the cluster supported."""
+    is_restored: bool = False
+    """Whether the cluster was founded from a backup, which by default gives it a group for each node."""
 
     @property
     def groups_chosen(self) -> int:
         """The initial number of groups if it was explicit or differs from the default, and otherwise 0."""
         groups = len(self.initial_topology.groups)
         default = SETTING_BY_NAME["groups"].default
-        return groups if self.groups_given or groups != default else 0
+        return groups if self.groups_given or (groups != default and not self.is_restored) else 0
 
     def initial_configuration(self, group: int) -> Configuration:
         """Return the Raft configuration with which a group's empty log starts.

@@ -178,6 +178,8 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     gathers: bool = False
     """Whether the node wants a new cluster to start with nearly all slots gathered in one group."""
     timing: Timing = UNKNOWN_TIMING
+    restored: Annotated[str, Meta(max_length=SETTINGS_CHARACTERS_MAX)] = ""
+    """The label of the backup that the node has loaded in order to found a cluster from it."""
 
     @property
     def address(self) -> str:

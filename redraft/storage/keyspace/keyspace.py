@@ -36,7 +36,7 @@ from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
 from redraft.base.long_reply import Reply
 from redraft.raft.history import ORIGIN, Timeline
-from redraft.storage.engine.interface import Engine, MemberMap
+from redraft.storage.engine.interface import Chunk, Engine, MemberMap
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     BODY_AT,
@@ -668,6 +668,13 @@ class Keyspace:
         self.budget.visit(collection_size(record)[0])
         if isinstance(self.engine, OverlayEngine):
             self.budget.build(memory_bytes(record))
+
+    def load_chunk(self, chunk: Chunk) -> None:
+        """Store keys or members from a snapshot."""
+        if chunk.id:
+            self.load_members(chunk.slot, chunk.id, chunk.keys, chunk.records)
+        else:
+            self.load(chunk.slot, chunk.keys, chunk.records)
 
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Store members from a snapshot.  Their size is accounted for by their collection's record."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import ChainMap
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import cached_property, lru_cache
 from itertools import compress, takewhile
@@ -33,6 +33,7 @@ from redraft.tools.backup.manifest import (
     show_time,
 )
 from redraft.tools.transfer.reporter import SILENT, Reporter
+from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP
 
 OPEN_GROUPS_MAX: Final = 12
@@ -153,14 +154,26 @@ class Chain:
         size = contents.size + ITEM_BYTES * sum(contents.counts.values())
         return Extent(contents.keys, size + logged)
 
-    def items(self, group: int) -> Iterator[Item]:
-        """Yield the items of a group's snapshot."""
+    def items(self, group: int, slots: Container[int] = range(SLOTS)) -> Iterator[Item]:
+        """Yield the items of a group's snapshot, with the keys of at least the given slots."""
         if not self.manifest.salt:
             yield from _items_of_format_1(self.files(group, "snapshot")[0], self.keys)
             return
-        contents = self._file(0, group).contents()
         yield from Decoder().feed(self.state_of(group))
-        for part, count in sorted(contents.counts.items()):
+        yield from self.chunks(group, slots)
+        yield Footer(0, 0)
+
+    def key_counts(self, group: int) -> dict[int, int]:
+        """Return the number of keys in each slot of a group's snapshot, or nothing for format 1."""
+        counts = self._file(0, group).contents().counts if self.manifest.salt else {}
+        return {part // 2: count for part, count in counts.items() if not part % 2}
+
+    def chunks(self, group: int, slots: Container[int]) -> Iterator[Chunk]:
+        """Yield the keys of some slots in order, each slot's before its members.  Format 1 lacks this."""
+        assert self.manifest.salt
+        for part, count in sorted(self._file(0, group).contents().counts.items()):
+            if part // 2 not in slots:
+                continue
             found = 0
             for chunk in self._chunks(group, part, self.manifest.salt):
                 found += len(chunk.keys)
@@ -170,7 +183,6 @@ class Chain:
                     f"{self._file(0, group).path} and its parents have {found} keys or members "
                     f"of slot {part // 2}, instead of {count}."
                 )
-        yield Footer(0, 0)
 
     def _chunks(self, group: int, part: int, salt: bytes) -> Iterator[Chunk]:
         with closing(FingerprintSet()) as removed:

@@ -2,32 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Set
+from functools import partial
 from typing import Final
 
 from redraft.accel.loading import ExpiryRule
 from redraft.accel.payload import encode_string
+from redraft.accel.words import slots_of_keys
 from redraft.base.databases import STANDBY_KEY, database_of, name_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
 from redraft.commands.rdb.payload import add_footer
-from redraft.commands.strings.uploads import is_stored_upload
+from redraft.commands.strings.uploads import is_stored_upload, is_upload
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import Position
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import decode_clock_offset, decode_header
-from redraft.replica.snapshot_conversion import SnapshotLoader
+from redraft.replica.snapshot_conversion import chunks_of_slot, load_snapshot
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.interface import Chunk
-from redraft.storage.engine.value_record import STRINGS, body_of, deadline_of, payload
+from redraft.storage.engine.value_record import STRINGS, body_of, collection_id, deadline_of, payload, shifted
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
 from redraft.tools.backup.log_footprint import LogFootprint
 from redraft.tools.backup.stored_keys import collection_commands, encode_small_keys
 from redraft.tools.transfer.records import EncodedKeys, KeyRecord, Loadable
+from redraft.topology.slots import SLOTS
 
 _WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.TIMELINE, EntryKind.CONFIGURATION)
 READ_KEYS_MAX: Final = 1000
@@ -46,41 +49,45 @@ class GroupReplay:
 
     def load(self, items: Iterable[Item]) -> None:
         """Load a snapshot into the empty state machine."""
-        loader = SnapshotLoader(self.applier)
-        for item in items:
-            loader.take(item)
-        self.keyspace.engine.finish_load()
+        load_snapshot(self.applier, items)
 
-    def load_sparsely(
-        self, items: Iterable[Item], log: Iterable[Entry], unix_ms: int
-    ) -> Iterator[EncodedKeys]:
-        """Load a snapshot, but yield the small keys that outlast `unix_ms` and that `log` does not use.
+    def load_used(
+        self, chunks: Callable[[Container[int]], Iterable[Chunk]], footprint: LogFootprint, slots: Set[int]
+    ) -> Iterator[Chunk]:
+        """Load the keys that a log uses, after the rest of a snapshot.  Yield the others that are in `slots`.
 
-        The keyspace lacks those keys, so it can apply no other entries.  The snapshot's keys must come last.
+        `chunks` reads the snapshot's keys of some slots.  The keyspace can then apply no other entries.
+        What it serves doesn't depend on `slots`, so the log has the same effects for every caller.
         """
-        loader, footprint, served = SnapshotLoader(self.applier), None, set[int]()
-        for item in items:
-            if isinstance(item, Chunk) and not item.id:
-                if footprint is None:
-                    assert loader.header is not None
-                    footprint = LogFootprint(loader.header, self.applier, log)
-                    served = set(self.keyspace.served)
-                if not footprint.is_total and item.slot in served:
-                    yield from self._load_used(item, footprint, unix_ms)
-                    continue
-            loader.take(item)
-        self.keyspace.engine.finish_load()
+        keyspace, used_ids, hidden_ids = self.keyspace, set[tuple[int, int]](), set[tuple[int, int]]()
+        passed = set() if footprint.is_total else set(keyspace.served)
+        read = range(SLOTS) if footprint.is_total else {*slots, *slots_of_keys(list(footprint.keys))}
+        for chunk in chunks(read):
+            if chunk.slot not in passed or (chunk.slot, chunk.id) in used_ids:
+                keyspace.load_chunk(chunk)
+                continue
+            rest = chunk
+            if not chunk.id and (named := footprint.keys.intersection(chunk.keys)):
+                used, rest = _divided(chunk, named)
+                keyspace.load_chunk(used)
+                used_ids.update(_collections(used))
+            if not chunk.id and (names := _hidden(rest)):
+                hidden, rest = _divided(rest, names)
+                hidden_ids.update(_collections(hidden))
+            if rest.keys and chunk.slot in slots and (chunk.slot, chunk.id) not in hidden_ids:
+                yield rest
+        keyspace.engine.finish_load()
 
-    def _load_used(self, chunk: Chunk, footprint: LogFootprint, unix_ms: int) -> list[EncodedKeys]:
-        keys, records, used, offset_ms = chunk.keys, chunk.records, [], footprint.clock_offset_ms
-        if footprint.keys and (named := footprint.keys.intersection(keys)):
-            unused = dict(zip(keys, records, strict=True))
-            used = [(key, unused.pop(key)) for key in named]
-            keys, records = list(unused), list(unused.values())
+    def encode_small(self, chunk: Chunk, footprint: LogFootprint, unix_ms: int) -> list[EncodedKeys]:
+        """Return the small keys of an unused chunk that outlast `unix_ms`, and load the rest of it."""
+        if chunk.id:
+            self.keyspace.load_chunk(chunk)
+            return []
+        offset_ms = footprint.clock_offset_ms
         rule = ExpiryRule(max(footprint.clock_ms, unix_ms + offset_ms), shift_ms=-offset_ms)
-        encoded, declined = encode_small_keys(keys, records, rule)
-        if rows := used + declined:
-            self.keyspace.load(chunk.slot, *zip(*rows, strict=True))
+        encoded, declined = encode_small_keys(chunk.keys, chunk.records, rule)
+        if declined:
+            self.keyspace.load(chunk.slot, *zip(*declined, strict=True))
         return encoded
 
     def follow(self, entries: Iterator[Entry]) -> None:
@@ -174,6 +181,12 @@ class GroupReplay:
                 for each in _living(context, declined, unix_ms):
                     yield collection_commands(context, *each) or _dumped(context, *each)
 
+    def chunks(self, slots: Iterable[int]) -> Iterator[Chunk]:
+        """Yield the stored keys of the given slots and their members, including keys that have expired."""
+        for slot in filter(self.keyspace.engine.slot_size, slots):
+            for chunk in chunks_of_slot(self.keyspace.engine, slot, partial(_is_visible, slot)):
+                yield in_unix_time(chunk, self.applier.clock_offset_ms)
+
     def _reader(self) -> Context:
         """Return a context that sees expired keys, and has no budget to exceed."""
         keyspace, context = self.keyspace, self._context(0, write=False)
@@ -188,12 +201,43 @@ class GroupReplay:
         return context
 
 
+def in_unix_time(chunk: Chunk, clock_offset_ms: int) -> Chunk:
+    """Convert the expiry times in a chunk from the time of a group with this offset."""
+    if chunk.id or not clock_offset_ms:
+        return chunk
+    return Chunk(chunk.slot, chunk.keys, [shifted(record, -clock_offset_ms) for record in chunk.records])
+
+
+def _is_visible(slot: int, key: bytes, record: bytes) -> bool:
+    return key != STANDBY_KEY and not is_stored_upload(slot, key, record)
+
+
+def _hidden(chunk: Chunk) -> list[bytes]:
+    """Return the keys of a chunk that clients can't see."""
+    if STANDBY_KEY not in chunk.keys and not any(map(is_upload, chunk.keys)):
+        return []
+    rows = zip(chunk.keys, chunk.records, strict=True)
+    return [key for key, record in rows if not _is_visible(chunk.slot, key, record)]
+
+
+def _collections(chunk: Chunk) -> list[tuple[int, int]]:
+    return [(chunk.slot, number) for number in map(collection_id, chunk.records) if number]
+
+
+def _divided(chunk: Chunk, keys: Iterable[bytes]) -> tuple[Chunk, Chunk]:
+    """Divide a chunk into one with the given keys and one with the others."""
+    others = dict(zip(chunk.keys, chunk.records, strict=True))
+    chosen = {key: others.pop(key) for key in keys}
+    first, second = (Chunk(chunk.slot, list(each), list(each.values())) for each in (chosen, others))
+    return first, second
+
+
 def _living(
     context: Context, items: Iterable[tuple[bytes, bytes | None]], unix_ms: int
 ) -> Iterator[tuple[bytes, bytes, int | None]]:
     """Yield the key, body and Unix expiry time of each record that clients can see at `unix_ms`."""
     for key, record in items:
-        if record is None or is_stored_upload(context.slot, key, record) or key == STANDBY_KEY:
+        if record is None or not _is_visible(context.slot, key, record):
             continue
         deadline_ms = deadline_of(record)
         if deadline_ms is None or (deadline_ms := context.to_unix(deadline_ms)) > unix_ms:

@@ -17,7 +17,6 @@ from redraft.replica.state import group_transactions, write_sets
 from redraft.replica.state.request_slots import keys_of_request
 from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes
-from redraft.storage.snapshot.format import Header
 
 NAMES_BYTES_MAX: Final = 96 << 20
 """The memory for the names of used keys, beyond which every key counts as used."""
@@ -29,14 +28,14 @@ _NO_VOTES: Final = GroupVotes()
 class LogFootprint:
     """What the entries after a snapshot use.  The other attributes are incomplete if `is_total` is set."""
 
-    def __init__(self, snapshot: Header, applier: Applier, entries: Iterable[Entry]) -> None:
-        """`applier` must have the snapshot's transactions and slots."""
+    def __init__(self, applier: Applier, entries: Iterable[Entry]) -> None:
+        """`applier` must have all of the snapshot except its keys."""
         ownership = applier.keyspace.ownership
         self.is_total = False
         self.keys: set[bytes] = set()
-        self.clock_ms = max(snapshot.clock_ms, ownership.clock_ms if ownership is not None else 0)
+        self.clock_ms = max(applier.clock_ms, ownership.clock_ms if ownership is not None else 0)
         """The group's time after the last entry.  The entries may also remove any key that is due by then."""
-        self.clock_offset_ms = snapshot.clock_offset_ms
+        self.clock_offset_ms = applier.clock_offset_ms
         self._names_bytes = 0
         for vote in applier.keyspace.transactions.votes.values():
             self._add_branches(vote.branches)

@@ -45,6 +45,11 @@ def check_restorable(state: BackupState, reporter: Reporter) -> int:
         return Rehearsal(Capacity()).run(state.loadable(), meter.update)
 
 
+def restored_settings(state: BackupState) -> dict[str, str]:
+    """Return the cluster-wide settings that a restore brings back."""
+    return {name: value for name, value in (state.topology.settings or {}).items() if name != _LAYOUT}
+
+
 def restore(
     state: BackupState,
     endpoint: Endpoint,
@@ -54,7 +59,7 @@ def restore(
     reporter: Reporter,
 ) -> int:
     """Restore keys, functions, scripts, indexes and optionally settings and users.  Return the key count."""
-    settings = (state.topology.settings or {}) if with_configuration else {}
+    settings = restored_settings(state) if with_configuration else {}
     users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
     _check_users(users)
     with Client(endpoint) as client:
@@ -102,7 +107,7 @@ def _without_eviction(client: Client) -> Iterator[None]:
 
 def _configure(client: Client, settings: Mapping[str, str], *, after_keys: bool) -> None:
     for name, value in settings.items():
-        if name.startswith(_AFTER_KEYS) == after_keys and name != _LAYOUT:
+        if name.startswith(_AFTER_KEYS) == after_keys:
             _call(client, "CONFIG", "SET", name.replace("_", "-"), value)
 
 

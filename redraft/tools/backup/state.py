@@ -1,15 +1,16 @@
 """The contents of a backup: the state of all groups, opened without a cluster.
 
 Memory use is bounded.  Data that exceeds `MEMORY_BYTES_MAX` is unpacked into temporary files, and a large
-backup is read one group at a time unless the caller accesses `groups`.  `loadable` then unpacks only the keys
-that need an engine.
+backup is read one group at a time unless the caller accesses `groups`.  `loadable` and `chunks` then unpack
+only the keys that need an engine.
 """
 
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final, TypeVar
@@ -27,19 +28,25 @@ from redraft.raft.history import Position
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
 from redraft.replica.division import divide
-from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint, open_checkpoint
-from redraft.replica.topology_applier import TopologyApplier
+from redraft.replica.snapshot_conversion import (
+    SnapshotBuilder,
+    chunks_of_slot,
+    encode_checkpoint,
+    open_checkpoint,
+)
+from redraft.replica.topology_applier import SLOT, TopologyApplier
 from redraft.search.model.schema import Definition
 from redraft.storage.archive.frames import decode_entries, frames_of
 from redraft.storage.archive.locations import Location, read_ahead
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.interface import Engine
+from redraft.storage.engine.interface import Chunk, Engine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
 from redraft.storage.stores.registry import opener
 from redraft.tools.backup.chain import Chain
-from redraft.tools.backup.group_replay import GroupReplay
+from redraft.tools.backup.group_replay import GroupReplay, in_unix_time
+from redraft.tools.backup.log_footprint import LogFootprint
 from redraft.tools.transfer.records import KeyRecord, Loadable
 from redraft.topology.records import GroupRecord, Topology, decode_topology, encode_topology
 from redraft.topology.role import ROLE_KEY, ClusterRole
@@ -228,20 +235,45 @@ class BackupState:
 
     def records(self) -> Iterator[KeyRecord]:
         """Yield all unexpired keys.  Keys of different databases are interleaved."""
-        return self._keys(self._unpack, GroupReplay.records)
+        return self._keys(self._unpack, partial(GroupReplay.records, unix_ms=self.unix_ms))
 
     def loadable(self) -> Iterator[Loadable]:
         """Yield the same keys as `records`, each in the form that is the cheapest to load."""
-        return self._keys(self._unpack_sparsely, GroupReplay.loadable)
+        encode = partial(GroupReplay.encode_small, unix_ms=self.unix_ms)
+        unpack = partial(self._unpack_sparsely, set(range(SLOTS)), encode)
+        return self._keys(unpack, partial(GroupReplay.loadable, unix_ms=self.unix_ms))
+
+    def chunks(self, slots: Set[int]) -> Iterator[Chunk]:
+        """Yield the stored keys of some slots and their members, with expiry times in Unix time."""
+
+        def convert(_replay: GroupReplay, chunk: Chunk, footprint: LogFootprint) -> list[Chunk]:
+            return [in_unix_time(chunk, footprint.clock_offset_ms)]
+
+        unpack = partial(self._unpack_sparsely, slots, convert)
+        return self._keys(unpack, lambda replay, own: replay.chunks(filter(slots.__contains__, own)))
+
+    def estimate_keys(self, slots: Set[int]) -> int:
+        """Return about how many keys some slots have, or 0 if the backup doesn't say."""
+        counts = (self._backup.key_counts(group) for group in self._extents)
+        return sum(count for by_slot in counts for slot, count in by_slot.items() if slot in slots)
 
     def _unpack(self, replay: GroupReplay, group: int) -> tuple[()]:
         replay.load(self._backup.items(group))
         return ()
 
-    def _unpack_sparsely(self, replay: GroupReplay, group: int) -> Iterable[Loadable]:
-        if not self.manifest.salt:  # A backup in format 1 does not promise that the keys come last.
-            return self._unpack(replay, group)
-        return replay.load_sparsely(self._backup.items(group), self._log(group), self.unix_ms)
+    def _unpack_sparsely(
+        self,
+        slots: Set[int],
+        convert: Callable[[GroupReplay, Chunk, LogFootprint], Iterable[T]],
+        replay: GroupReplay,
+        group: int,
+    ) -> Iterator[T]:
+        """Load the keys that a group's log uses, and convert the others that are in `slots`."""
+        replay.load(self._backup.items(group, ()))
+        if self.manifest.salt:  # A backup in format 1 can only be read whole.
+            footprint = LogFootprint(replay.applier, self._log(group))
+            for chunk in replay.load_used(partial(self._backup.chunks, group), footprint, slots):
+                yield from convert(replay, chunk, footprint)
 
     def key_finder(self) -> Callable[[int, bytes], bool]:
         """Return a function that tests whether a database contains a key.
@@ -263,7 +295,7 @@ class BackupState:
     def _keys(
         self,
         unpack: Callable[[GroupReplay, int], Iterable[T]],
-        read: Callable[[GroupReplay, list[int], int], Iterable[T]],
+        read: Callable[[GroupReplay, list[int]], Iterable[T]],
     ) -> Iterator[T]:
         """Yield each group's keys, loading one group at a time unless all are loaded.
 
@@ -272,7 +304,7 @@ class BackupState:
         """
         if not self._unloaded:
             for replay, slots in self._slots():
-                yield from read(replay, slots, self.unix_ms)
+                yield from read(replay, slots)
             return
         served: list[int] = []
         frozen: list[GroupReplay] = []
@@ -284,7 +316,7 @@ class BackupState:
                     yield from unpack(replay, record.group_id)
                     self._apply_log(replay, record.group_id)
                     served += (own := sorted(replay.keyspace.served))
-                    yield from read(replay, own, self.unix_ms)
+                    yield from read(replay, own)
                     if len(own) != len(replay.keyspace.slots):
                         frozen.append(replay)
                         kept.push(stack.pop_all())
@@ -292,7 +324,7 @@ class BackupState:
             if sorted(chain(served, *rests)) != list(range(SLOTS)):
                 raise CorruptionError(_NOT_EACH_SLOT_ONCE)
             for replay, rest in zip(frozen, rests, strict=True):
-                yield from read(replay, rest, self.unix_ms)
+                yield from read(replay, rest)
 
     def libraries(self) -> list[bytes]:
         """Return the source code of each function library."""
@@ -319,6 +351,16 @@ class BackupState:
     def scripts(self) -> list[bytes]:
         """Return the source of each script that SCRIPT LOAD has stored."""
         return self._read(b"HVALS", stored_scripts.LOADED)
+
+    def stored_definitions(self) -> list[Chunk]:
+        """Return the topology group's keys with the loaded scripts, the libraries and the search indexes."""
+        versioned = (stored_scripts.LIBRARIES, stored_scripts.INDEXES)
+        kept = {
+            stored_scripts.LOADED,
+            *versioned,
+            *(each + stored_scripts.VERSION_SUFFIX for each in versioned),
+        }
+        return list(chunks_of_slot(self._topology.keyspace.engine, SLOT, lambda key, _record: key in kept))
 
     def _read(self, *words: bytes) -> list[bytes]:
         reader = hiredis.Reader()

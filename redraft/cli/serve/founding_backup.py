@@ -1,0 +1,172 @@
+"""Loads a founder's share of the backup in `restore_from`, as the first states of its groups.
+
+The records go from the backup into the engine as they are, without commands or a log.  This runs in a thread
+while the node waits for its cluster (`redraft.node.hosting.first_states`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import re
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing, nullcontext
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import trio
+
+from redraft import __version__
+from redraft.base.configuration.config import Config
+from redraft.base.errors import RedraftError
+from redraft.base.plurals import counted
+from redraft.base.progress import ProgressLog
+from redraft.base.units import format_size, parse_unix_ms
+from redraft.commands.semantics import NEWEST
+from redraft.node.control.acl_file import Users
+from redraft.node.control.cluster_users import is_open
+from redraft.node.hosting.first_states import FirstState, Loaded, begin_load, end_load, read_loaded
+from redraft.node.hosting.replica_storage import ReplicaStorage
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.raft.configuration import Configuration
+from redraft.storage.archive.encryption import Keys
+from redraft.storage.archive.locations import location_of
+from redraft.storage.snapshot.worker import Worker
+from redraft.tools.backup.manifest import BackupError, show_time
+from redraft.tools.backup.restore import restored_settings
+from redraft.tools.backup.restore_point import BackupReader, file_errors
+from redraft.tools.backup.state import BackupState
+from redraft.tools.transfer.reporter import Reporter
+from redraft.topology.cluster_map import Group
+from redraft.topology.users import INITIAL_ACL, AclRecord, ChangeUsers, change_users
+
+LABEL_DIGITS: Final = 24
+_OPTION: Final = re.compile(r"(?<=[ `])--(archive|identity|parents|to)\b")
+"""Matches the options of `redraft restore` in a message.  A node's flags have the prefix `restore-`."""
+
+log = logging.getLogger("redraft.node")
+
+
+def load_backup(
+    config: Config,
+    directory: DataDirectory,
+    users: Users | None,
+    open_storage: Callable[[Worker], ReplicaStorage],
+    groups: Sequence[Group],
+) -> str:
+    """Make the first states of `groups` durable, unless an earlier start has.  Return their label.
+
+    `users` are those in the node's settings.  Raises RedraftError.
+    """
+    chosen = (config.restore_from, config.restore_archive, config.restore_to, config.restore_data_only)
+    source = _hash(__version__, repr(chosen), config.engine, groups, users)
+    with (
+        file_errors(directory.path),
+        closing(Worker(threaded=False)) as worker,
+        closing(open_storage(worker)) as storage,
+    ):
+        if (loaded := read_loaded(directory)) is None or loaded.source != source:
+            try:
+                loaded = _Load(config, directory, storage, groups).run(source, users)
+            except RedraftError as error:
+                reason = _OPTION.sub(r"--restore-\1", str(error)).replace("--work-dir", "--engine rocksdb")
+                raise BackupError(f"The node can't restore {config.restore_from}. {reason}") from None
+            storage.close()
+            end_load(directory, loaded)
+    return loaded.label
+
+
+class _Meter(ProgressLog):
+    """Logs the progress of a phase, and ends the load if the node is stopping."""
+
+    def update(self, done: int, total: int | None = None, _note: str = "") -> None:
+        trio.from_thread.check_cancelled()
+        super().update(done, total)
+
+
+class _Load:
+    """One attempt to load the first states."""
+
+    def __init__(
+        self, config: Config, directory: DataDirectory, storage: ReplicaStorage, groups: Sequence[Group]
+    ) -> None:
+        self._config, self._directory, self._storage, self._groups = config, directory, storage, groups
+
+    def run(self, source: str, users: Users | None) -> Loaded:
+        config = self._config
+        log.info("restoring %s of %s", counted(len(self._groups), "group"), config.restore_from)
+        reader = self._reader(begin_load(self._directory))
+        to_ms = parse_unix_ms(config.restore_to) if config.restore_to else None
+        with reader.open_at(location_of(str(config.restore_from)), to_ms) as state:
+            settings = {} if config.restore_data_only else restored_settings(state)
+            acl = None if config.restore_data_only else _merged(state.topology.acl, users)
+            self._fill(state, config.changed(**settings))
+            # Founders may see different files in an archive, and then stop at different entries.
+            positions = state.positions() if config.restore_archive else {}
+            facts = _hash(NEWEST, state.manifest.checksum, sorted(positions.items()), acl, settings)
+            label = f"{show_time(state.unix_ms)} ({facts[:LABEL_DIGITS]})"
+            return Loaded(source, label, acl, settings, state.stored_definitions())
+
+    def _reader(self, work_directory: Path) -> BackupReader:
+        config = self._config
+        return BackupReader(
+            [location_of(each) for each in config.restore_parents],
+            [location_of(each) for each in config.restore_archive],
+            Keys(identities=filter(None, [config.restore_identity])),
+            work_directory,
+            Reporter(log.info, lambda title, *amount: nullcontext(_Meter(f"restore: {title}", *amount))),
+            log.warning,
+        )
+
+    def _fill(self, backup: BackupState, config: Config) -> None:
+        """Load and save the states.  `config` has the settings with which the cluster will run."""
+        with ExitStack() as stack:
+            states, by_slot = [], dict[int, FirstState]()
+            for group in self._groups:
+                applier = self._storage.stage(group, None)
+                if applier.disk is None:
+                    stack.callback(applier.keyspace.engine.close)
+                states.append(FirstState(applier, group.group_id, Configuration(group.voters)))
+                by_slot |= dict.fromkeys(group.initial_slots, states[-1])
+            meter, count = _Meter("restore", backup.estimate_keys(by_slot.keys()), "keys"), 0
+            for chunk in backup.chunks(by_slot.keys()):
+                by_slot[chunk.slot].add(chunk)
+                meter.update(count := count + (0 if chunk.id else len(chunk.keys)))
+                _check_fits(states, config)
+            for state in states:
+                trio.from_thread.check_cancelled()
+                state.save(self._directory, backup.unix_ms)
+        log.info("restored this node's %s as of %s", counted(count, "key"), show_time(backup.unix_ms))
+
+
+def _check_fits(states: Sequence[FirstState], config: Config) -> None:
+    """Raise BackupError if the node would hide some of the keys, or evict them."""
+    database = max((number for each in states for number in each.keyspace.databases.keys), default=0)
+    if database >= config.databases:
+        raise BackupError(f"It uses database {database}, but --databases is {config.databases}: raise that.")
+    if config.engine == "hash" and 0 < config.maxmemory < sum(each.keyspace.stored_bytes for each in states):
+        raise BackupError(
+            f"The node's share of the keys exceeds a maxmemory of {format_size(config.maxmemory)}: raise "
+            "that, add nodes, or use the engine rocksdb. A maxmemory from the backup applies unless you set "
+            "--restore-data-only."
+        )
+
+
+def _merged(saved: AclRecord, configured: Users | None) -> AclRecord | None:
+    """Add a backup's users to the configured ones, or return None if the old cluster never changed its own.
+
+    The backup's user wins, unless it needs no password and the configured one does.
+    """
+    if not saved.version:
+        return None
+    users = dict(configured or {})
+    for user in saved.users:
+        present = users.get(user.name)
+        if present is None or (present.enabled and present.nopass) or not (user.enabled and user.nopass):
+            users[user.name] = user
+    return change_users(INITIAL_ACL, ChangeUsers(0, tuple(users.values()), (), is_open(users)))
+
+
+def _hash(*facts: object) -> str:
+    return hashlib.sha256(msgspec.msgpack.encode(facts)).hexdigest()

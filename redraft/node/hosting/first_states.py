@@ -1,0 +1,177 @@
+"""The first states of a cluster that is founded from a backup: how a founder builds them and starts on them.
+
+Each founder loads the slots of its own groups before it promises to form the cluster (`startup.stages`).  A
+first state is like a snapshot of entry FIRST_INDEX, and no log has the entries up to that one.  Every node
+that lacks the state therefore gets a snapshot, as if the log had been compacted.
+
+    DIR/restore/          exists from before the first file of a state is written until the node starts
+    DIR/restore/loaded    msgpack of `Loaded`; exists once all states are durable
+
+Invariants:
+
+- All founders derive the same states, because they promise only if their `Loaded.label` is the same.
+- A founder's logs start after FIRST_INDEX before it opens a replica, so a lost state is never taken for an
+  empty one.
+- A node that becomes a member in any other way deletes the states before it opens a replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from redraft.base.databases import MARK
+from redraft.base.errors import CorruptionError
+from redraft.base.files import fsync_path, replace_file
+from redraft.commands.semantics import NEWEST
+from redraft.node.hosting.engine_conversion import write_snapshot
+from redraft.node.hosting.replica_loader import align_log
+from redraft.node.startup.bootstrap import Bootstrap
+from redraft.node.startup.data_directory import RESTORE, DataDirectory, remove_path
+from redraft.raft.configuration import Configuration
+from redraft.replica.apply import Applier
+from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
+from redraft.replica.topology_applier import TopologyApplier
+from redraft.storage.engine.interface import Chunk
+from redraft.storage.engine.value_record import EXPIRING, collection_id, has_expiring_fields
+from redraft.storage.snapshot.format import Header
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
+from redraft.storage.wal.file_system import OsFileSystem
+from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.records import INITIAL_EPOCH
+from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
+from redraft.topology.users import AclRecord
+
+FIRST_INDEX: Final = INITIAL_EPOCH + 1
+"""The index of the first states, and the epoch of the topology with the backup's users and settings."""
+FIRST_TERM: Final = 1
+LOADED: Final = "loaded"
+
+
+class Loaded(msgspec.Struct, frozen=True):
+    """What a founder has loaded, and its part of the topology group's state, which also needs the members."""
+
+    source: str
+    """A hash of the settings that chose the backup and the groups.  A start with others loads again."""
+    label: str
+    """The time of the data, and a hash of all that determines the states."""
+    acl: AclRecord | None
+    settings: dict[str, str]
+    stored: list[Chunk]
+    """The topology group's keys: scripts, libraries and index definitions."""
+
+
+class FirstState:
+    """Fills the empty state of a group with keys from any groups of a backup."""
+
+    def __init__(self, applier: Applier, group: int, configuration: Configuration) -> None:
+        self.keyspace = applier.keyspace
+        self._applier, self._group, self._configuration = applier, group, configuration.encode()
+
+    def add(self, chunk: Chunk) -> None:
+        """Store keys, whose expiry times must be Unix times, or the members of a collection."""
+        keyspace, slot = self.keyspace, chunk.slot
+        keyspace.load_chunk(chunk)
+        if chunk.id:
+            return
+        keyspace.collections_made = max(keyspace.collections_made, *map(collection_id, chunk.records))
+        for key, record in zip(chunk.keys, chunk.records, strict=True):
+            if key.startswith(MARK):
+                keyspace.databases.add(slot, key, 1, record[0] == EXPIRING)
+            if has_expiring_fields(record):
+                keyspace.databases.add_hash(slot, key, record, 1)
+
+    def save(self, directory: DataDirectory, unix_ms: int) -> None:
+        """Make the state durable as of a time, as a checkpoint or a snapshot.  Raises OSError."""
+        applier, entry = self._applier, (self._group, FIRST_TERM, self._configuration)
+        applier.applied_index, applier.clock_ms, applier.semantics = FIRST_INDEX, unix_ms, NEWEST
+        self.keyspace.engine.commit(FIRST_INDEX)
+        self.keyspace.engine.finish_load()
+        if applier.disk is not None:
+            applier.disk.checkpoint_now(encode_checkpoint(applier, *entry))
+            return
+        with closing(Worker(threaded=False)) as worker:
+            store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
+            write_snapshot(SnapshotBuilder(applier, *entry), self.keyspace.key_count, store)
+
+
+def read_loaded(directory: DataDirectory) -> Loaded | None:
+    """Return the record of a complete load, or None if there is none."""
+    try:
+        return msgspec.msgpack.decode((directory.path / RESTORE / LOADED).read_bytes(), type=Loaded)
+    except (FileNotFoundError, msgspec.MsgspecError):
+        return None
+
+
+def begin_load(directory: DataDirectory) -> Path:
+    """Delete what an earlier load has left, and return a folder for temporary files.  Raises OSError."""
+    assert not directory.identity.cluster_id, "the states may be a member's"
+    (path := directory.path / RESTORE).mkdir(exist_ok=True)
+    fsync_path(directory.path)
+    _empty([path, directory.snapshots_path, directory.engine_path])
+    return path
+
+
+def end_load(directory: DataDirectory, loaded: Loaded) -> None:
+    """Record that all first states are durable.  Raises OSError."""
+    replace_file(directory.path / RESTORE / LOADED, msgspec.msgpack.encode(loaded))
+
+
+def settle_load(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteAheadLog) -> None:
+    """Start a new member's logs after its first states, or delete states that it has no use for.
+
+    Raises CorruptionError and OSError.
+    """
+    path, is_used = directory.path / RESTORE, bootstrap.stages.is_founder and directory.identity.restored
+    if is_used and not node_log.group(TOPOLOGY_GROUP).last_index:
+        _start_logs(directory, bootstrap, node_log)
+    if path.exists():
+        if not is_used:
+            _empty([path, directory.snapshots_path, directory.engine_path])
+        remove_path(path)
+        fsync_path(directory.path)
+
+
+def _start_logs(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteAheadLog) -> None:
+    """Write the topology group's first state, and reset the logs.  That group's comes last, as a receipt."""
+    loaded, cluster = read_loaded(directory), bootstrap.initial_cluster
+    if loaded is None or loaded.label != directory.identity.restored:
+        raise CorruptionError(
+            f"{directory.path / RESTORE / LOADED} is missing or damaged: empty {directory.path}, and add the "
+            "node as a new one with --join, or start all nodes again in empty directories."
+        )
+    topology = replace(
+        cluster.topology,
+        epoch=FIRST_INDEX,
+        stored_acl=loaded.acl or msgspec.UNSET,
+        settings=loaded.settings or msgspec.UNSET,
+    )
+    applier, (voters, learners) = TopologyApplier(cluster.topology, None), topology_group_placement(topology)
+    state = FirstState(applier, TOPOLOGY_GROUP, Configuration(voters, (), learners))
+    for chunk in loaded.stored:
+        state.add(chunk)
+    applier.store(cluster.topology, topology)
+    state.save(directory, 0)
+    directory.save_semantics(NEWEST)
+    directory.save_topology(topology)
+    bootstrap.known_members.update(topology)
+    own = [each.group_id for each in topology.groups if cluster.node_id in each.voters]
+    for groups in (own, [TOPOLOGY_GROUP]):
+        for group in groups:
+            align_log(node_log.group(group), Header(group, FIRST_INDEX, FIRST_TERM, b"", 0, 0))
+        node_log.flush()
+        node_log.sync()
+
+
+def _empty(folders: Iterable[Path]) -> None:
+    """Durably delete the contents of folders, in order.  A folder itself may be a link to another disk."""
+    for folder in filter(Path.exists, folders):
+        for each in folder.iterdir():
+            remove_path(each)
+        fsync_path(folder)
