@@ -38,7 +38,14 @@ from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.storage.engine.interface import Chunk
-from redraft.storage.engine.value_record import EXPIRING, collection_id, has_expiring_fields
+from redraft.storage.engine.value_record import (
+    EXPIRING,
+    EXPIRING_HASHES,
+    SELF_CONTAINED,
+    collection_id,
+    has_expiring_fields,
+    letters_of,
+)
 from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
@@ -52,6 +59,8 @@ FIRST_INDEX: Final = INITIAL_EPOCH + 1
 """The index of the first states, and the epoch of the topology with the backup's users and settings."""
 FIRST_TERM: Final = 1
 LOADED: Final = "loaded"
+_SIMPLE: Final = SELF_CONTAINED - EXPIRING_HASHES
+"""The type bytes of the records that have neither an id nor expiring fields."""
 
 
 class Loaded(msgspec.Struct, frozen=True):
@@ -80,8 +89,10 @@ class FirstState:
         keyspace.load_chunk(chunk)
         if chunk.id:
             return
-        keyspace.collections_made = max(keyspace.collections_made, *map(collection_id, chunk.records))
+        if max(chunk.keys) < MARK and _SIMPLE.issuperset(letters_of(chunk.records)):
+            return
         for key, record in zip(chunk.keys, chunk.records, strict=True):
+            keyspace.collections_made = max(keyspace.collections_made, collection_id(record))
             if key.startswith(MARK):
                 keyspace.databases.add(slot, key, 1, record[0] == EXPIRING)
             if has_expiring_fields(record):

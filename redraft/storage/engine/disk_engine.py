@@ -659,7 +659,8 @@ class DiskEngine(LayeredStore, Engine):
         stored = self._stored_keys([slot] * len(keys), list(keys))
         self.sizes[slot] += len(keys)
         self.bulk_load(zip(stored, records, strict=True))
-        heads = list(map(head_of, records)) if self.store.wants_heads else [None]
+        may_have_heads = self.store.wants_heads and max(map(len, records), default=0) >= HEADED_BYTES_MIN
+        heads = list(map(head_of, records)) if may_have_heads else [None]
         self._kinds[slot] |= WITH_HEADS * any(heads) | WITHOUT_HEADS * (not all(heads))
         if any(heads):
             self.bulk_load((HEADS + key, head) for key, head in zip(stored, heads, strict=True) if head)
@@ -667,7 +668,7 @@ class DiskEngine(LayeredStore, Engine):
     def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
         prefix = self.state.prefix(slot, number)
         self._last_stored_collection = self.state.last_collection = max(self.state.last_collection, number)
-        self.bulk_load((prefix + name, value) for name, value in zip(names, values, strict=True))
+        self.bulk_load(zip(map(prefix.__add__, names), values, strict=True))
 
     def finish_load(self) -> None:
         self.store.finish_bulk_load()

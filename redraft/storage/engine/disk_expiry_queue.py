@@ -9,7 +9,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Collection, Iterable, Iterator
 from heapq import heapify, heappop, heappush
-from itertools import islice
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Final
 
 from redraft.base.apply_format import Local
@@ -58,12 +59,12 @@ class DiskExpiryQueue(ExpiryQueue):
             self._outdated[slot] = None
 
     def load(self, deadlines: list[Entry]) -> None:
-        self._store.bulk_load(
-            (self._store.state.prefix(slot, DEADLINES) + _DEADLINE.pack(deadline_ms) + key, b"")
-            for deadline_ms, slot, key in deadlines
-        )
-        for entry in deadlines:
-            self._lower_bound(entry)
+        for slot, run in groupby(deadlines, itemgetter(1)):
+            prefix, entries = self._store.state.prefix(slot, DEADLINES), sorted(run)
+            self._store.bulk_load(
+                [(prefix + _DEADLINE.pack(due_ms) + key, b"") for due_ms, _, key in entries]
+            )
+            self._lower_bound(entries[0])
 
     def first(self, until_ms: int | None = None, /) -> Entry | None:
         heads = self._heads

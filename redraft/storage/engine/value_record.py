@@ -42,6 +42,7 @@ is in `times`, where `deadline_of` finds it.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from string import ascii_lowercase, ascii_uppercase
 from typing import Final, NamedTuple
 
@@ -214,6 +215,11 @@ def type_of(record: bytes) -> int:
     """Return a record's type byte, mapping packed and expiring collections to their plain type."""
     letter = record[BODY_AT] if record[0] == EXPIRING else record[0]
     return _TYPES.get(letter, letter)
+
+
+def letters_of(records: Iterable[bytes]) -> set[int]:
+    """Return the type bytes that occur in records, so that a batch can skip the work for other types."""
+    return {record[BODY_AT] if record[0] == EXPIRING else record[0] for record in records}
 
 
 class CollectionHeader(NamedTuple):

@@ -43,11 +43,13 @@ from redraft.storage.engine.value_record import (
     EXPIRING,
     EXPIRING_HASHES,
     HASH,
+    SELF_CONTAINED,
     STRING,
     STRINGS,
     collection_id,
     collection_size,
     has_expired,
+    letters_of,
     memory_bytes,
     next_expiry_of,
     with_id,
@@ -692,7 +694,8 @@ class Keyspace:
         if STRINGS.issuperset(map(itemgetter(0), records)):  # Plain strings have no members or expiry.
             self.count_bytes(slot, sum(map(len, keys)) + sum(map(len, records)))
             return
-        self.count_bytes(slot, sum(map(len, keys)) + sum(map(memory_bytes, records)))
+        size_of = len if SELF_CONTAINED.issuperset(letters_of(records)) else memory_bytes
+        self.count_bytes(slot, sum(map(len, keys)) + sum(map(size_of, records)))
         expiring = [
             (int.from_bytes(record[1:BODY_AT], "big"), slot, key)
             for key, record in zip(keys, records, strict=True)

@@ -403,9 +403,10 @@ class RocksDBStore:
                     batch.delete(key)
                 else:
                     batch.put(key, value)
-                    size += len(key) + len(value)
+            size += batch.size_in_bytes()
             self._db.write(batch, self._write_options)
-            self._pause()
+            if len(taken) == SLICE:
+                self._pause()
         return size
 
 

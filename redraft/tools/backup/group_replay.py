@@ -15,7 +15,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.generic.dump_restore import payload_of
 from redraft.commands.rdb.payload import add_footer
-from redraft.commands.strings.uploads import is_stored_upload, is_upload
+from redraft.commands.strings.uploads import is_stored_upload
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import Position
 from redraft.replica.apply import Applier
@@ -23,7 +23,16 @@ from redraft.replica.request_batch import decode_clock_offset, decode_header
 from redraft.replica.snapshot_conversion import chunks_of_slot, load_snapshot
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.interface import Chunk
-from redraft.storage.engine.value_record import STRINGS, body_of, collection_id, deadline_of, payload, shifted
+from redraft.storage.engine.value_record import (
+    LONG_STRING,
+    STRINGS,
+    body_of,
+    collection_id,
+    deadline_of,
+    letters_of,
+    payload,
+    shifted,
+)
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.snapshot.format import Item
@@ -214,7 +223,7 @@ def _is_visible(slot: int, key: bytes, record: bytes) -> bool:
 
 def _hidden(chunk: Chunk) -> list[bytes]:
     """Return the keys of a chunk that clients can't see."""
-    if STANDBY_KEY not in chunk.keys and not any(map(is_upload, chunk.keys)):
+    if STANDBY_KEY not in chunk.keys and LONG_STRING not in letters_of(chunk.records):
         return []
     rows = zip(chunk.keys, chunk.records, strict=True)
     return [key for key, record in rows if not _is_visible(chunk.slot, key, record)]
