@@ -20,6 +20,7 @@ from tests.compatibility.write_data_directories import (
     WITH_BACKUP,
     node_command,
 )
+from tests.support.backup.founding import founders
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.digests import groups, wait_for_digests
 from tests.support.cluster.harness import Cluster
@@ -110,3 +111,14 @@ def test_backup_and_archive_of_the_release_are_restored(name: str, tmp_path: Pat
         restored = contents.read(contents.raw(client))
         contents.check_index(client, WAYS_TO_END[name][0])
     assert contents.as_dumped(restored) == contents.as_dumped(expected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", WITH_BACKUP)
+def test_new_nodes_start_from_the_backup_and_archive_of_the_release(name: str, tmp_path: Path) -> None:
+    unpack(name, tmp_path)
+    expected = json.loads((tmp_path / EXPECTED).read_text(encoding="utf-8"))["contents"]
+    flags = ("--restore-archive", tmp_path / ARCHIVE, "--restore-to", "latest", "--engine", "rocksdb")
+    with founders(tmp_path, tmp_path / BACKUP, *flags, size=1) as new, new.client(0, protocol=2) as client:
+        assert contents.read(contents.raw(client)) == expected
+        contents.check_index(client, WAYS_TO_END[name][0])

@@ -60,6 +60,18 @@ VALUES: dict[str, Object] = {
         },
         "networkPolicy": {"enabled": True, "from": [{"podSelector": {"matchLabels": {"app": "shop"}}}]},
     },
+    "restore": {
+        "settings": {
+            "restore_from": "s3://safe/b",
+            "restore_archive": ["s3://safe/a"],
+            "restore_to": "latest",
+        },
+        "backup": {
+            "credentialsSecret": "123",
+            "identitySecret": "no",
+            "serviceAccountAnnotations": {"a": "b"},
+        },
+    },
     "least": {
         "replicas": 1,
         "password": {"enabled": False},
@@ -273,6 +285,13 @@ def test_pods_get_only_the_credentials_and_keys_that_they_need(archive):
         if component != "test":
             account = find(objects, "ServiceAccount", pod["serviceAccountName"])
             assert account["metadata"]["annotations"] == ({"role": ODD_TEXT} if uses_bucket else {})
+
+
+def test_nodes_that_restore_get_the_bucket_and_the_key_even_without_backups():
+    template = node_template(objects := rendered("restore"))
+    assert template["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "123"}}]
+    assert variables(template)["REDRAFT_RESTORE_IDENTITY"] in mounted_files(template)
+    assert find(objects, "ServiceAccount")["metadata"]["annotations"] == {"a": "b"}
 
 
 def test_network_policy_admits_all_pods_of_the_release_and_leaves_the_bucket_open():

@@ -15,6 +15,11 @@ AUTO_JOIN_FORMS_ONE_CLUSTER = Rule(
     "list may belong to another cluster.",
     without_it="Nodes with emptied directories form an empty cluster while the nodes with the data are down.",
 )
+FOUNDERS_RESTORE_THE_SAME_DATA = Rule(
+    "A cluster is founded from a backup only after every initial node has loaded its groups from the same "
+    "data.",
+    without_it="The replicas of a group start from different states, which no log entry ever reconciles.",
+)
 WIPED_NODE_JOINS_AS_NEW = Rule(
     "A node whose data directory was emptied must join as a new node. This also applies if the directory was "
     "restored from an older copy.",

@@ -29,6 +29,7 @@ from redraft.tools.backup.manifest import MANIFEST, read_manifest, show_time
 from redraft.tools.standby import promotion
 from redraft.tools.standby.role import role_of, tell
 from tests.support import campaign
+from tests.support.backup.founding import founders
 from tests.support.backup.http_mock import http_mock
 from tests.support.backup.past_states import PastStates, WrongCopyError, now_ms, time_after
 from tests.support.cluster.harness import HOST, Cluster
@@ -38,6 +39,7 @@ from tests.support.cluster.wait import wait_until
 pytestmark = pytest.mark.slow
 
 WAIT_S = 60
+ENGINES = ["hash", "btree", "rocksdb"]
 STORE_ERRORS = [(403, "AccessDenied"), (404, "NoSuchKey"), (400, "RequestTimeout"), (503, "SlowDown")]
 WITHOUT_HISTORIES = """
 from redraft.cli.main import main
@@ -160,6 +162,52 @@ class World(ExitStack):
             self.states.check(self.target, claimed_ms, claimed_ms)
         return bool(text)
 
+    def found(self, place, to=None, claimed_ms=0):
+        """Do the same with new nodes that start from the backup.  One is killed while it reads the store."""
+        is_time, size = isinstance(to, int), self.chance.choice([1, 2, 4] if campaign.times() else [2])
+        flags = ["--restore-identity", self.path / "key.txt", "--engine", self.chance.choice(ENGINES)]
+        if to:
+            flags += ["--restore-archive", self.archive, "--restore-to", show_time(to) if is_time else to]
+        settings = self.store.environment | {"AWS_ENDPOINT_URL": self.front.url}
+        new = founders(
+            self.path / f"founded-{len(self.transcript)}", place, *flags, size=size, settings=settings
+        )
+        victim, count = self.chance.choice(new.nodes), len(self.front.requests) + self.chance.randrange(1, 12)
+
+        def has_read():
+            for node in new.nodes:
+                node.process.check()
+            return len(self.front.requests) >= count or "serving" in victim.process.tail()
+
+        def outcome():
+            logs = [node.process.log.read_text() for node in new.nodes]
+            for node in new.nodes:
+                node.process.check()
+            return [each for each in ("serving clients", "the earlier time") if each in "".join(logs)]
+
+        try:
+            for node in new.nodes:
+                node.process.start()
+            wait_until(has_read, timeout_s=WAIT_S, what="the nodes read the backup", poll_s=0.002)
+            new.kill(victim)
+            victim.process.start()
+            if wait_until(outcome, timeout_s=WAIT_S, what="the nodes agree or refuse") != ["serving clients"]:
+                return False
+            new.wait_ready()
+            times = [time_after("keys? as of", node.process.log.read_text()) for node in new.nodes]
+            claimed_ms = max(claimed_ms, *times, to if is_time else 0)
+            self.states.check(new, claimed_ms, claimed_ms)
+            assert self.redraft("digest", at=new)
+        except DiedError:
+            assert any("can't restore" in node.process.tail() for node in new.nodes)
+            return False
+        finally:
+            self.transcript += [
+                f"$ {' '.join(node.process.command)}\n{node.process.tail()}" for node in new.nodes
+            ]
+            new.discard()
+        return True
+
     def rotation(self, *options, keep=2):
         places = (str(self.backups), f"--archive={self.archive}")
         return ("backup", "rotate", *places, f"--keep={keep}", self.recipient, *options)
@@ -199,6 +247,8 @@ class World(ExitStack):
         self.restorable[added] = to_ms = now_ms()
         self.await_archive()
         wait_until(lambda: self.restore(self.backups, to_ms), timeout_s=WAIT_S, what="a restore")
+        if campaign.times() or len(self.restorable) == 1:
+            assert self.found(self.backups, to_ms)
 
     def rotate_while_denied(self):
         """The store refuses to read the manifest of the oldest backup that has been rolled forward."""
@@ -224,6 +274,9 @@ class World(ExitStack):
         newest_ms = time_after("as of", text) if text and not isinstance(to, int) else 0
         with fail_once(among=60):
             self.restore(self.backups, to, newest_ms)
+        if campaign.times():
+            with fail_once(among=60):
+                self.found(self.backups, to, newest_ms)
 
     def lose_files(self):
         """The archive loses its first files.  Later, files that a rotation has already checked are lost."""
@@ -267,6 +320,8 @@ class World(ExitStack):
         self.follower.resume()
         assert self.redraft("restore", place, "--flush", self.identity, at=self.target)
         self.states.check(self.target, time_after("as of", text))
+        if campaign.times():
+            assert self.found(place, claimed_ms=time_after("as of", text))
 
     def kill_something(self):
         victim = self.chance.choice(["rotation", "follower", "source", "standby"])
@@ -301,6 +356,8 @@ class World(ExitStack):
         self.follower.resume()
         self.await_archive()
         self.restore(self.backups, "latest")
+        if campaign.times():
+            self.found(self.backups, "latest")
         self.reload_standby_if_refused()
         self.rotate()
 

@@ -103,14 +103,14 @@ backup:
   # With a URL such as s3://bucket/shop, backups go to URL/backups instead of a volume.
   url: ""
   archive: false # the nodes archive their logs to URL/archive; a change restarts them one by one
-  # Access to the bucket. The nodes get it only with `archive`.
+  # Access to the bucket. The nodes get it only with `archive` or `settings.restore_from`.
   credentialsSecret: "" # its keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
   serviceAccountAnnotations: {} # such as eks.amazonaws.com/role-arn
   env: {} # variables that are not secret, such as AWS_REGION and AWS_ENDPOINT_URL
 
   # The public keys (age1...) for which backups and the archive are encrypted.
   recipients: []
-  identitySecret: "" # has a private key, for incremental backups and restores; the nodes never get it
+  identitySecret: "" # has a private key, for incremental backups and restores; nodes get it only to restore
   identityKey: identity
 
   # The volume that is used without a URL.

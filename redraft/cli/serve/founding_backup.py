@@ -74,6 +74,7 @@ def load_backup(
                 raise BackupError(f"The node can't restore {config.restore_from}. {reason}") from None
             storage.close()
             end_load(directory, loaded)
+    log.info("restored this node's %s as of %s", counted(loaded.keys, "key"), loaded.label)
     return loaded.label
 
 
@@ -101,12 +102,12 @@ class _Load:
         with reader.open_at(location_of(str(config.restore_from)), to_ms) as state:
             settings = {} if config.restore_data_only else restored_settings(state)
             acl = None if config.restore_data_only else _merged(state.topology.acl, users)
-            self._fill(state, config.changed(**settings))
+            count = self._fill(state, config.changed(**settings))
             # Founders may see different files in an archive, and then stop at different entries.
             positions = state.positions() if config.restore_archive else {}
             facts = _hash(NEWEST, state.manifest.checksum, sorted(positions.items()), acl, settings)
             label = f"{show_time(state.unix_ms)} ({facts[:LABEL_DIGITS]})"
-            return Loaded(source, label, acl, settings, state.stored_definitions())
+            return Loaded(source, label, count, acl, settings, state.stored_definitions())
 
     def _reader(self, work_directory: Path) -> BackupReader:
         config = self._config
@@ -119,8 +120,8 @@ class _Load:
             log.warning,
         )
 
-    def _fill(self, backup: BackupState, config: Config) -> None:
-        """Load and save the states.  `config` has the settings with which the cluster will run."""
+    def _fill(self, backup: BackupState, config: Config) -> int:
+        """Load and save the states, and return their number of keys.  `config` has the restored settings."""
         with ExitStack() as stack:
             states, by_slot = [], dict[int, FirstState]()
             for group in self._groups:
@@ -137,7 +138,7 @@ class _Load:
             for state in states:
                 trio.from_thread.check_cancelled()
                 state.save(self._directory, backup.unix_ms)
-        log.info("restored this node's %s as of %s", counted(count, "key"), show_time(backup.unix_ms))
+        return count
 
 
 def _check_fits(states: Sequence[FirstState], config: Config) -> None:

@@ -70,6 +70,7 @@ class Loaded(msgspec.Struct, frozen=True):
     """A hash of the settings that chose the backup and the groups.  A start with others loads again."""
     label: str
     """The time of the data, and a hash of all that determines the states."""
+    keys: int
     acl: AclRecord | None
     settings: dict[str, str]
     stored: list[Chunk]

@@ -9,6 +9,7 @@ Invariants:
 - No founder abandons a cluster of which a member survives.
 - A node id belongs to one directory for ever, so no id returns with an empty log.
 - A member is replaced only if its directory is gone.
+- The founders of a restored cluster have all loaded the same backup, each for its own groups.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from redraft.node.transport.handshake import (
 from redraft.node.transport.peers import INTRODUCE_AGAIN_S, Peers
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import decode_requests
+from redraft.topology.cluster_map import Group
 from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Forget, Join, Refused, Remove, Settled, apply, decode_command
 
@@ -70,6 +72,7 @@ class Disk(DataDirectory):
         self.rivals: set[Disk] = set()
         """Members whose address it was given before anybody could have found them to be new."""
         self.older_members: set[Disk] = set()
+        self.loaded: tuple[str, list[Group]] | None = None
 
     def save(self, identity: Identity) -> None:
         before, self.identity = self.identity, identity
@@ -107,12 +110,13 @@ class Process:
             groups=2,
             replication_factor=3,
             auto_join=True,
+            restores=bool(world.backups),
         )
         self.admit = JoinHandler(self._submit, self.bootstrap, cast("Peers", self), lambda: None)
 
     async def run(self) -> None:
         with self.scope:
-            await find_cluster(self.bootstrap, cast("Peers", self), None)
+            await find_cluster(self.bootstrap, cast("Peers", self), None, self._load)
             while True:  # as `Peers.keep_linked` does
                 self.bootstrap.known_members.update(self.world.topologies[self.disk.identity.cluster_id])
                 linked = {self.disk.identity.member_id, *self.links}
@@ -121,6 +125,14 @@ class Process:
                         with suppress(OSError, PeerRefusedError):
                             await self._handshake(member.host, self.world.rng.choice(_CALLS))
                 await trio.sleep(INTRODUCE_AGAIN_S)
+
+    async def _load(self, groups: list[Group]) -> str:
+        if self.disk.identity.cluster_id:
+            raise ViolationError("a node overwrites the states with which it has promised")
+        self.disk.loaded, label = None, self.world.rng.choice(self.world.backups)
+        await trio.sleep(self.world.rng.uniform(0, 2))
+        self.disk.loaded = label, groups
+        return label
 
     @property
     def links(self) -> set[int]:
@@ -223,6 +235,8 @@ class World:
         self.loss = self.rng.choice((0.0, 0.05, 0.2))
         self.running: dict[int, Process] = {}
         self.cut: set[int] = set()
+        self.backups: list[str] = []
+        """The labels of which each load finds one, or nothing if the nodes don't restore."""
         self.topologies: dict[str, Topology] = {}
         self.owners: dict[tuple[str, int], Disk] = {}
         self.abandoned: set[str] = set()
@@ -231,6 +245,7 @@ class World:
         self.disks = [Disk(self._saved) for _ in ADDRESSES]
         self._all_disks = list(self.disks)
         self._nursery = nursery
+        self._labels: dict[str, str] = {}
 
     def reaches(self, one: Process, other: Process) -> bool:
         return other.is_running and (one.number in self.cut) == (other.number in self.cut)
@@ -283,8 +298,21 @@ class World:
                 self.topologies[identity.cluster_id] = initial_cluster_of(identity).topology
             if self.owners.setdefault((identity.cluster_id, identity.member_id), disk) is not disk:
                 raise ViolationError(f"node {identity.member_id} has returned with another directory")
+            if self.backups and any(each.hex_id == identity.hex_id for each in identity.members):
+                self._check_loaded(disk)
         if self.abandoned.intersection(each.identity.cluster_id for each in self.members):
             raise ViolationError("a cluster was abandoned of which a member survives")
+
+    def _check_loaded(self, founder: Disk) -> None:
+        identity = founder.identity
+        groups = initial_cluster_of(identity).topology.groups
+        label, loaded = founder.loaded or ("", [])
+        if [(each.slots, each.voters) for each in loaded] != [
+            (each.slots, each.voters) for each in groups if identity.member_id in each.voters
+        ]:
+            raise ViolationError("a founder has loaded other groups")
+        if not label or self._labels.setdefault(identity.cluster_id, label) != label:
+            raise ViolationError("the founders have loaded different data")
 
     def _check_new_cluster(self, identity: Identity) -> None:
         hex_ids = {each.hex_id for each in identity.members}

@@ -155,6 +155,25 @@ def test_nodes_end_up_in_one_cluster_whatever_happens_to_them(trouble: Story, se
     play(story, seed)
 
 
+async def faults_of_a_restore(world: World) -> None:
+    """Now and then, a node finds a newer backup than the others."""
+    world.backups = ["monday"] * 4 + ["tuesday"]
+    await world.rng.choice([faults, faults_among_promises])(world)
+    world.backups = ["monday"]
+
+
+@pytest.mark.slow
+@checks(cluster_rules.FOUNDERS_RESTORE_THE_SAME_DATA)
+@pytest.mark.parametrize("seed", seeds(4, 300))
+def test_founders_restore_the_same_data_whatever_happens_to_them(seed: int) -> None:
+    test_nodes_end_up_in_one_cluster_whatever_happens_to_them(faults_of_a_restore, seed)
+
+
+def ignore_labels(monkeypatch: pytest.MonkeyPatch) -> None:
+    loaded = Stages.loaded
+    monkeypatch.setattr(Stages, "loaded", lambda it, _label: loaded(it, "any"))
+
+
 def forget_unlisted_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Stages, "unlisted", [])
 
@@ -169,6 +188,7 @@ def abandon_without_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         (abandon_without_the_others, faults_among_promises, "was abandoned"),
         (forget_unlisted_nodes, faults_of_the_first_nodes, "a second cluster"),
+        (ignore_labels, faults_of_a_restore, "different data"),
     ],
 )
 def test_search_finds_a_rule_that_is_left_out(

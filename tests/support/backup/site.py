@@ -19,7 +19,7 @@ from redraft.tools.backup.replication_stream import open_stream
 from redraft.tools.backup.state import open_backup
 from redraft.tools.client import Client, Endpoint, UnavailableError
 from tests.support.server.served_cluster import ServedCluster
-from tests.support.transfer.loaded import loaded
+from tests.support.transfer.loaded import founded, loaded
 
 BALANCER = 0
 """In place of a node's number: an address that leads to each node in turn."""
@@ -95,7 +95,7 @@ class Site(ServedCluster):
                 replay.advance(to_ms)
                 replay.settle()
             records = list(state.records())
-            assert loaded(state.loadable()) == sorted(records)
+            assert loaded(state.loadable()) == founded(state) == sorted(records)
         strings = {each.key.decode(): PayloadReader(each.payload[1:]).string().decode() for each in records}
         assert len(strings) == len(records)
         return strings

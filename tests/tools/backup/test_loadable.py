@@ -7,8 +7,12 @@ import random
 import pytest
 
 from redraft.accel.native import NATIVE
+from redraft.accel.scan import key_slot
+from redraft.base.databases import STANDBY_KEY
+from redraft.commands.strings.uploads import upload_name
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.tools.backup import state, stored_keys
+from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.state import open_backup
 from redraft.tools.client import TransferError
 from redraft.tools.transfer import rehearsal
@@ -16,7 +20,7 @@ from redraft.tools.transfer.loader import commands_in, is_lazy, pipelines
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal
 from redraft.topology.slots import SLOTS
 from tests.support import campaign
-from tests.support.transfer.loaded import empty_group, loaded
+from tests.support.transfer.loaded import empty_group, founded, loaded
 
 KEYS = 300
 SCRIPT = "return redis.call('APPEND', KEYS[1], redis.call('GET', KEYS[2]) or '')"
@@ -72,7 +76,41 @@ def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed):
     monkeypatch.setattr(Keyspace, "load", lambda *of: (unpacked.extend(of[2]), load(*of)))
     with open_backup(site.backup_dir) as opened:
         assert loaded(opened.loadable()) == expected
-    assert seed % 2 or NATIVE is None or 20 < len(unpacked) < KEYS // 2
+        assert seed % 2 or NATIVE is None or 20 < len(unpacked) < KEYS // 2
+        assert founded(opened) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_large", [False, True])
+def test_first_states_have_whole_collections_in_unix_time_and_no_hidden_keys(site, monkeypatch, is_large):
+    client, writes = site.client(), [("SADD", "used", "more"), ("RENAME", "renamed", "{renamed}2")]
+    for key in ("used", "unused", "renamed"):
+        client.call("SADD", key, *(f"{at:0100}" for at in range(300)))
+        client.call("PEXPIRE", key, 10**7)
+    client.call("HSETEX", "fields", "PX", 10**7, "FIELDS", 1, "a", 1)
+    client.call("XGROUP", "CREATE", "empty", "g", 0, "MKSTREAM")
+    for replica in (each for node in site.cluster.nodes.values() for each in node.replicas.values()):
+        if key_slot(STANDBY_KEY) in replica.applier.keyspace.slots:
+            group = GroupReplay(replica.applier)
+            group.execute([b"SET", STANDBY_KEY, b"position"])
+            group.execute(
+                [b"REDRAFT", b"UPLOAD", b"%d" % key_slot(STANDBY_KEY), upload_name(1, 1, 1), b"0", b"x"]
+            )
+            assert replica.applier.keyspace.engine.slot_size(key_slot(STANDBY_KEY)) == 2
+        replica.applier.clock_offset_ms = 5000
+
+    def write(_node, words):
+        while words[0] == "BACKUP-INSTANT" and writes:
+            client.call(*writes.pop())
+
+    site.before_call = write
+    site.back_up()
+    with open_backup(site.backup_dir) as opened:
+        expected = sorted(opened.records())
+    monkeypatch.setattr(state, "MEMORY_BYTES_MAX", 0 if is_large else state.MEMORY_BYTES_MAX)
+    with open_backup(site.backup_dir) as opened:
+        assert founded(opened) == expected
+    assert len(expected) == 5
 
 
 @pytest.mark.slow

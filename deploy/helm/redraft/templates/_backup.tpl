@@ -1,10 +1,11 @@
 {{/* These templates take the value `backup`. After `--reuse-values` from chart 0.3, it lacks the newer keys. */}}
 
+{{/* `restores` is added to the value. It is set if the nodes start from a backup. */}}
 {{- define "redraft.checkBackup" -}}
 {{- if and .archive (not (and .enabled .url)) }}
 {{- fail "backup.archive needs backup.enabled and backup.url." }}
 {{- end }}
-{{- if and (or .credentialsSecret .serviceAccountAnnotations) (not .url) }}
+{{- if and (or .credentialsSecret .serviceAccountAnnotations) (not (or .url .restores)) }}
 {{- fail "backup.credentialsSecret and backup.serviceAccountAnnotations need backup.url." }}
 {{- end }}
 {{- /* A pattern in the schema would print the value, which may be a private key. */}}
@@ -13,7 +14,7 @@
 {{- fail "backup.recipients takes public keys, which have 62 characters and begin with age1." }}
 {{- end }}
 {{- end }}
-{{- if and .identitySecret (not .recipients) }}
+{{- if and .identitySecret (not (or .recipients (and .restores (not .enabled)))) }}
 {{- fail "backup.identitySecret encrypts nothing: set backup.recipients too." }}
 {{- end }}
 {{- if and .recipients .fullEvery (not .identitySecret) }}
@@ -23,6 +24,13 @@
 
 {{- define "redraft.archiveUrl" -}}
 {{ .url | default "" | trimSuffix "/" }}/archive
+{{- end }}
+
+{{- define "redraft.identityVolume" -}}
+- name: identity
+  secret:
+    secretName: {{ quote .identitySecret }}
+    items: [{key: {{ .identityKey | default "identity" | quote }}, path: identity}]
 {{- end }}
 
 {{/* This ends a container's list `env` with the variables for the bucket, and adds `envFrom`. */}}

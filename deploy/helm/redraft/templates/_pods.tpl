@@ -91,11 +91,8 @@ containers:
       {{- end }}
 volumes:
   {{- include "redraft.volumes" .root | nindent 2 }}
-  {{- with $backup.identitySecret }}
-  - name: identity
-    secret:
-      secretName: {{ quote . }}
-      items: [{key: {{ $backup.identityKey | default "identity" | quote }}, path: identity}]
+  {{- if $backup.identitySecret }}
+  {{- include "redraft.identityVolume" $backup | nindent 2 }}
   {{- end }}
   {{- if .claim }}
   - {name: backups, persistentVolumeClaim: {claimName: {{ .claim | quote }}}}

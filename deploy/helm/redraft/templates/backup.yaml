@@ -1,5 +1,5 @@
 {{- with .Values.backup }}
-{{- include "redraft.checkBackup" . }}
+{{- include "redraft.checkBackup" (merge (dict "restores" $.Values.settings.restore_from) .) }}
 {{- if .enabled }}
 {{- $makesClaim := not (or .url .existingClaim) }}
 {{- $claim := ternary (printf "%s-backups" (include "redraft.name" $)) .existingClaim $makesClaim }}

@@ -1,6 +1,7 @@
 {{- include "redraft.checkTlsIsUnchanged" . }}
 {{- $name := include "redraft.name" . }}
 {{- $selector := include "redraft.nodeSelector" . | fromYaml }}
+{{- $decrypts := and .Values.settings.restore_from .Values.backup.identitySecret }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -84,10 +85,13 @@ spec:
             - {name: REDRAFT_TLS_KEY_FILE, value: /etc/redraft/tls/tls.key}
             - {name: REDRAFT_TLS_CA_CERT_FILE, value: /etc/redraft/tls/ca.crt}
             {{- end }}
+            {{- if $decrypts }}
+            - {name: REDRAFT_RESTORE_IDENTITY, value: /etc/redraft/identity/identity}
+            {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          {{- if .Values.backup.archive }}
+          {{- if or .Values.backup.archive .Values.settings.restore_from }}
           {{- include "redraft.bucketEnv" .Values.backup | indent 10 }}
           {{- end }}
           ports:
@@ -122,6 +126,9 @@ spec:
             - {name: settings, mountPath: /etc/redraft/settings, readOnly: true}
             - {name: cluster, mountPath: /etc/redraft/cluster, readOnly: true}
             {{- include "redraft.mounts" . | nindent 12 }}
+            {{- if $decrypts }}
+            - {name: identity, mountPath: /etc/redraft/identity, readOnly: true}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -138,6 +145,9 @@ spec:
               - {key: {{ quote . }}, path: other-secret}
               {{- end }}
         {{- include "redraft.volumes" . | nindent 8 }}
+        {{- if $decrypts }}
+        {{- include "redraft.identityVolume" .Values.backup | nindent 8 }}
+        {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
