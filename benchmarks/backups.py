@@ -1,8 +1,9 @@
 """`python -m benchmarks.backups`: backup and restore with a folder and with buckets, and import.
 
 One node holds values that can't be compressed, and a local SeaweedFS serves the bucket.  Each round backs the
-node up to every destination, in rotating order, and restores each backup into a new node.  It also imports
-an RDB file with the same keys, which are in no order of slots, as in a file from Redis.
+node up to every destination, in rotating order, and restores each backup into a running node.  New clusters
+then start from it, for which the CPU time and memory are those of the busiest node.  It also imports an RDB
+file with the same keys, which are in no order of slots, as in a file from Redis.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,7 +27,7 @@ from rich.table import Table
 from benchmarks import machine
 from benchmarks.compare import numbers
 from benchmarks.fill import Data, key, noise
-from benchmarks.large_data import wait_until_idle
+from benchmarks.large_data import LATE_S, cpu_s, wait_until_idle
 from benchmarks.load import HOST, LoadError
 from benchmarks.results import write_json
 from benchmarks.standby import measure_standby
@@ -36,6 +38,7 @@ from redraft.storage.archive.locations import delete_files, location_of
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.values import have_same_value
+from tests.support.backup.founding import founders
 from tests.support.cluster.harness import ROOT, Cluster, connect
 from tests.support.object_store import SeaweedFS
 
@@ -86,6 +89,21 @@ def new_node(parent: Path, engine: str) -> Iterator[Cluster]:
         yield cluster
 
 
+def start_from(parent: Path, backup: str, nodes: int, flags: list[str], data: Keys) -> Cost:
+    """Start a new cluster from a backup, and wait until every node serves all groups."""
+    with tempfile.TemporaryDirectory(dir=parent) as directory, ExitStack() as stack:
+        cluster, began = founders(Path(directory), backup, *flags, size=nodes), time.monotonic()
+        stack.callback(cluster.discard)
+        for node in cluster.nodes:
+            node.process.start()
+        cluster.wait_ready(timeout_s=LATE_S)
+        seconds, processes = time.monotonic() - began, [node.process for node in cluster.nodes]
+        peak_bytes = max(machine.peak_resident_bytes(each.pid) for each in processes)
+        cost = Cost(seconds, max(map(cpu_s, processes)), peak_bytes / 1e6)
+        check_keys(cluster, data)
+        return cost
+
+
 class Keys(Data):
     """Strings.  If they are mixed, every second key is a hash instead, and every third has an expiry time."""
 
@@ -112,7 +130,9 @@ def check_keys(cluster: Cluster, data: Keys) -> None:
                 raise LoadError("The loaded keys differ from the original ones.")
 
 
-def measure(parent: Path, store: SeaweedFS | None, data: Keys, engine: str, rounds: int) -> Costs:
+def measure(
+    parent: Path, store: SeaweedFS | None, data: Keys, engine: str, rounds: int, sizes: list[int]
+) -> Costs:
     """Measure every command.  The first import fills the node that is backed up."""
     destinations, rdb = DESTINATIONS if store else (FOLDER,), parent / "dump.rdb"
     with rdb.open("wb") as file:
@@ -136,6 +156,9 @@ def measure(parent: Path, store: SeaweedFS | None, data: Keys, engine: str, roun
                 with new_node(parent, engine) as target:
                     costs["restore", name].append(run_command(target, "restore", place, *decrypt))
                     check_keys(target, data)
+                flags = [f"--engine={engine}", *(each.replace("--", "--restore-", 1) for each in decrypt)]
+                for size in sizes:
+                    costs[f"new cluster of {size}", name].append(start_from(parent, place, size, flags, data))
                 delete_files(list(location_of(place).iterdir()))
     return costs
 
@@ -179,6 +202,7 @@ def table_of(rows: dict[str, dict[str, float]]) -> Table:
 @click.option("--mixed", is_flag=True, help="Make half the keys hashes, and give a third an expiry time.")
 @click.option("--folder-only", is_flag=True, help="Leave out the buckets, which need `weed`.")
 @click.option("--engine", default="rocksdb", show_default=True)
+@click.option("--nodes", default="1", show_default=True, callback=numbers, help="The new clusters' sizes.")
 @click.option("--rounds", type=click.IntRange(min=1), default=3, show_default=True)
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
 @click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
@@ -190,6 +214,7 @@ def main(
     mixed: bool,
     folder_only: bool,
     engine: str,
+    nodes: list[int],
     rounds: int,
     json_path: Path | None,
     parent: Path | None,
@@ -217,7 +242,8 @@ def main(
             location_of(store.new_url()).write_bytes(os.urandom(WARM_UP_BYTES))
         for each in megabytes:
             with console.status(f"{each} MB"):
-                costs = measure(Path(directory), store, data := Keys(each, size, mixed=mixed), engine, rounds)
+                data = Keys(each, size, mixed=mixed)
+                costs = measure(Path(directory), store, data, engine, rounds, nodes)
             for command, destination in sorted(costs, key=lambda row: row[0]):
                 name = f"{each} MB, {command}, {destination}"
                 rows[name] = figures_of(costs[command, destination], costs[command, FOLDER], data)

@@ -1,8 +1,8 @@
 """`python -m benchmarks.large_data`: one `rocksdb` node with far more data than memory, beside Kvrocks.
 
 The node is loaded with `benchmarks.dataset`, overwritten, killed, read, scanned, backed up and copied to a
-new replica.  A new node gets the backup, is compared with the dataset, and has half of its keys deleted.
-Meanwhile another client reads one key again and again.  Exits with 1 on any error or wrong reply.
+new replica.  A new node starts from the backup, is compared with the dataset, and has half of its keys
+deleted.  Meanwhile another client reads one key again and again.  Exits with 1 on any error or wrong reply.
 
 The full size takes hours.  With `--dir`, a run that failed or was interrupted continues after its last
 complete step, or in the middle of its load or its deletions.
@@ -197,11 +197,11 @@ class Server:
         with self.step("new replica", self._data.keys, is_probed=False):
             wait_until(has_all, timeout_s=LATE_S, what="a copy", poll_s=0.2, expected=(redis.RedisError,))
 
-    def run_tool(self, launcher: list[str], name: str, backup: Path) -> None:
-        """Back up or restore.  There is no other client, for whom a backup would slow down."""
-        command = [*launcher, sys.executable, "-m", "redraft", name, str(backup), f"--at={HOST}:{self._port}"]
-        with self.step(name, self._data.keys, is_probed=False):
-            subprocess.run(command, cwd=ROOT, check=True)
+    def back_up(self, launcher: list[str], backup: Path) -> None:
+        """Take a backup.  There is no other client, for whom it would slow down."""
+        command = [*launcher, sys.executable, "-m", "redraft", "backup", str(backup)]
+        with self.step("backup", self._data.keys, is_probed=False):
+            subprocess.run([*command, f"--at={HOST}:{self._port}"], cwd=ROOT, check=True)
 
 
 @contextmanager
@@ -237,7 +237,7 @@ def measure_loaded(directory: Path, data: Dataset, limits: MemoryLimits, rows: R
             server.use(lambda: expect("The keys after the restart", start(node), data.all_keys))
         if "scan" not in rows:
             server.scan()
-        server.run_tool(limits.launcher(), "backup", directory / "backup")
+        server.back_up(limits.launcher(), directory / "backup")
         if copies:
             with running(directory, 1, limits, "--join", f"{HOST}:{node.node.port}") as new:
                 start(new)
@@ -252,13 +252,15 @@ def measure_redraft(
     """Take the steps that `rows` lacks."""
     if "backup" not in rows:
         measure_loaded(directory, data, limits, rows, copies=copies)
-    with running(directory, 2, limits) as node:
+    with running(directory, 2, limits, "--restore-from", str(directory / "backup")) as node:
         server = Server(node.process, node.node.port, node.directory, data, rows)
-        if "restore" not in rows:
+        if "restore" in rows:
+            start(node)
+        else:
             shutil.rmtree(node.directory, ignore_errors=True)
-        start(node)
-        if "restore" not in rows:
-            server.run_tool(limits.launcher(), "restore", directory / "backup")
+            machine.drop_page_cache(directory / "backup")
+            with server.step("restore", data.keys, is_probed=False):
+                expect("The restored keys", start(node), data.all_keys)
         is_resumed = "compare every item" in rows
         if not is_resumed:
             server.compare()

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.semantics import NEWEST
-from tests.compatibility import contents
 from tests.compatibility.write_data_directories import (
     ARCHIVE,
     BACKUP,
@@ -20,6 +19,7 @@ from tests.compatibility.write_data_directories import (
     WITH_BACKUP,
     node_command,
 )
+from tests.support import contents
 from tests.support.backup.founding import founders
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.digests import groups, wait_for_digests

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from redraft.commands.semantics import NEWEST
-from tests.compatibility import contents, release
+from tests.compatibility import release
 from tests.compatibility.mixed_cluster import INSTALLED, SENT, MixedCluster
+from tests.support import contents
 from tests.support.cluster.digests import wait_for_equal_counts
 from tests.support.cluster.harness import Node
 from tests.support.cluster.parameters import SEED, report

@@ -17,7 +17,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.compatibility import contents, release
+from tests.compatibility import release
+from tests.support import contents
 from tests.support.cluster.digests import groups, make_digests
 from tests.support.cluster.harness import Cluster, Command
 from tests.support.cluster.ports import HOST, PEER_DISTANCE

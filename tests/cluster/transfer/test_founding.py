@@ -11,7 +11,7 @@ import redis
 
 from redraft.cli.main import run
 from redraft.node.startup.data_directory import cluster_of
-from tests.compatibility import contents
+from tests.support import contents
 from tests.support.backup.founding import founders, refusal, wait_for_line
 from tests.support.backup.past_states import now_ms, time_after
 from tests.support.cluster.harness import Cluster
