@@ -453,7 +453,7 @@ def restore_command(
     with Client(endpoint) as client:
         if not flush:
             check_is_empty(client)
-    with reader.open_at(directory, to_ms) as state:
+    with reader.open_at(reader.find(directory, to_ms), to_ms) as state:
         count = restore(state, endpoint, flushes=flush, with_configuration=not data_only, reporter=_REPORTER)
         click.echo(f"Restored {counted(count, 'key')} as of {show_time(state.unix_ms)}.")
         if state.topology.acl.version and not data_only:

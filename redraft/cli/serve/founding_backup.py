@@ -11,7 +11,6 @@ import logging
 import re
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, nullcontext
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -19,7 +18,7 @@ import trio
 
 from redraft import __version__
 from redraft.base.configuration.config import Config
-from redraft.base.errors import RedraftError
+from redraft.base.errors import OutdatedError, RedraftError
 from redraft.base.plurals import counted
 from redraft.base.progress import ProgressLog
 from redraft.base.units import format_size, parse_unix_ms
@@ -28,12 +27,12 @@ from redraft.node.control.acl_file import Users
 from redraft.node.control.cluster_users import is_open
 from redraft.node.hosting.first_states import FirstState, Loaded, begin_load, end_load, read_loaded
 from redraft.node.hosting.replica_storage import ReplicaStorage
-from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.data_directory import FIRST_STATES, DataDirectory
 from redraft.raft.configuration import Configuration
 from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.locations import location_of
 from redraft.storage.snapshot.worker import Worker
-from redraft.tools.backup.manifest import BackupError, show_time
+from redraft.tools.backup.manifest import BackupError, read_manifest, show_time
 from redraft.tools.backup.restore import restored_settings
 from redraft.tools.backup.restore_point import BackupReader, file_errors
 from redraft.tools.backup.state import BackupState
@@ -59,21 +58,18 @@ def load_backup(
 
     `users` are those in the node's settings.  Raises RedraftError.
     """
-    chosen = (config.restore_from, config.restore_archive, config.restore_to, config.restore_data_only)
-    source = _hash(__version__, repr(chosen), config.engine, groups, users)
     with (
         file_errors(directory.path),
         closing(Worker(threaded=False)) as worker,
         closing(open_storage(worker)) as storage,
     ):
-        if (loaded := read_loaded(directory)) is None or loaded.source != source:
-            try:
-                loaded = _Load(config, directory, storage, groups).run(source, users)
-            except RedraftError as error:
-                reason = _OPTION.sub(r"--restore-\1", str(error)).replace("--work-dir", "--engine rocksdb")
-                raise BackupError(f"The node can't restore {config.restore_from}. {reason}") from None
-            storage.close()
-            end_load(directory, loaded)
+        try:
+            loaded = _Load(config, directory, storage, groups).run(users)
+        except RedraftError as error:
+            reason = _OPTION.sub(r"--restore-\1", str(error)).replace("--work-dir", "--engine rocksdb")
+            raise BackupError(f"The node can't restore {config.restore_from}. {reason}") from None
+        storage.close()
+        end_load(directory, loaded)
     log.info("restored this node's %s as of %s", counted(loaded.keys, "key"), loaded.label)
     return loaded.label
 
@@ -94,12 +90,19 @@ class _Load:
     ) -> None:
         self._config, self._directory, self._storage, self._groups = config, directory, storage, groups
 
-    def run(self, source: str, users: Users | None) -> Loaded:
-        config = self._config
-        log.info("restoring %s of %s", counted(len(self._groups), "group"), config.restore_from)
-        reader = self._reader(begin_load(self._directory))
+    def run(self, users: Users | None) -> Loaded:
+        config, reader = self._config, self._reader()
         to_ms = parse_unix_ms(config.restore_to) if config.restore_to else None
-        with reader.open_at(location_of(str(config.restore_from)), to_ms) as state:
+        backup = reader.find(location_of(str(config.restore_from)), to_ms)
+        chosen = (read_manifest(backup).checksum, config.restore_archive, to_ms, config.restore_data_only)
+        source = _hash(__version__, chosen, config.engine, self._groups, users)
+        if (loaded := read_loaded(self._directory)) is not None and loaded.source == source:
+            return loaded
+        log.info("restoring %s of %s", counted(len(self._groups), "group"), backup)
+        begin_load(self._directory)
+        with reader.open_at(backup, to_ms) as state:
+            if state.semantics > NEWEST:
+                raise OutdatedError("It has data of a newer release: use that release.")
             settings = {} if config.restore_data_only else restored_settings(state)
             acl = None if config.restore_data_only else _merged(state.topology.acl, users)
             count = self._fill(state, config.changed(**settings))
@@ -109,13 +112,13 @@ class _Load:
             label = f"{show_time(state.unix_ms)} ({facts[:LABEL_DIGITS]})"
             return Loaded(source, label, count, acl, settings, state.stored_definitions())
 
-    def _reader(self, work_directory: Path) -> BackupReader:
+    def _reader(self) -> BackupReader:
         config = self._config
         return BackupReader(
             [location_of(each) for each in config.restore_parents],
             [location_of(each) for each in config.restore_archive],
             Keys(identities=filter(None, [config.restore_identity])),
-            work_directory,
+            self._directory.path / FIRST_STATES,
             Reporter(log.info, lambda title, *amount: nullcontext(_Meter(f"restore: {title}", *amount))),
             log.warning,
         )
@@ -131,13 +134,13 @@ class _Load:
                 states.append(FirstState(applier, group.group_id, Configuration(group.voters)))
                 by_slot |= dict.fromkeys(group.initial_slots, states[-1])
             meter, count = _Meter("restore", backup.estimate_keys(by_slot.keys()), "keys"), 0
-            for chunk in backup.chunks(by_slot.keys()):
+            for chunk in backup.chunks(by_slot.keys(), lambda _read: meter.update(count)):
                 by_slot[chunk.slot].add(chunk)
                 meter.update(count := count + (0 if chunk.id else len(chunk.keys)))
                 _check_fits(states, config)
             for state in states:
-                trio.from_thread.check_cancelled()
-                state.save(self._directory, backup.unix_ms)
+                with file_errors(self._directory.path):
+                    state.save(self._directory, backup.unix_ms, trio.from_thread.check_cancelled)
         return count
 
 
@@ -146,10 +149,11 @@ def _check_fits(states: Sequence[FirstState], config: Config) -> None:
     database = max((number for each in states for number in each.keyspace.databases.keys), default=0)
     if database >= config.databases:
         raise BackupError(f"It uses database {database}, but --databases is {config.databases}: raise that.")
-    if config.engine == "hash" and 0 < config.maxmemory < sum(each.keyspace.stored_bytes for each in states):
+    is_limited = config.engine == "hash" or config.maxmemory_policy != "noeviction"
+    if is_limited and 0 < config.maxmemory < sum(each.keyspace.stored_bytes for each in states):
         raise BackupError(
             f"The node's share of the keys exceeds a maxmemory of {format_size(config.maxmemory)}: raise "
-            "that, add nodes, or use the engine rocksdb. A maxmemory from the backup applies unless you set "
+            "that, or add nodes. A maxmemory from the backup applies unless you set "
             "--restore-data-only."
         )
 

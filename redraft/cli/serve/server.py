@@ -141,7 +141,7 @@ def _configure(
 
 
 def _check_archive(config: Config) -> None:
-    """Reject an invalid archive URL or encryption key before it can appear in any output.
+    """Reject an invalid URL or encryption key before it can appear in any output.
 
     The object store is not contacted, because it may be down.
     """
@@ -150,6 +150,11 @@ def _check_archive(config: Config) -> None:
         Keys(config.archive_recipients)
     except ConfigError as error:
         raise ConfigError(f"Check archive_dir and archive_recipients. {error}") from None
+    try:
+        for place in (config.restore_from or "", *config.restore_archive, *config.restore_parents):
+            location_of(str(place))
+    except ConfigError as error:
+        raise ConfigError(f"Check the restore settings. {error}") from None
 
 
 def _print_ports(config: Config) -> None:

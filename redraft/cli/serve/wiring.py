@@ -147,10 +147,7 @@ async def _serve_as_one_node(
             load = partial(_load_backup, config, directory, users, heap)
             cluster = await _form_or_join(bootstrap, peers, config, stop, load)
             if cluster is not None:
-                with explaining_errors(directory.path):
-                    settle_load(directory, bootstrap, node_log)
-                if config.restore_from and not (directory.identity.restored or config.process):
-                    log.warning("restore_from is ignored, because this node's cluster existed without it")
+                _settle_load(config, directory, bootstrap, node_log)
                 check = await _check_cluster(
                     nursery, bootstrap, peers, (supervision.machine_config if supervision else None) or config
                 )
@@ -351,6 +348,20 @@ async def _load_backup(
     label = await trio.to_thread.run_sync(load_backup, config, directory, users, open_storage, groups)
     heap.trim()
     return label
+
+
+def _settle_load(
+    config: Config, directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteAheadLog
+) -> None:
+    with explaining_errors(directory.path):
+        is_founding = settle_load(directory, bootstrap, node_log)
+    if config.restore_from and not (is_founding or config.process):
+        label = directory.identity.restored
+        log.warning(
+            "restore_from is ignored, because this node's cluster already exists%s: a restore needs empty "
+            "data directories on all nodes",
+            f" and began with the data of {label}" if label else "",
+        )
 
 
 async def _check_cluster(

@@ -4,20 +4,21 @@ Each founder loads the slots of its own groups before it promises to form the cl
 first state is like a snapshot of entry FIRST_INDEX, and no log has the entries up to that one.  Every node
 that lacks the state therefore gets a snapshot, as if the log had been compacted.
 
-    DIR/restore/          exists from before the first file of a state is written until the node starts
-    DIR/restore/loaded    msgpack of `Loaded`; exists once all states are durable
+    DIR/first-states/          the temporary files of a load
+    DIR/first-states/loaded    msgpack of `Loaded`; exists once all states are durable
 
 Invariants:
 
 - All founders derive the same states, because they promise only if their `Loaded.label` is the same.
 - A founder's logs start after FIRST_INDEX before it opens a replica, so a lost state is never taken for an
   empty one.
-- A node that becomes a member in any other way deletes the states before it opens a replica.
+- A node that becomes a member in any other way deletes the states before it opens a replica.  Only
+  `Identity.has_first_states` permits that, never the presence of a file.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -32,7 +33,7 @@ from redraft.commands.semantics import NEWEST
 from redraft.node.hosting.engine_conversion import write_snapshot
 from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.bootstrap import Bootstrap
-from redraft.node.startup.data_directory import RESTORE, DataDirectory, remove_path
+from redraft.node.startup.data_directory import FIRST_STATES, DataDirectory, remove_path
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
@@ -99,8 +100,10 @@ class FirstState:
             if has_expiring_fields(record):
                 keyspace.databases.add_hash(slot, key, record, 1)
 
-    def save(self, directory: DataDirectory, unix_ms: int) -> None:
-        """Make the state durable as of a time, as a checkpoint or a snapshot.  Raises OSError."""
+    def save(
+        self, directory: DataDirectory, unix_ms: int, on_step: Callable[[], object] = lambda: None
+    ) -> None:
+        """Make the state durable as of a time.  Raises OSError, and whatever `on_step` does."""
         applier, entry = self._applier, (self._group, FIRST_TERM, self._configuration)
         applier.applied_index, applier.clock_ms, applier.semantics = FIRST_INDEX, unix_ms, NEWEST
         self.keyspace.engine.commit(FIRST_INDEX)
@@ -110,44 +113,49 @@ class FirstState:
             return
         with closing(Worker(threaded=False)) as worker:
             store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
-            write_snapshot(SnapshotBuilder(applier, *entry), self.keyspace.key_count, store)
+            write_snapshot(
+                SnapshotBuilder(applier, *entry), self.keyspace.key_count, store, lambda: bool(on_step())
+            )
 
 
 def read_loaded(directory: DataDirectory) -> Loaded | None:
     """Return the record of a complete load, or None if there is none."""
     try:
-        return msgspec.msgpack.decode((directory.path / RESTORE / LOADED).read_bytes(), type=Loaded)
+        return msgspec.msgpack.decode((directory.path / FIRST_STATES / LOADED).read_bytes(), type=Loaded)
     except (FileNotFoundError, msgspec.MsgspecError):
         return None
 
 
-def begin_load(directory: DataDirectory) -> Path:
-    """Delete what an earlier load has left, and return a folder for temporary files.  Raises OSError."""
+def begin_load(directory: DataDirectory) -> None:
+    """Delete what an earlier load has left, and create the folder for temporary files.  Raises OSError."""
     assert not directory.identity.cluster_id, "the states may be a member's"
-    (path := directory.path / RESTORE).mkdir(exist_ok=True)
+    directory.update(has_first_states=True)
+    (path := directory.path / FIRST_STATES).mkdir(exist_ok=True)
     fsync_path(directory.path)
     _empty([path, directory.snapshots_path, directory.engine_path])
-    return path
 
 
 def end_load(directory: DataDirectory, loaded: Loaded) -> None:
     """Record that all first states are durable.  Raises OSError."""
-    replace_file(directory.path / RESTORE / LOADED, msgspec.msgpack.encode(loaded))
+    replace_file(directory.path / FIRST_STATES / LOADED, msgspec.msgpack.encode(loaded))
 
 
-def settle_load(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteAheadLog) -> None:
-    """Start a new member's logs after its first states, or delete states that it has no use for.
+def settle_load(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteAheadLog) -> bool:
+    """Start a new member's logs after its first states and return True, or delete states that it can't use.
 
     Raises CorruptionError and OSError.
     """
-    path, is_used = directory.path / RESTORE, bootstrap.stages.is_founder and directory.identity.restored
+    if not directory.identity.has_first_states:
+        return False
+    path, is_used = directory.path / FIRST_STATES, bootstrap.stages.is_founder and directory.identity.restored
     if is_used and not node_log.group(TOPOLOGY_GROUP).last_index:
         _start_logs(directory, bootstrap, node_log)
+    if not is_used:
+        _empty([path, directory.snapshots_path, directory.engine_path])
     if path.exists():
-        if not is_used:
-            _empty([path, directory.snapshots_path, directory.engine_path])
         remove_path(path)
-        fsync_path(directory.path)
+    directory.update(has_first_states=False)
+    return bool(is_used)
 
 
 def _start_logs(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteAheadLog) -> None:
@@ -155,8 +163,8 @@ def _start_logs(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteA
     loaded, cluster = read_loaded(directory), bootstrap.initial_cluster
     if loaded is None or loaded.label != directory.identity.restored:
         raise CorruptionError(
-            f"{directory.path / RESTORE / LOADED} is missing or damaged: empty {directory.path}, and add the "
-            "node as a new one with --join, or start all nodes again in empty directories."
+            f"{directory.path / FIRST_STATES / LOADED} is missing or damaged: empty {directory.path}, and "
+            "add the node as a new one with --join, or start all nodes again in empty directories."
         )
     topology = replace(
         cluster.topology,

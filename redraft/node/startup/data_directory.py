@@ -14,7 +14,7 @@
     DIR/log/        the write-ahead log (`redraft.storage.wal`)
     DIR/snapshots/  the newest snapshot of each group (`redraft.storage.snapshot`)
     DIR/engine/     the stores of disk engines (`redraft.storage.engine`)
-    DIR/restore/    exists while a new node loads a backup (`redraft.node.hosting.first_states`)
+    DIR/first-states/  exists while a new node loads a backup (`redraft.node.hosting.first_states`)
     DIR/damaged/    the files of a damaged node, kept for inspection and never read
     DIR/former-ID/  the files of the previous node here, until the cluster confirms its removal
     DIR/processes/  the other processes of a machine (`machine_directory`)
@@ -66,7 +66,7 @@ topology.
 LOCK, IDENTITY, LOG, SNAPSHOTS = "lock", "identity", "log", "snapshots"
 ENGINE: Final = "engine"
 RESERVE: Final = "reserve"
-RESTORE: Final = "restore"
+FIRST_STATES: Final = "first-states"
 RESERVE_BYTES: Final = 1024 * 1024
 PEERS: Final = "peers"
 CLOCK: Final = "clock"
@@ -86,7 +86,7 @@ REPLACED: Final = (
     DUPLICATE,
 )
 """The files that are updated by writing NAME.new and renaming it."""
-OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, RESTORE, PROCESSES, WITNESS, *REPLACED)) | {
+OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, WITNESS, *REPLACED)) | {
     f"{name}.new" for name in REPLACED
 }
 DAMAGED: Final = "damaged"
@@ -94,7 +94,7 @@ DAMAGED: Final = "damaged"
 FORMER: Final = "former-"
 """The prefix of the folder to which `retire` moves a node's files.  The start of its hex id follows."""
 NODE_FILES: Final = (
-    *(LOG, SNAPSHOTS, ENGINE, EXPORT, RESTORE),
+    *(LOG, SNAPSHOTS, ENGINE, EXPORT, FIRST_STATES),
     *(PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, WITNESS),
 )
 """The files and folders that are moved away together with a node's identity."""
@@ -157,6 +157,7 @@ class Identity(msgspec.Struct, frozen=True):
     - `role` is the cluster's role, and is set only if the cluster has ever been a standby.
     - `promise_ms` is how long a leader's lease may rely on this node not voting after it has stopped.
     - `restored` is the label of the backup from which the cluster was founded, if any.
+    - `has_first_states` means that the node has begun to load a backup, and has never opened a replica.
 
     The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):
 
@@ -192,6 +193,7 @@ class Identity(msgspec.Struct, frozen=True):
     role: ClusterRole | msgspec.UnsetType = msgspec.UNSET
     promise_ms: int | msgspec.UnsetType = msgspec.UNSET
     restored: str = ""
+    has_first_states: bool = False
 
     @property
     def member_id(self) -> int:

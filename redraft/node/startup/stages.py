@@ -183,14 +183,16 @@ class Stages:
         if self._differing:
             return min(self._differing.values())
         others = {name: peer.restored for name, peer in self._seen.items() if peer.restored != self._loaded}
-        for name, label in sorted(others.items()):
-            if label:
-                return (
-                    f"this node has restored the data of {self._loaded}, but {name} that of {label}: start "
-                    "all nodes again with the same release, users and --restore-from, and the earlier time "
-                    "in --restore-to"
-                )
-        return f"waiting for {_names(others)} to restore the backup" if others else ""
+        if not (self._loaded and others):
+            return ""
+        name = max(others, key=others.__getitem__)
+        if not others[name]:
+            return f"waiting for {_names(others)} to restore the backup"
+        return (
+            f"this node has restored the data of {self._loaded}, but {name} that of {others[name]}: start "
+            "all nodes again with the same release, users and restore settings. If they have these, a backup "
+            "or an archive has grown meanwhile, so give the earlier time in --restore-to"
+        )
 
     @property
     def restored(self) -> str:
@@ -454,7 +456,7 @@ class Stages:
         before = self._identity
         assert before.stage != BootstrapStage.FORMED, "it may have voted"
         log.info("restarting the bootstrap: a node was emptied or given a different --cluster list")
-        fresh = new_identity(before.incarnation)
+        fresh = replace(new_identity(before.incarnation), has_first_states=before.has_first_states)
         self._directory.save(replace(fresh, abandoned=cluster_id, has_waited=True, awaited=before.awaited))
         self._seen, self._promised, self._withdrawn, self._gone = {}, set(), set(), set()
         self._remember_others()

@@ -31,16 +31,22 @@ class BackupReader(NamedTuple):
 
     @contextmanager
     def open_at(self, directory: Location, to_ms: int | None) -> Iterator[BackupState]:
-        """Open a backup or the newest in a directory, and replay any archives to a time or to their end."""
-        with file_errors(directory):
-            if not is_backup(directory):
-                directory = self.choose(Catalog(directory), to_ms)
-            elif to_ms is not None and not self.archives:
-                raise BackupError("With a single backup, --to and --archive must be used together.")
+        """Open a backup, and replay any archives to a time or to their end."""
         with file_errors(directory), open_backup(self.chain(directory), self.work_directory) as state:
             if self.archives:
+                with self.reporter.phase("unpack", state.key_count, "keys") as meter:
+                    state.load_all(meter.update)
                 self.replay(state, self.open_archive(state, to_ms), to_ms)
             yield state
+
+    def find(self, directory: Location, to_ms: int | None) -> Location:
+        """Return a backup itself, or the right one in a directory of backups."""
+        with file_errors(directory):
+            if not is_backup(directory):
+                return self.choose(Catalog(directory), to_ms)
+        if to_ms is not None and not self.archives:
+            raise BackupError("With a single backup, --to and --archive must be used together.")
+        return directory
 
     def choose(self, catalog: Catalog, to_ms: int | None) -> Location:
         """Return the newest backup that is not after a time."""

@@ -8,7 +8,7 @@ only the keys that need an engine.
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Set
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import chain
@@ -83,6 +83,9 @@ class SavedGroups(msgspec.Struct):
 class BackupState:
     """The cluster's state at the time of a backup, which callers may advance by replaying later entries."""
 
+    _keys_read = 0
+    _on_read: Callable[[int], None] | None = None
+
     def __init__(self, backup: Chain, work_directory: Path | None, stack: ExitStack) -> None:
         """Open the backup.  Its storage engines stay open until `stack` is closed."""
         self.manifest = manifest = backup.manifest
@@ -96,15 +99,17 @@ class BackupState:
         self._group_count = len(self._extents)
         self._is_small = sum(each.memory_bytes for each in self._extents.values()) <= MEMORY_BYTES_MAX
         if self._is_small:
-            self._load_all()
+            self.load_all()
 
     @property
     def groups(self) -> dict[int, GroupReplay]:
         """All groups by ID, including the topology group.  Accessing this loads them all."""
-        self._load_all()
+        self.load_all()
         return self._groups
 
-    def _load_all(self) -> None:
+    def load_all(self, on_read: Callable[[int], None] | None = None) -> None:
+        """Unpack all groups.  `on_read` often receives the number of keys read so far."""
+        self._on_read = on_read
         records, self._unloaded = self._unloaded, []
         for record in records:
             if record.group_id in self.manifest.indexes:
@@ -116,13 +121,20 @@ class BackupState:
                 self.add_group(record)
 
     def _load(self, replay: GroupReplay, group: int) -> None:
-        replay.load(self._backup.items(group))
+        replay.load(self._watched(self._backup.items(group)))
         self._apply_log(replay, group)
 
     def _log(self, group: int) -> Iterator[Entry]:
         for path in read_ahead(self._backup.files(group, "log")):
             for frame in frames_of(path, keys=self._backup.keys):
-                yield from decode_entries(frame)
+                yield from self._watched(decode_entries(frame))
+
+    def _watched(self, items: Iterable[T]) -> Iterator[T]:
+        for item in items:
+            if self._on_read is not None:
+                self._keys_read += len(item.keys) if isinstance(item, Chunk) and not item.id else 0
+                self._on_read(self._keys_read)
+            yield item
 
     def _apply_log(self, replay: GroupReplay, group: int) -> None:
         replay.follow(self._log(group))
@@ -208,6 +220,11 @@ class BackupState:
         """The cluster's metadata: groups, users and settings."""
         return self._topology.topology
 
+    @property
+    def semantics(self) -> int:
+        """The semantics version that the cluster used."""
+        return self._topology.semantics
+
     def slots_by_group(self) -> dict[int, set[int]] | None:
         """Return the slots owned by each group, or None unless every slot has exactly one owner.
 
@@ -243,8 +260,12 @@ class BackupState:
         unpack = partial(self._unpack_sparsely, set(range(SLOTS)), encode)
         return self._keys(unpack, partial(GroupReplay.loadable, unix_ms=self.unix_ms))
 
-    def chunks(self, slots: Set[int]) -> Iterator[Chunk]:
-        """Yield the stored keys of some slots and their members, with expiry times in Unix time."""
+    def chunks(self, slots: Set[int], on_read: Callable[[int], None] | None = None) -> Iterator[Chunk]:
+        """Yield the stored keys of some slots and their members, with expiry times in Unix time.
+
+        `on_read` is called as in `load_all`, also while a group is unpacked and nothing is yielded.
+        """
+        self._on_read = on_read
 
         def convert(_replay: GroupReplay, chunk: Chunk, footprint: LogFootprint) -> list[Chunk]:
             return [in_unix_time(chunk, footprint.clock_offset_ms)]
@@ -269,10 +290,14 @@ class BackupState:
         group: int,
     ) -> Iterator[T]:
         """Load the keys that a group's log uses, and convert the others that are in `slots`."""
-        replay.load(self._backup.items(group, ()))
+
+        def chunks(wanted: Container[int]) -> Iterator[Chunk]:
+            return self._watched(self._backup.chunks(group, wanted))
+
+        replay.load(self._watched(self._backup.items(group, ())))
         if self.manifest.salt:  # A backup in format 1 can only be read whole.
             footprint = LogFootprint(replay.applier, self._log(group))
-            for chunk in replay.load_used(partial(self._backup.chunks, group), footprint, slots):
+            for chunk in replay.load_used(chunks, footprint, slots):
                 yield from convert(replay, chunk, footprint)
 
     def key_finder(self) -> Callable[[int, bytes], bool]:

@@ -35,6 +35,27 @@ original = getattr(owner, name)
 setattr(owner, name, lambda *given: (original(*given), stop()))
 main()
 """
+READS_FOR_EVER = """
+import itertools, logging
+from redraft.cli.main import main
+from redraft.tools.backup import chain, state
+
+def chunks(self, group, slots):
+    if group and slots:
+        logging.getLogger("redraft.node").info("reading")
+        return itertools.repeat(chain.Chunk(0, [], []))
+    return original(self, group, slots)
+
+original, chain.Chain.chunks, state.MEMORY_BYTES_MAX = chain.Chain.chunks, chunks, 0
+main()
+"""
+AS_AN_OLDER_RELEASE = """
+from redraft.cli.main import main
+from redraft.cli.serve import founding_backup
+
+founding_backup.NEWEST -= 1
+main()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -102,7 +123,7 @@ def test_nodes_of_all_engines_load_their_own_groups_and_go_on_as_any_cluster(old
             assert restarted.delete("later")
         check_data(cluster, first, old)
         done(cluster.admin(first, "digest"))
-        assert not any((node.directory / "restore").exists() for node in cluster.nodes)
+        assert not any((node.directory / "first-states").exists() for node in cluster.nodes)
     assert run(["backup", "verify", str(tmp_path / "again"), "--archive", str(tmp_path / "archive")]) == 0
 
 
@@ -177,11 +198,14 @@ def test_a_node_that_cannot_restore_exits_and_leaves_no_keys_for_a_later_start(o
         (("--restore-from", old[0] / "plain", "--restore-to", now_ms() // 1000), "and --restore-archive"),
         (("--restore-archive", tmp_path, "--restore-to", int(time.time()) + 99), "archive"),
         (("--restore-to", "yesterday"), "must be a time such as"),
+        (("--restore-archive", "s3://key:hidden@bucket", "--restore-to", "latest"), "must be s3://BUCKET"),
+        (("--engine=btree", "--maxmemory=10kb", "--maxmemory-policy=allkeys-lru"), "exceeds a maxmemory"),
         (("--databases", 3), "uses database 3"),
         (("--maxmemory", "10kb"), "exceeds a maxmemory of 10.2 kB"),
         (("--databases", 3, "--engine", "rocksdb"), "uses database 3"),
     ]:
         assert reason in refusal(founders(tmp_path, old[0], *flags, size=1))
+    assert "hidden" not in (tmp_path / "node-0.log").read_text()
     with (
         Cluster(tmp_path, size=1, settings={"REDRAFT_ENGINE": "rocksdb"}) as empty,
         empty.client(0) as client,
@@ -189,10 +213,31 @@ def test_a_node_that_cannot_restore_exits_and_leaves_no_keys_for_a_later_start(o
         assert not client.info("keyspace")
         client.set("mine", 1)
         empty.terminate(node := empty.nodes[0])
-        node.process.command += ["--restore-from", str(old[0])]
+        staged = shutil.copytree(old[0] / "plain", node.directory / "first-states")
+        node.process.command += ["--restore-from", str(staged)]
         empty.restart(node)
         assert client.keys() == [b"mine"]
         assert "restore_from is ignored" in node.process.tail()
+        assert (staged / "manifest.json").exists()
+
+
+def test_a_node_stops_while_it_reads_the_backup(old, tmp_path):
+    cluster = founders(tmp_path, old[0], size=1)
+    [node] = cluster.nodes
+    node.process.command[1:3] = ["-c", READS_FOR_EVER]
+    try:
+        node.process.start()
+        wait_for_line(node, "reading")
+        cluster.terminate(node)
+    finally:
+        cluster.discard()
+    assert not cluster_of(node.directory)
+
+
+def test_a_backup_of_a_later_release_is_refused(old, tmp_path):
+    cluster = founders(tmp_path, old[0], size=1)
+    cluster.nodes[0].process.command[1:3] = ["-c", AS_AN_OLDER_RELEASE]
+    assert "newer release" in refusal(cluster)
 
 
 def test_a_lost_first_state_is_not_taken_for_an_empty_one(old, tmp_path):
@@ -212,7 +257,7 @@ def test_an_emptied_node_and_further_processes_join_without_reading_the_backup(o
         shutil.rmtree(node.directory)
         cluster.restart(node)
         check_data(cluster, node, old)
-        assert "restore_from is ignored" not in node.process.log.read_text()
+        assert "already exists and began with the data of" in node.process.tail()
     with founders(tmp_path / "machine", old[0], "--processes", "2", size=1) as machine:
         wait_until(lambda: len(status(machine, machine.nodes[0])["nodes"]) == 2, timeout_s=60, what="a join")
         check_data(machine, 0, old)
