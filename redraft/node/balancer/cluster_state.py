@@ -64,7 +64,7 @@ class GroupFacts(msgspec.Struct, frozen=True):
 
     group_id: int
     leader: int
-    """The group's current leader, or 0 if none is known."""
+    """The group's current leader, or 0 if none is known.  The size and load are then estimates."""
     keys: float = 0.0
     bytes: float = 0.0
     requests: float = 0.0
@@ -254,7 +254,7 @@ class ClusterState:
         self.incoming_bytes: defaultdict[int, float] = defaultdict(float)
         self._room = {node: self._largest_replica(node) for node in self.facts.nodes}
         for record in self.groups:
-            if record.reconfiguring and (known := self.facts.groups.get(record.group_id)) is not None:
+            if record.reconfiguring and (known := self.facts.groups.get(record.group_id)) and known.leader:
                 self._count_transfers(record.group_id, known.configuration, record.voters)
         self.reconfiguring = {record.group_id for record in self.groups if record.reconfiguring}
         self.migrations_of: dict[int, list[MigrationRecord]] = {}
@@ -262,8 +262,13 @@ class ClusterState:
         for migration in self.facts.topology.migrations:
             for group in (migration.source, migration.target):
                 self.migrations_of.setdefault(group, []).append(migration)
-        self.changes = len(self.reconfiguring) + len(self.facts.topology.migrations)
+        migrations = self.facts.topology.migrations
+        self.changes = len(self.reconfiguring) + len(migrations)
         """The number of replica moves, migrations and splits in progress or in this plan."""
+        leaderless = {group for group, known in self.facts.groups.items() if not known.leader}
+        self._stuck = len(self.reconfiguring & leaderless) + sum(
+            not leaderless.isdisjoint((each.source, each.target)) for each in migrations
+        )
         self.changing_groups = {*self.reconfiguring, *self.migrations_of}
         self.changing_nodes: set[int] = set()
         """The nodes that host a group with a replica move, migration or split in progress."""
@@ -315,6 +320,11 @@ class ClusterState:
     def may_change(self) -> bool:
         """Whether the cluster-wide limit `changes_at_once` allows another change to start."""
         return not 0 < self.thresholds.changes_at_once <= self.changes
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether there is a change that is worth waiting for, because its groups have leaders."""
+        return self.changes > self._stuck
 
     @property
     def leader_changes_max(self) -> int:

@@ -72,9 +72,9 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     Moving data keeps nodes busy too, so no node counts as saturated during a change.
     """
     limits, busy, known = cluster.thresholds, cluster.busy, cluster.facts.groups
-    leaders = {known[each.group_id].leader for each in cluster.main_groups if each.group_id in known}
+    leaders = {known[each.group_id].leader for each in cluster.main_groups if each.group_id in known} - {0}
     node = max(sorted(leaders & busy.keys()), key=busy.__getitem__, default=0)
-    if demand is None or cluster.changes or len(cluster.may_lead) < 2 or not node:
+    if demand is None or cluster.is_changing or len(cluster.may_lead) < 2 or not node:
         return 0
     is_scattered = len(leaders) > 1
     costs_no_more = is_scattered or demand.script_share >= limits.spread_script_share

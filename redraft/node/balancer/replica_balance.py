@@ -170,7 +170,7 @@ def _next_move(
     """
     found = _first_move(cluster, *_sources_and_targets(cluster, alive), exhausted)
     # Try all pairs of nodes, because huge groups or small disks can skew the mean.
-    if found is None and cluster.is_large and not cluster.changes:
+    if found is None and cluster.is_large and not cluster.is_changing:
         return _first_move(cluster, alive, cluster.receivers(), set())
     return found
 
@@ -265,7 +265,7 @@ def spread_leaders(cluster: ClusterState) -> RuleResult:
     The rule waits for moves and splits in progress, because those can change the preferred leaders.
     """
     decisions: list[Decision] = []
-    if cluster.changes:
+    if cluster.is_changing:
         return RuleResult()
     limit = cluster.leader_changes_max
     while len(decisions) < limit:

@@ -114,7 +114,7 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
     node = min(idle, key=lambda node: (cluster.leads[node], node))
     lacks_group = not cluster.leads[node] and len(cluster.groups) < len(located)
     for record in _groups_above(cluster, 2 * limits.least_bytes) if lacks_group else ():
-        if cluster.changes:
+        if cluster.is_changing:
             return RuleResult(urgent=any(each.in_place for each in cluster.facts.topology.migrations))
         if cluster.facts.groups[record.group_id].steady_ms < limits.sized_after_ms:
             return RuleResult(urgent=True)
@@ -142,8 +142,11 @@ def _split_busiest(cluster: ClusterState) -> list[Decision]:
 
 
 def _groups_above(cluster: ClusterState, size: float) -> list[GroupRecord]:
-    """Return the groups that are known to have at least this many bytes, the largest first."""
-    found = sorted((-each.bytes, group) for group, each in cluster.facts.groups.items() if each.bytes >= size)
+    """Return the groups whose leaders report at least this many bytes, the largest first."""
+    known = cluster.facts.groups
+    found = sorted(
+        (-each.bytes, group) for group, each in known.items() if each.leader and each.bytes >= size
+    )
     return [cluster.by_id[group] for _size, group in found if group in cluster.by_id]
 
 
@@ -171,7 +174,7 @@ def merge(cluster: ClusterState) -> RuleResult:
     The cluster's initial groups are never merged away, nor is the last group of a primary.
     """
     facts, limits = cluster.facts, cluster.thresholds
-    if not facts.may_gather or cluster.changes or len(cluster.groups) <= len(facts.topology.nodes):
+    if not facts.may_gather or cluster.is_changing or len(cluster.groups) <= len(facts.topology.nodes):
         return RuleResult()
     size = split_size(cluster)
     small = (min(limits.least_bytes, limits.merge_part * size), limits.least_requests, limits.least_keys)

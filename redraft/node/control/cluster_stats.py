@@ -3,6 +3,9 @@
 The sources are the topology, this node's heartbeats, and the load reports of all nodes.  Stale reports and
 those of unresponsive nodes are ignored.  If several nodes claim to lead a group, the highest term wins.
 
+A group for which no leader reports keeps its last size and load, so that the others can still be balanced.
+If these are unknown or its slots have changed, it counts as an average group after `UNREPORTED_MS`.
+
 Durations count only from when this node began to observe the cluster, and restart after a gap.  A process
 that was suspended for ten minutes must not conclude that its peers were dead for ten minutes.
 """
@@ -14,6 +17,7 @@ from collections.abc import Callable
 from statistics import fmean, median_low
 from typing import Final, NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import astuple
 
 from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
@@ -25,6 +29,8 @@ from redraft.topology.slots import SlotRanges
 
 STALE_MS: Final = 5000.0
 """The age at which a load report is ignored."""
+UNREPORTED_MS: Final = 30_000.0
+"""How long balancing waits for a group's first report, since a move on a guess might have to be undone."""
 GAP_MS: Final = 5000.0
 """A pause in observing the cluster that is longer than this resets all measured durations."""
 TRAFFIC_REPORTS: Final = 5
@@ -43,11 +49,12 @@ class _Received(NamedTuple):
     report: NodeReport
 
 
-class _Steady(NamedTuple):
-    """A group's slots, and the time since which they have been unchanged."""
+class _Steady(Struct):
+    """A group's slots, the time since which they have been unchanged, and its last facts since then."""
 
     slots: SlotRanges
     since_ms: float
+    facts: GroupFacts | None = None
 
 
 class ClusterStats:
@@ -104,7 +111,7 @@ class ClusterStats:
         return self._news
 
     def facts(self, now_ms: float) -> ClusterFacts:
-        """Return the current facts about nodes and groups, omitting those with only stale reports."""
+        """Return the current facts about nodes and groups, omitting nodes with only stale reports."""
         topology = self._known_members.topology
         self._watch(topology, now_ms)
         nodes = self._nodes(topology, now_ms)
@@ -175,7 +182,7 @@ class ClusterStats:
                 known = leaders.get(group.group_id)
                 if group.term and (known is None or group.term > known[1].term):
                     leaders[group.group_id] = (node_id, group)
-        return {
+        reported = {
             group_id: GroupFacts(
                 group_id,
                 known[0],
@@ -191,6 +198,21 @@ class ClusterStats:
             for group_id in (record.group_id for record in topology.groups)
             if (known := leaders.get(group_id)) is not None
         }
+        return self._with_leaderless(reported, now_ms)
+
+    def _with_leaderless(self, reported: dict[int, GroupFacts], now_ms: float) -> dict[int, GroupFacts]:
+        """Remember the reported facts, and return them together with estimates for the other groups."""
+        amounts = [(each.keys, each.bytes, each.requests) for each in reported.values()]
+        keys, size, requests = map(fmean, zip(*amounts or [(0, 0, 0)], strict=True))
+        groups = dict(reported)
+        for group, steady in self._steady.items():
+            if group in reported:
+                steady.facts = reported[group]
+            elif (last := steady.facts) is not None:
+                groups[group] = GroupFacts(group, 0, last.keys, last.bytes, last.requests)
+            elif now_ms - steady.since_ms > UNREPORTED_MS:
+                groups[group] = GroupFacts(group, 0, keys, size, requests)
+        return groups
 
 
 def _is_news(before: NodeReport, report: NodeReport) -> bool:

@@ -393,7 +393,9 @@ class Controller:
             "remaining": remaining(cluster)._asdict(),
             "split_size": round(split_size(cluster)),
             "nodes": msgspec.to_builtins(list(facts.nodes.values())),
-            "groups": [msgspec.to_builtins(each) | {"ranges": []} for each in facts.groups.values()],
+            "groups": [
+                msgspec.to_builtins(each) | {"ranges": []} for each in facts.groups.values() if each.leader
+            ],
             "thresholds": msgspec.to_builtins(thresholds)
             | {"switched_off": sorted(thresholds.switched_off)}
             | dict.fromkeys(RETIRED_THRESHOLDS, 0),

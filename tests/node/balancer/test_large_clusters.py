@@ -170,6 +170,23 @@ def test_no_replica_moves_for_balance_while_a_size_is_unknown() -> None:
     assert result.held == ["balancing waits for group 1 to report its size."]
 
 
+def test_leaderless_group_holds_up_no_others() -> None:
+    """Replicas and leaders are balanced around it, even if it was in the middle of a move."""
+    cluster = large(5, 4 * GIB, groups=12)
+    facts = cluster.facts()
+    first, *others = facts.topology.groups
+    facts = replace(
+        facts,
+        groups={**facts.groups, 1: replace(facts.groups[1], leader=0, configuration=())},
+        topology=replace(facts.topology, groups=(replace(first, placed=first.placed + 1), *others)),
+    )
+    state = ClusterState(facts, cluster.thresholds)
+    assert (state.changes, state.is_changing) == (1, False)
+    assert spread_replicas(state).decisions
+    assert state.is_changing
+    assert state.by_id[1].voters == first.voters
+
+
 def test_group_is_split_at_the_median_of_its_data() -> None:
     """All of it is in an eighth of the slots, and one split is enough."""
     cluster = large(3, 0, groups=1)

@@ -8,17 +8,21 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.configuration.config import Config
 from redraft.commands import semantics
 from redraft.node.balancer.cluster_state import ClusterFacts
+from redraft.node.balancer.load_reports import NodeReport
 from redraft.node.balancer.thresholds import Thresholds
-from redraft.node.control import fills
+from redraft.node.control import cluster_stats, fills
+from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.controller import thresholds_of
 from redraft.node.control.reconciler import Reconciler
 from redraft.replica.topology_applier import reason_of
+from redraft.simulation.world.patching import replaced
 from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP, Drain, Place, Remove
@@ -394,3 +398,28 @@ def test_status_keeps_the_fields_of_earlier_releases() -> None:
     status = cluster.nodes[cluster.leader(TOPOLOGY_GROUP)].controller.status()
     assert status["thresholds"]["gather_bytes"] == status["thresholds"]["split_requests"] == 0
     assert status["groups"][0]["ranges"] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_reported", [False, True])
+def test_leaderless_group_counts_with_its_last_size_or_the_mean(has_reported: bool) -> None:
+    cluster = cluster_of(3, 2, controller=False)
+    cluster.call(1, [b"SET", b"{b}", b"v" * 1000], write=True, group=1)
+    cluster.run(3000)
+    controller = cluster.nodes[cluster.leader(TOPOLOGY_GROUP)].controller
+    stats, sizes = controller._stats, {group: each.bytes for group, each in facts_of(cluster).groups.items()}
+    assert sizes[1] > sizes[2]
+    add_report = stats.add_report
+
+    def without_group(_stats: ClusterStats, node: int, report: NodeReport, now_ms: float) -> None:
+        groups = [each for each in report.groups if each.group_id != 2]
+        add_report(node, msgspec.structs.replace(report, groups=groups), now_ms)
+
+    with replaced(ClusterStats, add_report=without_group):
+        cluster.run(6000)
+        if not has_reported:
+            stats.stop_watching()
+            assert 2 not in facts_of(cluster).groups
+            cluster.run(cluster_stats.UNREPORTED_MS + 1000)
+        group = facts_of(cluster).groups[2]
+    assert (group.leader, group.bytes) == (0, sizes[2 if has_reported else 1])
