@@ -436,15 +436,18 @@ def _read_all(db: Rdict) -> Generator[int, None, None]:
     options.set_readahead_size(READAHEAD_BYTES)
     iterator: Any = db.iter(options)
     iterator.seek_to_first()
-    valid, key, value, advance = iterator.valid, iterator.key, iterator.value, iterator.next
-    while valid():
-        count = 0
-        for _ in range(VERIFIED_ROWS):
-            count += len(key()) + len(value())
-            advance()
-            if count >= PAGE_BYTES_MAX or not valid():
-                break
-        yield count
+    while iterator.valid():
+        # `items` is faster than an iterator's methods, but ends silently at an error, which the seek finds.
+        key, count = iterator.key(), -1
+        rows: Any = db.items(from_key=key, read_opt=options)
+        while count:
+            count = 0
+            for key, value in islice(rows, VERIFIED_ROWS):
+                count += len(key) + len(value)
+                if count >= PAGE_BYTES_MAX:
+                    break
+            yield count
+        iterator.seek(key + b"\0")
     iterator.status()
 
 
