@@ -6,7 +6,8 @@ nodes that have left every group.  All checks are repeated periodically, so a lo
 leader only causes a delay.
 
 A node sends at most `controller_sends_per_node` new replicas at a time, even if removing a node has changed
-hundreds of placements at once (`fills`).
+hundreds of placements at once (`fills`).  A sound group first reclaims the space of its deleted data, so that
+half of a split doesn't carry the other half's keys to the new replica.
 """
 
 from __future__ import annotations
@@ -60,10 +61,21 @@ be met by a distant learner under steady writes.
 HAND_OVER_MS: Final = 1000.0
 """How long a leader whose own replica is moving away waits before it adds a learner.
 
-Such a leader is about to transfer the group, and its successor would have to resend the snapshot.
+Such a leader is about to transfer the group, and the controller counts on its successor as the sender.
 """
+RECLAIM_BYTES_PER_MS: Final = 1000
+"""A new replica waits for its leader's store to shrink no longer than a rewrite takes at this rate."""
 
 log = logging.getLogger("redraft.node")
+
+
+def _is_shrinking(replica: Replica) -> bool:
+    """Return whether a replica is sent as files, and these may hold deleted data that is about to go."""
+    engine = replica.disk
+    if engine is None or not engine.copies_by_links:
+        return False
+    engine.shrinkage.note(replica.data_bytes)  # The periodic sample may not have seen the deletion yet.
+    return engine.is_shrinking
 
 
 class Reconciler:
@@ -172,6 +184,13 @@ class Reconciler:
             each == raft.node_id or self._heartbeat.in_touch(each) for each in raft.configuration.voters
         )
 
+    def _is_sound(self, raft: Raft) -> bool:
+        """Return whether all of a group's voters are responsive and healthy, so that a move can wait."""
+        return self._all_voters_answer(raft) and not any(
+            self._heartbeat.flags_of(each) & (DISK_FULL | SICK | STOPPING)
+            for each in raft.configuration.voters
+        )
+
     def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
         """Return whether a membership step may proceed, counting any new learners against the send limit."""
         raft, config = replica.raft, self._context.config
@@ -182,6 +201,12 @@ class Reconciler:
         led_ms = self._context.now_ms() - self._led_since_ms[record.group_id]
         stays = raft.node_id in record.voters or set(record.voters).isdisjoint(present.voters)
         if not stays and led_ms < HAND_OVER_MS:
+            return False
+        if (
+            led_ms < replica.stored_bytes / RECLAIM_BYTES_PER_MS
+            and _is_shrinking(replica)
+            and self._is_sound(raft)
+        ):
             return False
         permits = max(config.controller_sends_per_node, config.controller_restores_at_once)
         return self._fills.take_permit(replica, new, permits)
@@ -272,11 +297,11 @@ class Reconciler:
         group, raft = replica.group.group_id, replica.raft
         if not self._caught_up(replica, node_id):
             return False
-        is_sound = self._all_voters_answer(raft) and not any(
-            self._heartbeat.flags_of(each) & (DISK_FULL | SICK | STOPPING)
-            for each in raft.configuration.voters
-        )
-        if group not in self._led_since_ms or raft.configuration.is_voter(node_id) or not is_sound:
+        if (
+            group not in self._led_since_ms
+            or raft.configuration.is_voter(node_id)
+            or not self._is_sound(raft)
+        ):
             return True
         if (group, node_id) not in self._index_waits:
             self._index_waits[group, node_id] = self._index_health.begin_wait(group, [node_id])

@@ -579,6 +579,12 @@ class DiskEngine(LayeredStore, Engine):
         """Whether the store contains deleted data that `collect_garbage` has yet to remove."""
         return bool(self._tombstones) or self._must_reclaim or self._is_reclaiming
 
+    @property
+    def is_shrinking(self) -> bool:
+        """Whether the space of a large deletion is being reclaimed, or is about to be."""
+        is_written = self._batch is not None and RECLAIM_KEY in self._batch.metadata
+        return self.shrinkage.is_due or is_written or self._must_reclaim or self._is_reclaiming
+
     def collect_garbage(self) -> bool:
         """Remove some deleted data from disk or poll its compaction, and return whether work remains.
 
