@@ -292,3 +292,5 @@ READ_LEASES: Final[Peers] = RELEASE_0_6
 """A follower can ask its leader for a read lease."""
 REMOTE_WAKING_AHEAD: Final[Peers] = RELEASE_0_6
 """A leader wakes the blocked clients of other nodes too before the push is applied, and tells them so."""
+DELEGATED_SNAPSHOTS: Final[Peers] = RELEASE_0_6
+"""A node goes on sending a snapshot after it has lost the leadership, and the voters keep the log for it."""

@@ -39,7 +39,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (SECOND_MS, node.steady_wall_clock.compare),
         # Storage
         (EVERY_TICK, node.snapshots.sender.review_followers),
-        (SECOND_MS, node.snapshots.sender.announce_floor),
+        (SECOND_MS, node.snapshots.sender.announce),
         (EVERY_TICK, node.snapshots.sources.renew_slice),
         (SELDOM_MS, node.snapshots.checkpoints.find_garbage),
         (SELDOM_MS, node.snapshots.free_logs),

@@ -50,7 +50,13 @@ from redraft.node.transport.node_messages import (
     Wait,
     Wake,
 )
-from redraft.node.transport.snapshot_messages import SnapshotFloor, SnapshotOffer, SnapshotRefusal
+from redraft.node.transport.snapshot_messages import (
+    DelegatedOffer,
+    SnapshotFloor,
+    SnapshotNotice,
+    SnapshotOffer,
+    SnapshotRefusal,
+)
 from redraft.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -116,6 +122,8 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         InstallSnapshot: raft.on_install_snapshot,
         InstallSnapshotReply: raft.on_install_snapshot_reply,
         SnapshotOffer: raft.on_install_snapshot,
+        DelegatedOffer: raft.on_install_snapshot,
+        SnapshotNotice: node.snapshots.sender.on_notice,
         SnapshotRefusal: node.snapshots.sender.on_refusal,
         SnapshotFloor: lambda _peer, _group, message: node.context.pacer.raise_floor(message.bytes_per_s),
         LeaderClaims: on_claims,
@@ -233,13 +241,17 @@ class RaftMessages:
         return None if self._divisions.lends(group) else replica
 
     def on_install_snapshot(self, peer: int, group: int, message: InstallSnapshot | SnapshotOffer) -> None:
-        """Handle a leader's snapshot offer or a chunk of its snapshot."""
+        """Handle a snapshot offer or chunk.  One from a former leader changes nothing in the Raft core."""
         chunk = message.probe if isinstance(message, SnapshotOffer) else message
         replica = self._replica_for_snapshot(
             peer, group, partial(self.on_install_snapshot, peer, group, message)
         )
         if replica is not None:
-            if replica.raft.on_install_snapshot(peer, chunk, self._context.now_ms()):
+            if type(message) is DelegatedOffer or not chunk.term:
+                is_needed = replica.raft.takes_snapshot(chunk)
+            else:
+                is_needed = replica.raft.on_install_snapshot(peer, chunk, self._context.now_ms())
+            if is_needed:
                 self._snapshots.receiver.on_message(peer, replica, message)
             self._work.stepped(replica)
 
@@ -247,6 +259,8 @@ class RaftMessages:
         """Handle a follower's report of how much of a snapshot it has received."""
         replica = self._replicas.get(group)
         if replica is not None:
-            if replica.raft.on_install_snapshot_reply(peer, message, self._context.now_ms()):
+            if not replica.leads or replica.raft.on_install_snapshot_reply(
+                peer, message, self._context.now_ms()
+            ):
                 self._snapshots.sender.on_reply(peer, group, message)
             self._work.stepped(replica)

@@ -58,6 +58,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         "uptime_s": round((context.now_ms() - context.started_ms) / 1000, 3),
         "over_memory": node.health.over_memory,
         "disk_full": node.health.is_full,
+        "snapshot_bytes_received": context.measurements.snapshot_bytes_received,
         "clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
         **({} if own else _members_status(node)),
         **_reads_status(node),

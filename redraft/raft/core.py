@@ -203,6 +203,10 @@ class Raft(State):
         self.now_ms = now_ms
         return install_snapshot.on_install_snapshot(self, sender, message, now_ms)
 
+    def takes_snapshot(self, message: InstallSnapshot) -> bool:
+        """Return whether the driver should store a snapshot from a node that doesn't claim to lead."""
+        return install_snapshot.takes_snapshot(self, message)
+
     def on_install_snapshot_reply(self, sender: int, message: InstallSnapshotReply, now_ms: float) -> bool:
         """Return whether the driver should keep sending its snapshot to the follower that replied.
 
@@ -320,6 +324,10 @@ class Raft(State):
         """
         if self.role is LEADER and peer in self.progress:
             replication.on_snapshot_finished(self, peer, index)
+
+    def probe_snapshot(self, peer: int) -> None:
+        """Ask a peer that gets its snapshot from another node whether it still needs one."""
+        self.snapshot_finished(peer, self.log.last_index)
 
     def transfer(self, target: int, now_ms: float) -> None:
         """Transfer leadership to a voter.  `transferring_to` is reset to 0 if that fails or times out."""

@@ -23,21 +23,31 @@ def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now
         reject_stale_term(state, sender, message.index)
         return False
     follow(state, sender, message.term, now_ms)
-    index = message.index
-    if state.is_uninitialized:
-        if index >= state.commit_index:
-            return True
-        reject_uninitialized(state, sender)
-        return False
-    if 0 < state.stalled_index <= index:
+    if takes_snapshot(state, message):
         return True
-    if index > state.commit_index:
-        if not matches_term(state.log, index, message.snapshot_term):
-            return True
+    if state.is_uninitialized:
+        reject_uninitialized(state, sender)
+    else:
         # The log already contains the snapshot's entries, and the snapshot proves them committed.
-        state.commit_index = index
-    acknowledge(state, sender, state.commit_index)
+        state.commit_index = max(state.commit_index, message.index)
+        acknowledge(state, sender, state.commit_index)
     return False
+
+
+def takes_snapshot(state: State, message: InstallSnapshot) -> bool:
+    """Return whether a replica has use for a snapshot, whoever sends it, and has reached the sender's term.
+
+    The leader of an earlier term may have other entries than the snapshot (figure 8).  It would take the
+    acknowledgement of the snapshot for one of its own entries.
+    """
+    index = message.index
+    if message.term > state.term:
+        return False
+    if state.is_uninitialized:
+        return index >= state.commit_index
+    return 0 < state.stalled_index <= index or (
+        index > state.commit_index and not matches_term(state.log, index, message.snapshot_term)
+    )
 
 
 def may_restore(state: State, index: int, configuration: Configuration) -> bool:

@@ -17,6 +17,7 @@ from redraft.raft.messages import (
     VoteReply,
 )
 from redraft.raft.progress import ProgressState
+from tests.rules import checks, raft_rules
 from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
 from tests.support.raft.memory_log import MemoryLog, terms_of
 
@@ -53,6 +54,15 @@ def test_snapshot_sender_is_followed() -> None:
     assert (raft.role, raft.term, raft.leader_id) == (Role.FOLLOWER, 4, 2)
     assert raft.log.hard_state.term == 4
     assert raft.deadline_ms > 3 * TIMEOUT_MS
+
+
+@checks(raft_rules.SNAPSHOT_FROM_FORMER_LEADER)
+def test_snapshot_of_a_former_leader_waits_for_its_term() -> None:
+    """The leader of term 3 may have another entry 9 than the one of term 2 that term 4 has committed."""
+    raft = raft_of(1, term=3)
+    assert not raft.takes_snapshot(piece(4, 9, 2))
+    assert raft.takes_snapshot(piece(3, 9, 2))
+    assert (raft.term, raft.leader_id, sent(raft)) == (3, 0, [])
 
 
 def test_snapshot_chunks_reset_the_election_timer() -> None:

@@ -64,6 +64,18 @@ SNAPSHOT_FOR_LAGGING_FOLLOWER = Rule(
     without_it="The follower never catches up, or needs another snapshot as soon as it has installed one.",
     mutations=("snapshot-never-sent", "log-not-held-while-snapshot-is-made"),
 )
+TRANSFER_OUTLASTS_LEADER = Rule(
+    "A snapshot's transfer goes on when the leader changes. All voters keep the log after it, and the new "
+    "leader waits while the sender makes itself heard.",
+    without_it="A large group whose leader changes now and then is copied again and again.",
+    mutations=("log-held-only-by-leader", "new-leader-replaces-transfer"),
+)
+SNAPSHOT_FROM_FORMER_LEADER = Rule(
+    "A replica takes a snapshot from a node that doesn't lead only after it has reached that node's term, "
+    "and doesn't follow that node.",
+    without_it="A term has two leaders, or an earlier leader counts the snapshot as a copy of other entries.",
+    mutations=("former-leader-offers-as-leader",),
+)
 
 
 READS = Section("Reads and leases")

@@ -65,7 +65,7 @@ class Fills:
 
     def _reached(self, replica: Replica, node: int) -> tuple[int, int]:
         progress = replica.raft.progress.get(node)
-        arrived, _size = self._sender.progress(replica.group.group_id).get(node, (0, 0))
+        arrived = self._sender.arrived_bytes(replica.group.group_id, node)
         return progress.match_index if progress is not None else 0, arrived
 
     def take_permit(self, replica: Replica, new: Sequence[int], permits: int) -> bool:

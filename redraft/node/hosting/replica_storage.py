@@ -166,14 +166,12 @@ class DiskStorage(ReplicaStorage):
             self._files,
             partial(self._worker.submit, lane=Lane.RECEIVING),
             scheduler,
-            resumes=True,
         )
         self.outgoing = TransferDirectories(
             self._path / OUTGOING,
             self._files,
             partial(self._worker.submit, lane=Lane.SENDING),
             scheduler,
-            resumes=False,
         )
 
     def is_prepared(self, group: int) -> bool:

@@ -1,15 +1,16 @@
 """Manages the directories that hold a store's files while they are sent or received.
 
-    DIR/engine/ENGINE/outgoing/GROUP-NUMBER/          a copy of a store, made of hard links
+    DIR/engine/ENGINE/outgoing/GROUP-PEER-NUMBER/     a copy of a store, made of hard links
     DIR/engine/ENGINE/incoming/GROUP-PEER-STORE_ID/   the files that have arrived
 
-Invariant: a directory that no transfer has claimed is eventually removed, with retries.  Incoming files that
+Invariant: a directory that no transfer has claimed is eventually removed, with retries.  Those that
 are found at startup are kept for `KEEP_MS`, so that their transfer can resume.
 """
 
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 OUTGOING, INCOMING = "outgoing", "incoming"
 KEEP_MS: Final = 300_000.0
-"""How long a partly received snapshot is kept while its sender is silent."""
+"""How long a partly received snapshot is kept while its sender is silent, or a copy after a restart."""
 RETRY_MS: Final = 2000.0
 
 log = logging.getLogger("redraft.node")
@@ -51,15 +52,26 @@ class TransferDirectories:
     `submit` must queue jobs on the worker lane that also runs the transfers' file operations.
     """
 
-    def __init__(
-        self, path: Path, files: FileTree, submit: Submit, scheduler: Scheduler, *, resumes: bool
-    ) -> None:
+    def __init__(self, path: Path, files: FileTree, submit: Submit, scheduler: Scheduler) -> None:
         self._path = path
         self.files = files
         self.submit = submit
         self._scheduler = scheduler
         self._claimed: set[str] = set()
-        self._sweep_later(None, KEEP_MS if resumes else 0)
+        self._leftovers: list[str] = []
+        with suppress(OSError):
+            self._leftovers = files.children(path)
+        self._sweep_later(None, KEEP_MS)
+
+    def take_leftover(self, prefix: str) -> str:
+        """Return the name of a directory from an earlier start, but only once, or "" if none has the prefix.
+
+        The directory may have been removed, or a part of it.
+        """
+        name = next((each for each in self._leftovers if each.startswith(prefix)), "")
+        if name:
+            self._leftovers.remove(name)
+        return name
 
     def claim(self, name: str) -> Path:
         """Protect a transfer's directory from removal until `release`, and return its path.

@@ -69,6 +69,8 @@ class Measurements:
     snapshots_written: int = 0
     """The number of snapshots written, including the checkpoints of disk engines."""
     snapshots_failed: int = 0
+    snapshot_bytes_received: int = 0
+    """The size of all chunks that have arrived, including those of transfers that started over."""
     migrated_bytes: int = 0
     restarts: dict[LongOperation, int] = field(default_factory=lambda: dict.fromkeys(LongOperation, 0))
 

@@ -1,7 +1,8 @@
-"""The leader's end of a snapshot transfer, which offers the snapshot and sends it in chunks.
+"""The sender's end of a snapshot transfer, which offers the snapshot and sends it in chunks.
 
 The follower answers an offer with the amount that it already has, so the transfer resumes at that byte after
-a broken link or a reelection.
+a broken link or an election.  A sender that doesn't lead marks its messages, so that they don't pass for a
+leader's.
 
 Invariants: the bytes in flight to a peer are limited to one window, plus one chunk per transfer.  All
 transfers share one rate from the pacer.
@@ -16,13 +17,13 @@ from typing import Final
 
 from redraft.base.limits import KIB, MIB
 from redraft.base.plurals import counted
-from redraft.commands.gates import SNAPSHOT_OFFERS
+from redraft.commands.gates import DELEGATED_SNAPSHOTS, SNAPSHOT_OFFERS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.scheduler import wait
 from redraft.node.snapshots.snapshot_sources import SnapshotSource
-from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, SnapshotOffer
+from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, DelegatedOffer, SnapshotOffer
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
 from redraft.raft.progress import Progress, ProgressState
 from redraft.replica.replica import Replica
@@ -40,7 +41,7 @@ FILES_WINDOW_BYTES: Final = 4 * MIB
 QUEUED_BYTES_MAX: Final = 512 * KIB
 """The backlog on a link at which snapshot chunks are held back, so they don't delay entries and replies."""
 SILENCE_MS: Final = 2000.0
-"""How long a follower may stay silent before the leader asks again how much of the snapshot it has."""
+"""How long a follower may stay silent before the sender asks again how much of the snapshot it has."""
 GARBAGE_FACTOR: Final = 4
 GARBAGE_BYTES: Final = 256 * MIB
 """A store's files are not sent if they exceed `GARBAGE_FACTOR` times the live data by this many bytes.
@@ -60,8 +61,10 @@ def progress_of(replica: Replica, peer: int) -> Progress | None:
     return replica.raft.progress.get(peer) if replica.leads else None
 
 
-def awaits_snapshot(replica: Replica, peer: int, links: Links) -> bool:
-    """Return whether this replica is the leader of a connected follower that needs a snapshot."""
+def may_send(context: NodeContext, replica: Replica, peer: int, links: Links) -> bool:
+    """Return whether a follower is connected and, as far as this node can tell, takes its snapshot."""
+    if not replica.leads:
+        return min(context.semantics, links.semantics(peer)) >= DELEGATED_SNAPSHOTS
     progress = progress_of(replica, peer)
     return progress is not None and progress.state is ProgressState.SNAPSHOT and peer in links.by_peer
 
@@ -79,6 +82,7 @@ class OutgoingSnapshot:
         *,
         all_outgoing: Iterable[OutgoingSnapshot],
     ) -> None:
+        self._context = context
         self._now_ms = context.now_ms
         self.peer = peer
         self.source = source
@@ -86,27 +90,38 @@ class OutgoingSnapshot:
         self._links = links
         self._budget = budget
         self._all_outgoing = all_outgoing
-        self.transfer_id = TRANSFER_ID_MIN + source.number
         self.acked = self.sent = 0
         self._furthest, self.advanced_ms = 0, context.now_ms()
         """The highest offset that the follower has ever acknowledged, and when it did.
 
         `acked` can fall below this if the follower's disk fills up.
         """
-        self._term = 0
-        """The term in which the snapshot was last offered, or 0 if the offer must be repeated."""
+        self._offered_as: tuple[int, bool] | None = None
+        """The sender's `_role` at the last offer, or None if the offer must be repeated."""
         self._silent_since_ms = 0.0
+        self.answered_ms = -math.inf
         self._reply: InstallSnapshotReply | None = None
+
+    @property
+    def transfer_id(self) -> int:
+        return TRANSFER_ID_MIN + self.source.number
+
+    @property
+    def _role(self) -> tuple[int, bool]:
+        """The sender's term, and whether it leads the group."""
+        replica = self.source.replica
+        return replica.raft.term, replica.leads
 
     def deliver(self, reply: InstallSnapshotReply) -> None:
         """Pass a follower's reply to the sending task, unless it is for another snapshot or term."""
-        if reply.index == self.source.index and self._term == self.source.replica.raft.term:
-            self._reply, self._silent_since_ms = reply, self._now_ms()
+        if reply.index == self.source.index and self._offered_as == self._role:
+            self._reply = reply
+            self._silent_since_ms = self.answered_ms = self._now_ms()
             self.source.changed.notify()
 
     def offer_again(self) -> None:
         """Ask the follower how much of the snapshot it has, because chunks in flight may have been lost."""
-        self._term = 0
+        self._offered_as = None
         self.source.changed.notify()
 
     def send(self) -> bool:
@@ -129,12 +144,14 @@ class OutgoingSnapshot:
 
     def _offer(self, header: Header) -> None:
         source, takes_offers = self.source, self._links.semantics(self.peer) >= SNAPSHOT_OFFERS
-        if source.index < source.index_min or (source.store and not takes_offers):
+        if source.store and not takes_offers:
             raise StartOverError("the receiver needs a different snapshot")
-        self._term, self._silent_since_ms = source.replica.raft.term, self._now_ms()
-        self.sent = self.acked
-        offer = SnapshotOffer(
-            self._term, header.index, header.term, self.transfer_id, source.size, source.store
+        if source.index < source.replica.raft.log.first_index - 1:
+            raise StartOverError("the log after it is compacted")
+        term, leads = self._offered_as = self._role
+        self.sent, self._silent_since_ms = self.acked, self._now_ms()
+        offer = (SnapshotOffer if leads else DelegatedOffer)(
+            term, header.index, header.term, self.transfer_id, source.size, source.store
         )
         self._links.send(self.peer, self.group, offer if takes_offers else offer.probe)
 
@@ -146,7 +163,12 @@ class OutgoingSnapshot:
         source, has_answered = self.source, False
         while True:
             reply = self._wait()
-            if self._term != source.replica.raft.term or self._now_ms() - self._silent_since_ms > SILENCE_MS:
+            if self._offered_as != self._role:
+                return False
+            if self._now_ms() - self._silent_since_ms > SILENCE_MS:
+                # After a restart a leader overestimates `index_min`, so an answer counts for more.
+                if not has_answered and source.index < source.index_min:
+                    raise StartOverError("the receiver needs a newer snapshot")
                 return False
             if reply is not None:
                 if reply.done:
@@ -167,7 +189,7 @@ class OutgoingSnapshot:
         while True:
             self._reply = None
             wait(self.source.changed, 0)
-            if awaits_snapshot(self.source.replica, self.peer, self._links):
+            if may_send(self._context, self.source.replica, self.peer, self._links):
                 if self.source.error:
                     raise StartOverError(self.source.error)
                 return self._reply
@@ -185,6 +207,7 @@ class OutgoingSnapshot:
 
     def _send_chunks(self, header: Header) -> None:
         factor = UNPACED_CHUNKS if self.source.store and self._budget.bytes_per_s == math.inf else 1
+        term, leads = self._role
         while self._budget.available > 0 and (self.sent == self.acked or self._has_room()):
             offset = self.sent
             data = self.source.read(offset, factor * CHUNK_BYTES)
@@ -196,5 +219,7 @@ class OutgoingSnapshot:
             self._budget.spend(len(data))
             if self.source.store:
                 data = seal_file_chunk(self.transfer_id, offset, data)
-            chunk = InstallSnapshot(self._term, header.index, header.term, self.transfer_id, offset, data)
+            chunk = InstallSnapshot(
+                term if leads else 0, header.index, header.term, self.transfer_id, offset, data
+            )
             self._links.send(self.peer, self.group, chunk)

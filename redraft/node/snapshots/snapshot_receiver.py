@@ -1,4 +1,4 @@
-"""Receives snapshots from leaders, staging each beside the replica's state before installing it.
+"""Receives snapshots, staging each beside the replica's state before installing it.
 
 Invariants:
 
@@ -8,6 +8,7 @@ Invariants:
   them.
 - A group receives one snapshot at a time, and at most `SNAPSHOT_RECEIVES_MAX` make progress at once.  The
   topology group never waits for that, and stalled transfers don't count.
+- Only a leader's offer replaces the transfer of another node.
 
 A corrupt chunk of a file is resent, whereas a corrupt stream starts over.  If the disk is full, the partial
 snapshot is discarded.
@@ -34,6 +35,7 @@ from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
 from redraft.node.snapshots.received_files import check_file_list, receive_files
 from redraft.node.transport.snapshot_messages import (
     TRANSFER_ID_MIN,
+    DelegatedOffer,
     SnapshotOffer,
     SnapshotRefusal,
     StoreFileList,
@@ -90,15 +92,18 @@ class SnapshotReceiver:
     # ---- messages that the group's Raft core has accepted ----
 
     def on_message(self, peer: int, replica: Replica, message: InstallSnapshot | SnapshotOffer) -> None:
-        """Handle a snapshot offer or chunk from a leader.  During an installation, the reply is deferred."""
+        """Handle a snapshot offer or chunk.  During an installation, the reply is deferred."""
         group, now_ms = replica.group.group_id, self._context.now_ms()
         current = self.incoming.get(group)
         if (current is not None and current.is_installing) or now_ms < self._retry_ms.get(group, 0.0):
             return
         chunk = message.probe if isinstance(message, SnapshotOffer) else message
+        self._context.measurements.snapshot_bytes_received += len(chunk.data)
         if current is not None and current.is_of(peer, chunk):
             current.heard_ms = now_ms
             current.deliver(chunk)
+            return
+        if current is not None and current.peer != peer and isinstance(message, DelegatedOffer):
             return
         offer = message if isinstance(message, SnapshotOffer) else _offer_of(chunk)
         incoming = IncomingSnapshot(
@@ -232,7 +237,8 @@ class SnapshotReceiver:
             if self._hosted.install(
                 incoming.replica, applier, Configuration.decode(header.configuration), header.term
             ):
-                log.info("group %d: installed the snapshot of entry %d", incoming.group, header.index)
+                text = "group %d: installed the snapshot of entry %d, with %d bytes of data"
+                log.info(text, incoming.group, header.index, incoming.replica.stored_bytes)
         except OSError:  # The replica is still marked as dropped, so the leader must resend the snapshot.
             self._store.drop(incoming.group)
             raise

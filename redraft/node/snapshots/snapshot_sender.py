@@ -6,9 +6,19 @@ if it rejects the files, or if they are unreadable or mostly garbage.  Each tran
 count.
 
 The log is *pinned* until the follower has installed the snapshot and caught up, since it would otherwise need
-another snapshot right away.  A pin ends early if another node becomes leader, the follower is unreachable for
-`ABSENCE_MS`, or the logs grow too large (`log_compactor`).  It survives an election that the same node wins,
-so that a one-second stall doesn't waste minutes of work.
+another snapshot right away.  A pin ends early if the follower is unreachable for `ABSENCE_MS`, or the logs
+grow too large (`log_compactor`).
+
+A snapshot is committed state, so a transfer belongs to its two ends and outlasts a change of leader:
+
+1. Every second, the leader tells the other voters the pin and the sender (`SnapshotNotice`).  They pin their
+   logs too, until a leader has not repeated the notice for `NOTICE_MS`.
+2. A node that doesn't lead sends only while the notices name it.  After a restart they make it resume.  It
+   repeats the notice itself as long as the follower answers.
+3. A leader that inherits a notice waits for that sender.  It starts over if it lacks the log, or if the
+   sender stays silent for longer than a restart and a repetition of its work would take.
+
+Notices affect only progress.  What a follower may install is decided by `redraft.raft.install_snapshot`.
 """
 
 from __future__ import annotations
@@ -21,25 +31,25 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.base.limits import SNAPSHOT_SENDS_MAX, SNAPSHOT_STALLED_MS
-from redraft.commands.gates import SNAPSHOT_OFFERS
+from redraft.commands.gates import DELEGATED_SNAPSHOTS, SNAPSHOT_OFFERS
 from redraft.node.hosting.jobs import SingleTask
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.runtime.pacer import REPAIR_BYTES_PER_S
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S
 from redraft.node.runtime.scheduler import defer
 from redraft.node.snapshots.log_compactor import tail_bytes
 from redraft.node.snapshots.outgoing_snapshot import (
     OutgoingSnapshot,
     StartOverError,
-    awaits_snapshot,
+    may_send,
     progress_of,
 )
 from redraft.node.snapshots.snapshot_sources import SnapshotSources
-from redraft.node.transport.snapshot_messages import SnapshotFloor, SnapshotRefusal
+from redraft.node.transport.snapshot_messages import SnapshotFloor, SnapshotNotice, SnapshotRefusal
 from redraft.raft.messages import InstallSnapshotReply
-from redraft.raft.progress import ProgressState
+from redraft.raft.progress import Progress, ProgressState
 from redraft.replica.replica import Replica
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -47,6 +57,10 @@ ABSENCE_MS: Final = 60_000.0
 """How long a snapshot and the log after it are kept for a disconnected follower."""
 RETRY_MS: Final = 2000.0
 """The delay before restarting a snapshot transfer, from a follower's second failure onward."""
+NOTICE_MS: Final = 5000
+"""How long a notice stays in force, and the shortest time that a leader waits for a silent sender."""
+RESTART_MS: Final = 10_000
+"""How long a leader waits for a sender of files to restart, on top of the time to send them again."""
 
 log = logging.getLogger("redraft.node")
 
@@ -55,15 +69,22 @@ class _Follower(Struct):
     replica: Replica
     peer: int
     sending: SingleTask
+    notice: SnapshotNotice
+    """What this node knows apart from a transfer of its own: the last notice, or the installed snapshot."""
     reached_ms: float
+    heard_ms: float
+    """When the last notice arrived, or when none was last expected."""
     takes_files: bool = True
+    has_sent: bool = False
     retry_ms: float = 0.0
-    installed_index: int | None = None
-    """The index of the snapshot that the follower has installed, or None until it has done so."""
 
     @property
     def key(self) -> tuple[int, int]:
         return self.replica.group.group_id, self.peer
+
+    @property
+    def has_other_sender(self) -> bool:
+        return self.notice.sender not in {0, self.replica.raft.node_id}
 
 
 def _lacks_a_voter(replica: Replica) -> bool:
@@ -76,7 +97,7 @@ def _lacks_a_voter(replica: Replica) -> bool:
 
 
 class SnapshotSender:
-    """Tracks the followers that need snapshots from this node, and runs their transfers."""
+    """Tracks the followers that need snapshots, and runs this node's transfers to them."""
 
     def __init__(
         self,
@@ -100,14 +121,27 @@ class SnapshotSender:
         """Queue a snapshot for a follower, or resume the transfer that began in an earlier term."""
         key = replica.group.group_id, peer
         transfer, progress = self._transfers.get(key), progress_of(replica, peer)
-        if transfer is None or transfer.source.replica is not replica:
-            if key in self._followers:
-                self._forget(self._followers[key])
-            sending = SingleTask(self._context.scheduler, self._send)
-            self._followers[key] = _Follower(replica, peer, sending, self._context.now_ms())
-        elif progress is not None:
+        follower = self._followers.get(key)
+        if follower is None or follower.replica is not replica or not (transfer or follower.has_other_sender):
+            self._add(replica, peer)
+        elif transfer is not None and progress is not None:
             transfer.source.index_min = max(transfer.source.index_min, progress.snapshot_index)
             transfer.offer_again()
+
+    def _add(self, replica: Replica, peer: int) -> _Follower:
+        key, now_ms = (replica.group.group_id, peer), self._context.now_ms()
+        if key in self._followers:
+            self._forget(self._followers[key])
+        sending = SingleTask(self._context.scheduler, self._send)
+        follower = self._followers[key] = _Follower(
+            replica, peer, sending, SnapshotNotice(peer), now_ms, now_ms
+        )
+        return follower
+
+    def arrived_bytes(self, group: int, peer: int) -> int:
+        """Return how much of a snapshot a follower has received, from this node or another."""
+        follower = self._followers.get((group, peer))
+        return self._notice_of(follower).arrived_bytes if follower else 0
 
     def progress(self, group: int) -> dict[int, tuple[int, int]]:
         """Return the acknowledged and total bytes of a group's outgoing snapshots, keyed by follower."""
@@ -121,14 +155,21 @@ class SnapshotSender:
 
     def _send(self, follower: _Follower) -> None:
         replica, peer, key = follower.replica, follower.peer, follower.key
+        follower.has_sent = True
         knows_files = min(self._context.semantics, self._links.semantics(peer)) >= SNAPSHOT_OFFERS
-        index_min = replica.raft.progress[peer].snapshot_index
-        source = self._sources.open(replica, index_min, prefers_files=knows_files and follower.takes_files)
+        # The other voters can pin only the log that they have kept, which may be no more than its tail.
+        recent_index = replica.raft.log.tail_index(self._tail_bytes // 2)
+        index_min = replica.raft.progress[peer].snapshot_index if replica.leads else follower.notice.index
+        index_min = max(index_min, min(recent_index, replica.applier.applied_index))
+        source = self._sources.open(
+            replica, index_min, files_to=peer if knows_files and follower.takes_files else 0
+        )
         defer(source.close)
         transfer = self._transfers[key] = OutgoingSnapshot(
             self._context, peer, source, self._links, self._budget, all_outgoing=self._transfers.values()
         )
         defer(partial(self._transfers.pop, key))
+        self._send_notices()
         try:
             if not transfer.send():
                 follower.takes_files = False
@@ -140,11 +181,25 @@ class SnapshotSender:
                 follower.takes_files = False
             return
         log.info("group %d: node %d has the snapshot of entry %d", *key, source.index)
-        follower.installed_index = source.index
+        follower.notice = SnapshotNotice(peer, source.index)
         replica.raft.snapshot_finished(peer, source.index)
         self._work.stepped(replica)
 
-    # ---- messages from followers ----
+    @property
+    def _tail_bytes(self) -> int:
+        return tail_bytes(self._context.config, len(self._replicas))
+
+    # ---- messages ----
+
+    def on_notice(self, peer: int, group: int, notice: SnapshotNotice) -> None:
+        """Note a follower's pin and sender.  A leader listens only to the sender that it is waiting for."""
+        replica, follower = self._replicas.get(group), self._followers.get((group, notice.follower))
+        if replica is None or (replica.leads and not (follower and follower.notice.sender == peer)):
+            return
+        follower = follower or self._add(replica, notice.follower)
+        follower.notice, follower.heard_ms = notice, self._context.now_ms()
+        if peer == replica.raft.leader_id and notice.sender != self._context.node_id:
+            follower.sending.cancel()
 
     def on_reply(self, peer: int, group: int, message: InstallSnapshotReply) -> None:
         """Handle a follower's acknowledgment of snapshot data."""
@@ -162,7 +217,8 @@ class SnapshotSender:
             self._followers[group, peer].sending.cancel()
 
     def on_link_up(self, peer: int) -> None:
-        """Repeat the snapshot offers to a reconnected peer, which may have lost chunks or changed release."""
+        """Repeat offers and notices to a reconnected peer, which may have lost chunks or restarted."""
+        self._send_notices()
         for transfer in list(self._transfers.values()):
             if transfer.peer == peer:
                 transfer.offer_again()
@@ -182,36 +238,82 @@ class SnapshotSender:
         if self._replicas.get(group) is not replica or (replica.leads and progress is None):
             self._forget(follower)
         elif replica.raft.leader_id and not replica.leads:
-            if peer in self.progress(group):
-                self._count_restart(follower, "another node leads the group")
-            self._forget(follower)
+            follower.reached_ms = now_ms
+            if now_ms - follower.heard_ms > NOTICE_MS or self._context.semantics < DELEGATED_SNAPSHOTS:
+                self._forget(follower)
         elif progress is None or not (progress.reachable and peer in self._links.by_peer):
+            follower.heard_ms = now_ms
             if now_ms - follower.reached_ms > ABSENCE_MS:
                 self._give_up(follower, f"it has been unreachable for {ABSENCE_MS / 1000:.0f} s")
         else:
             follower.reached_ms = now_ms
-            if progress.state is ProgressState.REPLICATE:
-                follower.installed_index = self._pin_of(follower)
-                # After an election, the follower may turn out not to need a snapshot.
-                follower.sending.cancel()
-                tail_index = replica.raft.log.tail_index(
-                    tail_bytes(self._context.config, len(self._replicas))
-                )
-                if follower.installed_index is None or progress.match_index >= tail_index:
-                    self._forget(follower)
+            self._review_as_leader(follower, progress, now_ms)
+
+    def _review_as_leader(self, follower: _Follower, progress: Progress, now_ms: float) -> None:
+        pin, notice = self._pin_of(follower), follower.notice
+        if progress.state is ProgressState.REPLICATE:
+            follower.notice = SnapshotNotice(follower.peer, pin or 0)
+            # After an election, the follower may turn out not to need a snapshot.
+            follower.sending.cancel()
+            if pin is None or progress.match_index >= follower.replica.raft.log.tail_index(self._tail_bytes):
+                self._forget(follower)
+        elif not follower.has_other_sender:
+            follower.heard_ms = now_ms
+        elif progress.state is ProgressState.SNAPSHOT:
+            if pin is None:
+                self._give_up(follower, f"the log after the snapshot from node {notice.sender} is compacted")
+            elif now_ms - follower.heard_ms > notice.wait_ms:
+                self._give_up(follower, f"node {notice.sender} has stopped sending it")
 
     def _may_start(self, follower: _Follower, now_ms: float) -> bool:
         """Return whether a snapshot transfer to this follower may start now.
 
         No snapshot is started for a disconnected follower, because it would be stale by the time it was used.
         """
-        if not awaits_snapshot(follower.replica, follower.peer, self._links):
+        replica = follower.replica
+        if replica.leads:
+            is_own = not follower.has_other_sender
+        else:  # A restarted sender resumes, but after a failure the next attempt is the leader's.
+            is_own = follower.notice.sender == replica.raft.node_id and not follower.has_sent
+        if not (is_own and may_send(self._context, replica, follower.peer, self._links)):
             return False
         moving = sum(now_ms - each.advanced_ms < SNAPSHOT_STALLED_MS for each in self._transfers.values())
         has_room = moving < SNAPSHOT_SENDS_MAX or follower.replica.group.group_id == TOPOLOGY_GROUP
         return has_room and now_ms >= follower.retry_ms
 
-    def announce_floor(self) -> None:
+    def announce(self) -> None:
+        """Repeat what other nodes must know about transfers, and probe the followers of other senders."""
+        self._send_notices()
+        self._announce_floor()
+        for follower in self._followers.values():
+            if follower.has_other_sender and follower.replica.leads:
+                follower.replica.raft.probe_snapshot(follower.peer)
+                self._work.stepped(follower.replica)
+
+    def _send_notices(self) -> None:
+        for (group, peer), follower in self._followers.items():
+            replica, transfer = follower.replica, self._transfers.get((group, peer))
+            is_sending = transfer is not None and self._context.now_ms() - transfer.answered_ms < NOTICE_MS
+            if (replica.leads or is_sending) and (notice := self._notice_of(follower)).index:
+                for voter in replica.raft.configuration.voters:
+                    if (
+                        voter != peer
+                        and min(self._context.semantics, self._links.semantics(voter)) >= DELEGATED_SNAPSHOTS
+                    ):
+                        self._links.send(voter, group, notice)
+
+    def _notice_of(self, follower: _Follower) -> SnapshotNotice:
+        transfer = self._transfers.get(follower.key)
+        if transfer is None:
+            return follower.notice
+        wait_ms = NOTICE_MS
+        if transfer.source.store and transfer.acked:  # Only files outlast a restart of their sender.
+            wait_ms = int(min(RESTART_MS + 1000 * transfer.acked / FLOOR_BYTES_PER_S, ABSENCE_MS))
+        return SnapshotNotice(
+            follower.peer, transfer.source.index, self._context.node_id, transfer.acked, wait_ms
+        )
+
+    def _announce_floor(self) -> None:
         """While this node has clients, tell snapshot receivers to pace themselves, and the minimum rate."""
         pacer = self._context.pacer
         for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
@@ -229,8 +331,10 @@ class SnapshotSender:
 
     def _pin_of(self, follower: _Follower) -> int | None:
         transfer, progress = self._transfers.get(follower.key), progress_of(follower.replica, follower.peer)
-        index = follower.installed_index if transfer is None else transfer.source.index
-        return index if index is None or progress is None else max(index, progress.match_index)
+        index = follower.notice.index if transfer is None else transfer.source.index
+        if index and progress is not None:
+            index = max(index, progress.match_index)
+        return index if transfer or index >= max(follower.replica.raft.log.first_index - 1, 1) else None
 
     def give_up(self, group: int, index: int, why: str) -> None:
         """Restart the transfers of followers that still need any of a group's entries up to `index`."""
@@ -240,7 +344,7 @@ class SnapshotSender:
 
     def _give_up(self, follower: _Follower, why: str) -> None:
         """Abandon a transfer.  Raft then probes the follower, and requests a new snapshot if necessary."""
-        if self._pin_of(follower) is not None:
+        if follower.key in self._transfers or (follower.replica.leads and follower.notice.index):
             self._count_restart(follower, why)
         self._forget(follower)
         follower.replica.raft.snapshot_finished(follower.peer, 0)

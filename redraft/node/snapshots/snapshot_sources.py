@@ -2,7 +2,7 @@
 
 - `StreamSource` encodes the engine-independent format from a read view, on demand, on the main thread.
 - `FilesSource` concatenates the files of a hard-linked copy of a store.  The worker reads them, bypassing the
-  page cache.
+  page cache.  The copy outlasts a restart, after which the same transfer goes on.
 
 Invariants: a source's bytes never change and represent the state as of `header.index`, and only a bounded
 number are in memory.  An engine has a single read view, so a group's streams take turns, and a stream that is
@@ -20,6 +20,8 @@ from itertools import accumulate, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from redraft.base.limits import KIB, MIB, TICK_MS
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.jobs import run_job
@@ -27,15 +29,16 @@ from redraft.node.hosting.replica_storage import ReplicaStorage
 from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait, wait_until
 from redraft.node.snapshots.copy_check import check_copy
 from redraft.node.transport.snapshot_messages import StoreFileList
+from redraft.raft.log_view import matches_term
 from redraft.replica.snapshot_conversion import checkpoint_header
 from redraft.storage.engine.store_format import CHECKPOINT_KEY
-from redraft.storage.snapshot.file_tree import FileTree, size_of
+from redraft.storage.snapshot.file_tree import FileTree, opened, size_of
+from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.worker import ignore
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
-    from redraft.storage.snapshot.format import Header
     from redraft.storage.stores.disk_store import SentStore
 
 STEP_KEYS: Final = 250
@@ -61,6 +64,14 @@ NO_ROOM: Final = "the engine had no room for new writes meanwhile"
 READ_BYTES: Final = 1 * MIB
 READS_AHEAD: Final = 4
 """The number of blocks of `READ_BYTES` that a file transfer keeps buffered or being read."""
+CONTENTS: Final = "contents"
+"""The file that describes a copy of a store for the node's next start.  It is not sent."""
+
+
+class _Contents(msgspec.Struct, array_like=True):
+    number: int
+    header: Header
+    store: StoreFileList
 
 
 class SnapshotSource(ABC):
@@ -75,7 +86,7 @@ class SnapshotSource(ABC):
         self.number = sources.new_number()
         self.replica = replica
         self.index_min = index_min
-        self.index = self._readable_index()
+        self.index = max(self._readable_index(), index_min)
         """The index of the snapshot's last entry, or a lower bound on it until `header` is set."""
         self.header: Header | None = None
         self.size = 0
@@ -184,34 +195,56 @@ class StreamSource(SnapshotSource):
 class FilesSource(SnapshotSource):
     """A snapshot that consists of the files of a hard-linked copy of a store."""
 
+    def __init__(self, sources: SnapshotSources, replica: Replica, index_min: int, peer: int) -> None:
+        super().__init__(sources, replica, index_min)
+        self._prefix = f"{replica.group.group_id}-{peer}-"
+        self._pieces: dict[int, bytes] = {}
+        self._reading: set[int] = set()
+        self._suspected: Event[None] = Event()
+
     def run(self) -> None:
         """Copy the store in the worker, between checkpoints, and keep the copy until the task ends."""
         sources, group = self._sources, self.replica.group.group_id
         store, directories = sources.storage.sent_store(group), sources.storage.outgoing
-        submit = sources.checkpoints.worker.submit
-        self._path = directories.claim(f"{group}-{self.number}")
-        self._pieces: dict[int, bytes] = {}
-        self._reading: set[int] = set()
-        self._suspected: Event[None] = Event()
+        submit, name = sources.checkpoints.worker.submit, f"{self._prefix}{self.number}"
+        self._path = directories.claim(directories.take_leftover(self._prefix) or name)
         # Pause first, because the checkpoint that the copy may need could trigger a compaction.
         submit(store.pause_compactions, ignore)
         defer(lambda: submit(store.resume_compactions, lambda _error: directories.release(self._path.name)))
-        wait_until(self._has_state, changed=sources.checkpoints.written)
-        try:
-            header, self._files = run_job(submit, partial(_copy, store, self._path, directories.files))
-        except OSError as error:
-            self.fail(f"its store could not be copied: {error.strerror or error}")
-            return
+        if self._path.name == name or (contents := self._resume(store.file_format)) is None:
+            if self._path.name != name:
+                directories.release(self._path.name)
+                self._path = directories.claim(name)
+            wait_until(self._has_state, changed=sources.checkpoints.written)
+            store_id = sources.store_ids.setdefault(group, self.number)
+            try:
+                contents = run_job(
+                    submit, partial(_copy, store, self._path, directories.files, self.number, store_id)
+                )
+            except OSError as error:
+                self.fail(f"its store could not be copied: {error.strerror or error}")
+                return
+        self.number, self.store, self._files = contents.number, contents.store, contents.store.files
         self._starts = list(accumulate((size for _, size in self._files), initial=0))
         """The offset at which each file starts in the transfer, followed by the total size."""
-        self.store = StoreFileList(
-            store.file_format, sources.store_ids.setdefault(group, self.number), self._files
-        )
-        self._begin(header, self._starts[-1])
+        self._begin(contents.header, self._starts[-1])
         wait(self._suspected)
-        # If the local files are corrupt too, the error stops the node like any other corruption.
-        with suppress(OSError):
-            sum(check_copy(store, self._path, directories, is_own=True))
+        # If the local files are corrupt too, the error stops the node like any other corruption.  A copy from
+        # an earlier start proves nothing, because the store may have been rebuilt since.
+        if self._path.name == name:
+            with suppress(OSError):
+                sum(check_copy(store, self._path, directories, is_own=True))
+
+    def _resume(self, file_format: str) -> _Contents | None:
+        """Return the contents of a copy from an earlier start, if it is whole and the log connects to it."""
+        directories, log = self._sources.storage.outgoing, self.replica.raft.log
+        with suppress(OSError, msgspec.DecodeError):
+            contents = run_job(directories.submit, partial(_read_contents, self._path, directories.files))
+            index, term = contents.header.index, contents.header.term
+            connects = index >= log.first_index - 1 and matches_term(log, index, term)
+            if connects and contents.store.file_format == file_format:
+                return contents
+        return None
 
     def close(self) -> None:
         """Remove the copy of the store, first verifying it if the receiver rejected its contents."""
@@ -260,15 +293,33 @@ class FilesSource(SnapshotSource):
         self.changed.notify()
 
 
-def _copy(store: SentStore, path: Path, files: FileTree) -> tuple[Header, list[tuple[str, int]]]:
-    """Copy a store in the worker.  Return its checkpoint's header, and the names and sizes of its files."""
+def _copy(store: SentStore, path: Path, files: FileTree, number: int, store_id: int) -> _Contents:
+    """Copy a store in the worker, and describe the copy.  A crash may leave the description incomplete."""
     files.make_tree(path.parent)
     with closing(store.view()) as view:
         ((_, checkpoint),) = view.range(CHECKPOINT_KEY, CHECKPOINT_KEY + b"\0")
     store.copy_to(path)
-    return checkpoint_header(checkpoint), [
-        (name, size_of(files, path / name)) for name in files.children(path)
-    ]
+    listed = StoreFileList(store.file_format, store_id, _sizes(path, files))
+    contents = _Contents(number, checkpoint_header(checkpoint), listed)
+    fd = files.create(path / CONTENTS)
+    try:
+        files.write(fd, msgspec.msgpack.encode(contents), 0)
+    finally:
+        files.close(fd)
+    return contents
+
+
+def _read_contents(path: Path, files: FileTree) -> _Contents:
+    """Return the description of a copy.  Raises OSError or DecodeError if either of them is incomplete."""
+    with opened(files, path / CONTENTS) as fd:
+        contents = msgspec.msgpack.decode(files.read(fd, files.size(fd), 0), type=_Contents)
+    if contents.store.files != _sizes(path, files):
+        raise FileNotFoundError(path)
+    return contents
+
+
+def _sizes(path: Path, files: FileTree) -> list[tuple[str, int]]:
+    return [(name, size_of(files, path / name)) for name in files.children(path) if name != CONTENTS]
 
 
 class SnapshotSources:
@@ -305,10 +356,17 @@ class SnapshotSources:
         self._count += 1
         return (self._context.incarnation << 36 | self._count) % (1 << 62)
 
-    def open(self, replica: Replica, index_min: int, *, prefers_files: bool = False) -> SnapshotSource:
-        """Open a snapshot of a replica that includes at least entry `index_min`."""
-        sends_files = prefers_files and self.storage.file_format(replica.group.group_id)
-        source = (FilesSource if sends_files else StreamSource)(self, replica, index_min)
+    def open(self, replica: Replica, index_min: int, *, files_to: int = 0) -> SnapshotSource:
+        """Open a snapshot of a replica that includes at least entry `index_min`.
+
+        `files_to` is a peer that takes the store's files.  It may get an older snapshot, whose transfer a
+        restart has interrupted.
+        """
+        source: SnapshotSource
+        if files_to and self.storage.file_format(replica.group.group_id):
+            source = FilesSource(self, replica, index_min, files_to)
+        else:
+            source = StreamSource(self, replica, index_min)
         source.task = self._context.scheduler.spawn(self._run, source)
         return source
 

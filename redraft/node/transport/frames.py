@@ -96,7 +96,9 @@ from redraft.node.transport.node_messages import (
     Wake,
 )
 from redraft.node.transport.snapshot_messages import (
+    DelegatedOffer,
     SnapshotFloor,
+    SnapshotNotice,
     SnapshotOffer,
     SnapshotRefusal,
     TransferMessage,
@@ -212,8 +214,10 @@ _PACKED: Final[dict[type[Any], int]] = {
     SnapshotOffer: 0x60,
     SnapshotRefusal: 0x61,
     SnapshotFloor: 0x62,
+    SnapshotNotice: 0x63,
     SplitQuestion: 0x64,
     SplitAnswer: 0x65,
+    DelegatedOffer: 0x66,
     CancelRead: 0x68,
     ExpireUrgently: 0x69,
     DeferRead: 0x6A,

@@ -13,7 +13,10 @@ with files is followed by exactly `size` bytes, which are the files in the liste
 starts with a u32 that offsets don't count: the CRC-32C of the transfer ID (u64), the offset (u64) and the
 chunk's bytes.
 
-Each body is a MessagePack array of the fields.  These messages go only to peers that know the semantics
+A sender that no longer leads continues with a DelegatedOffer, and with chunks whose term is 0.  The voters
+learn of a transfer from a SnapshotNotice.  These three go only to peers that know `DELEGATED_SNAPSHOTS`.
+
+Each body is a MessagePack array of the fields.  The other messages go only to peers that know the semantics
 version of release 0.3.
 """
 
@@ -26,7 +29,7 @@ import msgspec
 from redraft.raft.messages import InstallSnapshot
 
 TRANSFER_ID_MIN: Final = 1 << 62
-"""The lowest snapshot transfer ID.  A sender never reuses an ID.
+"""The lowest snapshot transfer ID.  A sender never uses an ID for two snapshots.
 
 The ID travels in the `size` field of InstallSnapshot, since a stream's size isn't known in advance.  Releases
 0.1 and 0.2 treat it as an upper bound on the size, and send real sizes themselves.
@@ -70,6 +73,25 @@ class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True):
         return InstallSnapshot(self.term, self.index, self.snapshot_term, self.transfer_id, 0, b"")
 
 
+class DelegatedOffer(SnapshotOffer, frozen=True, array_like=True):
+    """The offer of a sender that doesn't lead.  `term` is its current term, which the follower must have."""
+
+
+class SnapshotNotice(msgspec.Struct, frozen=True, array_like=True):
+    """Tells a group's voters that a follower needs the log after `index`, and who sends it a snapshot.
+
+    The leader and the sender repeat it every second.
+    """
+
+    follower: _Number
+    index: _Number = 0
+    sender: _Number = 0
+    """The node that sends the snapshot of entry `index`, or 0 if the follower only has to catch up."""
+    arrived_bytes: _Number = 0
+    wait_ms: _Number = 0
+    """How long a leader should wait for a silent sender before it sends a snapshot of its own."""
+
+
 class SnapshotRefusal(msgspec.Struct, frozen=True, array_like=True):
     """Tells the leader that the follower can't use its store files and needs the common format."""
 
@@ -83,4 +105,4 @@ class SnapshotFloor(msgspec.Struct, frozen=True, array_like=True):
     bytes_per_s: _Number
 
 
-TransferMessage: TypeAlias = SnapshotOffer | SnapshotRefusal | SnapshotFloor
+TransferMessage: TypeAlias = SnapshotOffer | DelegatedOffer | SnapshotNotice | SnapshotRefusal | SnapshotFloor

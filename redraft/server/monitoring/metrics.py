@@ -262,7 +262,7 @@ def _snapshots(node: Node) -> Iterator[Family]:
     yield single(
         "redraft_snapshots_installed_total", "Snapshots received from leaders.", node.hosted.installed_count
     )
-    sending = sum(len(snapshots.sender.progress(group)) for group in node.leaders.led)
+    sending = sum(len(snapshots.sender.progress(group)) for group in node.context.awake.replicas)
     yield single("redraft_snapshots_sending", "Snapshots being sent to followers.", sending)
     yield single(
         "redraft_snapshots_size_bytes",

@@ -8,10 +8,11 @@ from typing import Any
 
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.hosting.transfer_directories import TransferDirectories
-from redraft.node.snapshots import incoming_snapshot, received_files
+from redraft.node.snapshots import incoming_snapshot, outgoing_snapshot, received_files
 from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.snapshots.snapshot_sender import SnapshotSender
+from redraft.node.transport.snapshot_messages import SnapshotOffer
 from redraft.replica import snapshot_conversion
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
@@ -150,6 +151,30 @@ def log_compacted_before_snapshot_is_durable() -> Iterator[None]:
 @mutation("the log after a snapshot is held while the snapshot is made")
 def log_not_held_while_snapshot_is_made() -> Iterator[None]:
     with replaced(SnapshotSender, pinned_index=lambda _sender, _group: None):
+        yield
+
+
+@mutation("every voter holds the log after a snapshot that is being sent")
+def log_held_only_by_leader() -> Iterator[None]:
+    pin_of = SnapshotSender._pin_of
+
+    def pinned_index(sender: SnapshotSender, group: int) -> int | None:
+        held = (each for each in sender._followers.values() if each.key[0] == group and each.replica.leads)
+        return min(filter(None, (pin_of(sender, each) for each in held)), default=None)
+
+    with replaced(SnapshotSender, pinned_index=pinned_index):
+        yield
+
+
+@mutation("a new leader waits for a snapshot that another node is sending")
+def new_leader_replaces_transfer() -> Iterator[None]:
+    with replaced(SnapshotSender, begin=SnapshotSender._add):
+        yield
+
+
+@mutation("the snapshot of a former leader doesn't pass for a leader's")
+def former_leader_offers_as_leader() -> Iterator[None]:
+    with replaced(outgoing_snapshot, DelegatedOffer=SnapshotOffer):
         yield
 
 

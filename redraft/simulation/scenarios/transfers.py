@@ -1,4 +1,4 @@
-"""Scenarios of snapshot transfers between disk engines.  Node 1 leads, and node 3 needs the snapshot."""
+"""Scenarios of snapshot transfers between disk engines.  Node 1 leads, and the last node needs one."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ from collections.abc import Callable
 
 import msgspec
 
-from redraft.node.transport.snapshot_messages import SnapshotOffer
+from redraft.node.transport.snapshot_messages import SnapshotNotice, SnapshotOffer
 from redraft.raft.messages import InstallSnapshot
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
+from redraft.simulation.world.violations import Checker
 
 SHAPE = Shape(disk_engines=1.0, long_operations=True)
 SENDER, RECEIVER = 1, 3
@@ -20,6 +22,7 @@ SEEDS_PER_STEP = 2 * len(FAULTS)
 """The number of seeds that cover one step of a file transfer: each fault, on the sender and the receiver."""
 STEPS = 200
 """An upper bound on the I/O operations that either side performs during a file transfer."""
+MOVE_SHAPE = Shape(nodes=4, disk_engines=1.0, long_operations=True)
 
 
 def _fall_behind(stage: Stage, file_format: str = "tables") -> None:
@@ -137,3 +140,47 @@ def fault_in_transfer_of_files(stage: Stage) -> None:
     process.effects_until_crash, files.capacity, files.effect = 0, BOUNDLESS, process.effect
     if not process.alive:
         stage.restart(number)
+
+
+def _move_slowly(stage: Stage, file_format: str, disturb: Callable[[], None]) -> None:
+    """Move a replica under writes, disturb its transfer once the voters know of it, and require only one."""
+    for number, machine in stage.cluster.machines.items():
+        machine.file_format = file_format
+        stage.restart(number)
+    stage.transfer(SENDER)
+    offers = stage.record(Match(SnapshotOffer, group=1))
+    operations = LongOperations(stage.cluster, stage.administration, stage.rng_of("long"), ["move_replica"])
+    stage.await_sent(Match(SnapshotNotice, group=1, where=lambda notice: notice.arrived_bytes))
+    stage.wait(20)
+    disturb()
+    Checker.LONG_OPERATIONS.require(
+        stage.wait(20_000, lambda: operations.done), "the replica never catches up"
+    )
+    count = len({(offer.index, offer.transfer_id) for _group, offer in offers})
+    Checker.LONG_OPERATIONS.require(count == 1, f"the replica was sent {count} snapshots")
+
+
+@scenario(MOVE_SHAPE)
+def leaders_change_in_transfer(stage: Stage) -> None:
+    """The leadership goes round while a former leader sends files or a stream, and its link breaks."""
+
+    def disturb() -> None:
+        for number in (3, 2, 1, 2):
+            stage.transfer(number)
+            stage.link(SENDER, 4)
+            stage.wait(100)
+
+    _move_slowly(stage, "tables" if stage.seed % 2 else "", disturb)
+
+
+@scenario(MOVE_SHAPE)
+def sender_restarts_in_transfer(stage: Stage) -> None:
+    """The leader is killed while it sends its files, and comes back after another node has taken over."""
+
+    def disturb() -> None:
+        stage.cluster.kill(SENDER, power=False)
+        stage.leader((2, 3))
+        stage.wait(700)
+        stage.restart(SENDER)
+
+    _move_slowly(stage, "tables", disturb)

@@ -170,16 +170,20 @@ def test_receiver_keeps_its_complete_files_across_a_restart(begin: Begin, is_giv
     assert transfer.sent_bytes - before < 0.6 * DATA_BYTES
 
 
-def test_files_of_another_start_of_the_sender_are_not_kept(begin: Begin) -> None:
-    """Its store may be another one with the same names; its hard links are removed."""
+@pytest.mark.parametrize("lost", ["", "contents", "*.sst"])
+def test_restarted_sender_goes_on_only_with_its_whole_copy(begin: Begin, lost: str) -> None:
+    """Its store may be another one with the same names, so a new copy shares no files with the old."""
     transfer = begin()
     transfer.run_until(0.8)
     transfer.cluster.crash(1)
+    if lost:
+        next(transfer.cluster.path.glob(f"1/*/outgoing/*/{lost}")).unlink()
     transfer.cluster.start(1)
     transfer.sent_bytes = 0
     transfer.watch()
     transfer.finish()
-    assert transfer.sent_bytes > DATA_BYTES
+    assert transfer.formats == ["files"] * (2 if lost else 1)
+    assert transfer.sent_bytes > DATA_BYTES if lost else transfer.sent_bytes < 0.4 * DATA_BYTES
 
 
 @checks(storage_rules.TRANSFER_FILES_CONTAINED)

@@ -55,7 +55,9 @@ from redraft.node.transport.node_messages import (
     Wake,
 )
 from redraft.node.transport.snapshot_messages import (
+    DelegatedOffer,
     SnapshotFloor,
+    SnapshotNotice,
     SnapshotOffer,
     SnapshotRefusal,
     StoreFileList,
@@ -176,6 +178,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
         SnapshotOffer(1, 2, 3, 4, 5, StoreFileList("f", 6, [("a", 5)])),
         "15:4 60 00 1:2 96 01 02 03 04 05 93 a1 66 06 91 92 a1 61 05",
     ),
+    (1, DelegatedOffer(1, 2, 3, 4, 5), "7:4 66 00 1:2 96 01 02 03 04 05 c0"),
+    (1, SnapshotNotice(1, 2, 3, 4, 5), "6:4 63 00 1:2 95 01 02 03 04 05"),
     (1, SnapshotRefusal(4, "w"), "4:4 61 00 1:2 92 04 a1 77"),
     (1, SnapshotFloor(9), "2:4 62 00 1:2 91 09"),
     (65535, AclVersion(4), "8:4 4c 00 65535:2 4:8"),
