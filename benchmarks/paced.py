@@ -3,7 +3,8 @@
 A load that waits for its replies sends nothing while the server pauses, and so hardly sees it.  Here each
 request has its time; its latency is counted from then.  Each key belongs to one connection, so every GET has
 one right answer.  Prints one JSON object: for each request when it was due and how long it took, in
-milliseconds, what errors came, and which keys did not hold the last value that was written.
+milliseconds, what errors came, when the failed requests were due, and which keys did not hold the last value
+that was acknowledged.  A SET that has failed may take effect at any time, so its value is right too.
 
 Each line of standard input lists the addresses to use from then on, and an empty line ends the load.
 """
@@ -17,7 +18,7 @@ import random
 import subprocess
 import sys
 import time
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
 from itertools import count, islice
 from pathlib import Path
@@ -40,11 +41,11 @@ READ_BACK_KEYS = 200
 
 
 class Request(NamedTuple):
-    """A request that waits for its reply: when it was due, the number of its key, and the right reply."""
+    """A request that waits for its reply: when it was due, the number of its key, and a SET's version."""
 
     due: float
     number: int
-    reply: bytes
+    version: int | None = None
 
 
 class Connection(asyncio.Protocol):
@@ -56,17 +57,26 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self.owed: deque[Request] = deque()
         self._held: list[bytes] | None = []
+        self.is_lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
 
+    def connection_lost(self, _error: Exception | None) -> None:
+        """See asyncio."""
+        self.is_lost = True
+        while self.owed:
+            self._load.failed(self.owed.popleft(), "connection lost")
+
     def send(self, request: Request, *words: bytes) -> None:
         """Send a command, or hold it back until `release`."""
         assert self._transport is not None
         self.owed.append(request)
-        if self._held is None:
+        if self.is_lost:
+            self.connection_lost(None)
+        elif self._held is None:
             self._transport.write(hiredis.pack_command(words))
         else:
             self._held.append(hiredis.pack_command(words))
@@ -97,26 +107,47 @@ class Load:
         self._reads = reads
         self._is_skewed = is_skewed
         self._versions: dict[int, int] = {}
+        """Maps each key that was written to the version of its last acknowledged SET."""
+        self._unsure: defaultdict[int, list[int]] = defaultdict(list)
+        """Maps keys to the versions of their failed SETs."""
         self._addresses: list[tuple[str, int]] = []
         self._connections: dict[int, Connection] = {}
         self.rows: list[tuple[float, float]] = []
         self.errors: Counter[str] = Counter()
+        self.failures: list[float] = []
         self.wrong: list[str] = []
 
     def answered(self, request: Request, now: float, reply: object) -> None:
         """A reply came."""
         self.rows.append((request.due, (now - request.due) * 1000))
         if isinstance(reply, hiredis.ReplyError):
-            self.errors[str(reply)] += 1
-        elif reply != request.reply:
+            self.failed(request, str(reply))
+        elif request.version is None:
+            self._check(request.number, reply)
+        elif reply == b"OK":
+            self._versions[request.number] = request.version
+        else:
             self.wrong.append(key(request.number).decode())
+
+    def failed(self, request: Request, why: str) -> None:
+        """A request got an error, or will get no reply."""
+        self.errors[why] += 1
+        self.failures.append(request.due)
+        if request.version is not None:
+            self._unsure[request.number].append(request.version)
+
+    def _check(self, number: int, value: object) -> None:
+        versions = self._versions.get(number, number), *self._unsure.get(number, ())
+        if not any(value == noise(version, self._size) for version in versions):
+            self.wrong.append(key(number).decode())
 
     async def run(self, connection_count: int, rate: float) -> None:
         """Send requests to the addresses that standard input names, until it names none."""
         sending = None
         while words := (await asyncio.to_thread(sys.stdin.readline)).split():
             self._addresses = [(host, int(port)) for host, port in (word.split(":") for word in words)]
-            for number in range(connection_count):
+            lost = [number for number, each in self._connections.items() if each.is_lost]
+            for number in dict.fromkeys((*lost, *range(connection_count))):
                 await self._reconnect(number)
             sending = sending or asyncio.create_task(self._send_forever(rate))
             click.echo("ready")
@@ -138,7 +169,8 @@ class Load:
         end = time.monotonic() + GRACE_S
         while connection.owed and time.monotonic() < end:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
-        self.errors += Counter({"no reply": len(connection.owed)})
+        while connection.owed:
+            self.failed(connection.owed.popleft(), "no reply")
         connection.close()
 
     async def _send_forever(self, rate: float) -> None:
@@ -159,13 +191,10 @@ class Load:
 
     def _send(self, connection: Connection, due: float, number: int, sent: int) -> None:
         if random.random() < self._reads:
-            connection.send(Request(due, number, self._value(number)), b"GET", key(number))
+            connection.send(Request(due, number), b"GET", key(number))
         else:
-            self._versions[number] = FIRST_VERSION + sent
-            connection.send(Request(due, number, b"OK"), b"SET", key(number), self._value(number))
-
-    def _value(self, number: int) -> bytes:
-        return noise(self._versions.get(number, number), self._size)
+            version = FIRST_VERSION + sent
+            connection.send(Request(due, number, version), b"SET", key(number), noise(version, self._size))
 
     def read_back(self) -> None:
         """Note the keys that do not hold what was written last."""
@@ -174,8 +203,7 @@ class Load:
         with connect(port, host=host) as client:
             while numbers := list(islice(written, READ_BACK_KEYS)):
                 for number, value in zip(numbers, client.mget(map(key, numbers)), strict=True):
-                    if value != self._value(number):
-                        self.wrong.append(key(number).decode())
+                    self._check(number, value)
 
 
 def numbers_of(slots: set[int], keys: int) -> Sequence[int]:
@@ -231,7 +259,9 @@ def main(slots: str, keys: int, size: int, rate: float, reads: float, skewed: bo
     load = Load(numbers_of(slots_in(parse_ranges(slots)), keys), size, reads, is_skewed=skewed)
     asyncio.run(load.run(connections, rate))
     load.read_back()
-    click.echo(json.dumps({"rows": load.rows, "errors": load.errors, "wrong": load.wrong}))
+    click.echo(
+        json.dumps({"rows": load.rows, "errors": load.errors, "failures": load.failures, "wrong": load.wrong})
+    )
 
 
 if __name__ == "__main__":

@@ -5,20 +5,26 @@ clients at every node read and write skewed keys at a fixed rate (`benchmarks.pa
 Two nodes join; one of the first three is killed and removed; another node is drained and removed.  A node's
 clients leave it just before it stops.  Each step lasts until the controller has nothing left to do.
 
-Exits with 1 if a request has failed, a value is wrong, a node has died, the replicas' digests differ, or the
-settled cluster is not calm.  That happens on a virtual machine whose host steals CPU time.
+With `--kill-leaders`, a leader that has sent a part of a snapshot gets kill -9 and is restarted, while the
+cluster grows or shrinks.  Its clients move only after the kill.  The step that has already lost a node is
+spared, because groups would lose their majority.  Requests that fail around a kill are counted and allowed.
+
+Exits with 1 if another request has failed, a value is wrong, a node has died, the replicas' digests differ,
+or the settled cluster is not calm.  That happens on a virtual machine whose host steals CPU time.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -49,6 +55,12 @@ ZONES, NODES_MAX = 3, 5
 CONNECTIONS = 16
 BASELINE_TRIES = 5
 STOLEN_PERCENT_MAX = 3.0
+KILLED_SHARES = 0.25, 0.9
+"""A leader is killed when the share of a snapshot that it has sent lies between these."""
+DOWN_S = 2.0
+IN_FLIGHT_S = 5.0
+"""A request that was due this long before a kill may still fail because of it."""
+INSTALLED = re.compile(r"group ([1-9]\d*): installed the snapshot of entry \d+, with (\d+) bytes")
 
 
 class ZonedCluster:
@@ -65,6 +77,8 @@ class ZonedCluster:
         first = free_client_port(NODES_MAX)
         self._ports = range(first, first + NODES_MAX)
         self.nodes: list[Node] = []
+        self._received: dict[tuple[int, int], int] = {}
+        """Maps (node, incarnation) to the bytes of snapshots that it had received when it was last asked."""
         self.add(ZONES, "--cluster", ",".join(map(self.address, range(ZONES))))
 
     def address(self, number: int) -> str:
@@ -88,12 +102,34 @@ class ZonedCluster:
             )
             self._stack.enter_context(new).start(None)
             self.nodes.append(new.node)
+        self.wait_until_ready()
+
+    def wait_until_ready(self) -> None:
         wait_until(
-            lambda: all(ask(node, "STATUS")["ready"] for node in self.nodes),
+            lambda: all(ask(node, "STATUS")["ready"] for node in self.living),
             timeout_s=READY_S,
             what="all nodes are ready",
             poll_s=POLL_S,
             expected=(redis.RedisError,),
+        )
+        self.check()
+
+    def status(self, node: Node) -> Any:
+        """Return a node's status, and note what it has received, which a kill would make it forget."""
+        status = ask(node, "STATUS")
+        self._received[node.number, status["incarnation"]] = status["snapshot_bytes_received"]
+        return status
+
+    def copies(self) -> Counter[str]:
+        """Return what has been copied so far.  A replica that a node has installed twice counts once."""
+        for node in self.living:
+            self.status(node)
+        logs = [log.read_text() for log in self.directory.glob("*.log")]
+        created = [int(size) for log in logs for size in dict(INSTALLED.findall(log)).values()]
+        return Counter(
+            sent_bytes=sum(self._received.values()),
+            created_bytes=sum(created),
+            restarts=sum(log.count(" starts over: ") for log in logs),
         )
 
     def check(self) -> None:
@@ -106,7 +142,13 @@ class ZonedCluster:
 class Drill:
     """The steps on one cluster.  Each adds a row to `rows`."""
 
-    def __init__(self, cluster: ZonedCluster, keys: int, size: int, rest_s: float, console: Console) -> None:
+    def __init__(
+        self, cluster: ZonedCluster, keys: int, size: int, rest_s: float, console: Console, *, kill_s: float
+    ) -> None:
+        self._kill_s = kill_s
+        self._kills: list[tuple[float, float]] = []
+        """When each leader was killed, and when its clients were back."""
+        self._kill_leader: Callable[[Node | None], None] = lambda _spared: None
         self._rest_s = rest_s
         self._cluster = cluster
         self._keys = keys
@@ -124,20 +166,30 @@ class Drill:
             self._aim(load)
             self._step("after the fill", partial(self._settle, calm_s))
             calm = self._baseline(calm_s)
-            self._step("grow to five", partial(self._grow, load))
+            with self._killing_leaders(load):
+                self._step("grow to five", partial(self._grow, load))
             self._step("lose one", partial(self._lose, load))
-            self._step("shrink to three", partial(self._shrink, load))
+            with self._killing_leaders(load):
+                self._step("shrink to three", partial(self._shrink, load))
             seen = json.loads(load.communicate(b"\n")[0])
         for row in (calm, *self.rows[1:]):
             row |= summary([took_ms for due, took_ms in seen["rows"] if row["began"] <= due <= row["ended"]])
+            row["failed"] = sum(row["began"] <= due <= row["ended"] for due in seen["failures"])
             row["p99_ratio"] = row["p99_ms"] / calm["p99_ms"]
         self._console.print(table_of(self.rows))  # The digests take long.
         self._step("compare digests, without load", lambda: self._admin("digest"))
         with connect(at.port, host=at.host) as client:
             missing = self._keys - client.dbsize()
-        if seen["errors"] or seen["wrong"] or missing:
+        unexplained = sum(
+            not any(began - IN_FLIGHT_S <= due <= ended for began, ended in self._kills)
+            for due in seen["failures"]
+        )
+        self._console.print(
+            f"Failed requests: {seen['errors']}, {unexplained} of them not around a kill.", highlight=False
+        )
+        if unexplained or seen["wrong"] or missing:
             raise click.ClickException(
-                f"Errors: {seen['errors']}. Keys with wrong values: {seen['wrong'][:9]}. Missing: {missing}."
+                f"Failures: {unexplained}. Keys with wrong values: {seen['wrong'][:9]}. Missing: {missing}."
             )
         if calm["p99_ms"] > calm_ms:
             raise click.ClickException(f"The settled cluster is not calm: p99 is {calm['p99_ms']:.0f} ms.")
@@ -155,6 +207,32 @@ class Drill:
             load, (self._cluster.address(node.number) for node in self._cluster.living if node is not without)
         )
 
+    @contextmanager
+    def _killing_leaders(self, load: subprocess.Popen[bytes]) -> Iterator[None]:
+        spare_all = self._kill_leader
+        if self._kill_s:
+            self._kill_leader = partial(self._kill_sender, load)
+        yield
+        self._kill_leader = spare_all
+
+    def _kill_sender(self, load: subprocess.Popen[bytes], spared: Node | None) -> None:
+        """Kill and restart a leader in the middle of a transfer, if there is one and a kill is due."""
+        if self._kills and time.monotonic() < self._kills[-1][1] + self._kill_s:
+            return
+        cluster = self._cluster
+        victim = next(
+            (node for node in cluster.living if node is not spared and is_sending(cluster.status(node))), None
+        )
+        if victim is not None:
+            began = time.monotonic()
+            victim.process.kill()
+            self._aim(load)
+            time.sleep(DOWN_S)
+            victim.process.start()
+            cluster.wait_until_ready()
+            self._aim(load)
+            self._kills.append((began, time.monotonic()))
+
     def _settle(self, least_s: float) -> None:
         time.sleep(least_s)
         wait_until(
@@ -169,6 +247,7 @@ class Drill:
         self._aim(load)
 
         def all_have_replicas() -> bool:
+            self._kill_leader(None)
             groups = ask(self._at, "STATUS")["groups"]
             return len({voter for group in groups for voter in group["voters"]}) == NODES_MAX
 
@@ -176,7 +255,7 @@ class Drill:
 
     def _lose(self, load: subprocess.Popen[bytes]) -> None:
         lost = self._cluster.nodes[1]
-        node_id = ask(lost, "STATUS")["node"]
+        node_id = self._cluster.status(lost)["node"]
         self._aim(load, without=lost)
         lost.process.kill()
         self._admin("node", "remove", str(node_id))
@@ -184,17 +263,17 @@ class Drill:
     def _shrink(self, load: subprocess.Popen[bytes]) -> None:
         leaving = self._cluster.nodes[3]
         node_id = ask(leaving, "STATUS")["node"]
-        self._admin("node", "drain", str(node_id))
+        self._admin("node", "drain", str(node_id), meanwhile=partial(self._kill_leader, self._at))
         self._aim(load, without=leaving)
         self._admin("node", "remove", str(node_id))
         leaving.process.wait()
 
     def _step(self, name: str, begin: Callable[[], None]) -> dict[str, Any]:
         began, stolen_s = time.monotonic(), machine.stolen_s()
+        before, kills = self._cluster.copies(), len(self._kills)
         begin()
         ended = self._wait_for_rest(name)
         living = self._cluster.living
-        logs = self._cluster.directory.glob("*.log")
         row = {
             "step": name,
             "began": began,
@@ -203,7 +282,8 @@ class Drill:
             "groups": len(ask(living[0], "STATUS")["groups"]),
             "disk_bytes": [machine.disk_bytes(node.directory) for node in living],
             "peak_bytes": max(machine.peak_resident_bytes(node.process.pid) for node in living),
-            "restarts_so_far": sum(log.read_text().count(" starts over: ") for log in logs),
+            "kills": len(self._kills) - kills,
+            **{name: count - before[name] for name, count in self._cluster.copies().items()},
         }
         self.rows.append(row)
         self._console.print(f"{name}: {ended - began:.0f} s", highlight=False)
@@ -224,25 +304,44 @@ class Drill:
 
     def _is_busy(self) -> bool:
         self._cluster.check()
+        self._kill_leader(None)
         status = ask(self._at, "STATUS")
         if status["moves"] or any(group["moving"] for group in status["groups"]):
             return True
         reports = [ask(node, "CONTROLLER") for node in self._cluster.living]
         return not any(report["decides"] and not report["plan"] and not report["held"] for report in reports)
 
-    def _admin(self, *words: str) -> None:
+    def _admin(self, *words: str, meanwhile: Callable[[], None] = lambda: None) -> None:
         command = [sys.executable, "-m", "redraft", *words, "--at", self._cluster.address(0)]
-        done = subprocess.run(
-            command,
-            cwd=ROOT,
-            env=server_environment(),
-            capture_output=True,
-            text=True,
-            timeout=self._timeout_s,
-            check=False,
-        )
-        if done.returncode:
-            raise click.ClickException(f"redraft {' '.join(words)}: {done.stdout}{done.stderr}")
+        with (
+            tempfile.TemporaryFile("w+") as output,
+            subprocess.Popen(
+                command, cwd=ROOT, env=server_environment(), stdout=output, stderr=output
+            ) as running,
+        ):
+
+            def has_ended() -> bool:
+                meanwhile()
+                return running.poll() is not None
+
+            try:
+                wait_until(has_ended, timeout_s=self._timeout_s, what=" ".join(words), poll_s=POLL_S)
+            finally:
+                running.kill()
+            if running.returncode:
+                output.seek(0)
+                raise click.ClickException(f"redraft {' '.join(words)}: {output.read()}")
+
+
+def is_sending(status: Any) -> bool:
+    """Return whether a node leads a group, and is in the middle of sending its snapshot."""
+    least, most = KILLED_SHARES
+    return any(
+        least * size < sent < most * size
+        for group in status["groups"]
+        if group["role"] == "leader"
+        for sent, size in group["snapshot_sending"].values()
+    )
 
 
 def ask(node: Node, subcommand: str) -> Any:
@@ -263,7 +362,11 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
         "groups",
         "GB on each disk",
         "peak MB",
-        "restarts so far",
+        "kills",
+        "failed requests",
+        "MB sent",
+        "MB of new replicas",
+        "restarts",
     )
     table = Table("step", *headings)
     for row in rows:
@@ -277,7 +380,11 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
             str(row["groups"]),
             " ".join(f"{size / 1e9:.1f}" for size in row["disk_bytes"]),
             f"{row['peak_bytes'] / 1e6:.0f}",
-            str(row["restarts_so_far"]),
+            str(row["kills"]),
+            str(row.get("failed", "")),
+            f"{row['sent_bytes'] / 1e6:.0f}",
+            f"{row['created_bytes'] / 1e6:.0f}",
+            str(row["restarts"]),
         )
     return table
 
@@ -295,6 +402,9 @@ def table_of(rows: list[dict[str, Any]]) -> Table:
 @click.option("--calm-ms", default=50.0, show_default=True, help="The highest p99 of a settled cluster.")
 @zone_options
 @click.option("--rest", default=REST_S, show_default=True, help="Idle seconds that end a step.")
+@click.option(
+    "--kill-leaders", default=0.0, metavar="SECONDS", help="Kill a sending leader at most this often."
+)
 @click.option("--set", "changes", multiple=True, metavar="NAME=VALUE", help="A setting of the nodes.")
 @click.option("--logs", type=click.Path(path_type=Path), help="Keep the nodes' logs in this directory.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
@@ -312,6 +422,7 @@ def main(
     rtt_ms: float,
     sync_ms: float,
     rest: float,
+    kill_leaders: float,
     changes: tuple[str, ...],
     logs: Path | None,
     json_path: Path | None,
@@ -332,7 +443,7 @@ def main(
     ):
         console.print(zones.name, highlight=False)
         cluster = ZonedCluster(Path(directory), zones, limits, settings, stack)
-        drill = Drill(cluster, megabytes * 1_000_000 // size, size, rest, console)
+        drill = Drill(cluster, megabytes * 1_000_000 // size, size, rest, console, kill_s=kill_leaders)
         try:
             drill.run(rate, calm, calm_ms)
         finally:
@@ -341,7 +452,14 @@ def main(
                 logs.mkdir(parents=True, exist_ok=True)
                 for log in cluster.directory.glob("*.log"):
                     (logs / log.name).write_bytes(log.read_bytes())
-    parameters = {"megabytes": megabytes, "size": size, "memory": memory, "rate": rate, "settings": settings}
+    parameters = {
+        "megabytes": megabytes,
+        "size": size,
+        "memory": memory,
+        "rate": rate,
+        "kill_leaders": kill_leaders,
+        "settings": settings,
+    }
     write_json(json_path, {"machine": facts, "parameters": parameters, "results": drill.rows})
 
 
