@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable
 from hashlib import blake2b
-from itertools import accumulate, takewhile
+from itertools import accumulate
 from math import inf
 
 import msgspec
@@ -67,6 +67,9 @@ from redraft.storage.keyspace.slot_ownership import SlotOwnership, SplitPoint
 log = logging.getLogger("redraft.replica")
 
 _BATCHES = EntryKind.BATCHES
+
+Select = Callable[[list[Entry]], Iterable[Entry]]
+"""Yields the leading entries of a slice that may be applied.  It resumes after each has been applied."""
 
 
 class BatchResult(msgspec.Struct, frozen=True, gc=False):
@@ -152,13 +155,8 @@ class Applier:
         self._reserved_until_ms = 0.0
         """The group time at which key reservations stop blocking reads, unless a new entry replaces them."""
 
-    def apply_slice(
-        self, commit_index: int, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None
-    ) -> list[BatchResult]:
-        """Apply about `bytes_max` bytes of the entries after `applied_index`, up to `commit_index`.
-
-        `may_apply` is called just before each entry, and ends the slice by returning False.
-        """
+    def apply_slice(self, commit_index: int, bytes_max: int, select: Select = iter) -> list[BatchResult]:
+        """Apply about `bytes_max` bytes of the entries after `applied_index`, up to `commit_index`."""
         assert self._log is not None
         first = self.applied_index + 1
         for index in self.guard.indexes:  # An entry that has crashed this node is applied on its own.
@@ -166,8 +164,7 @@ class Applier:
                 return self._apply_observed(self._log.slice(first, first + 1, 0)[0])
             if first < index <= commit_index:
                 commit_index = index - 1
-        entries = self._log.slice(first, commit_index + 1, bytes_max)
-        return self.apply_entries(entries if may_apply is None else takewhile(may_apply, entries))
+        return self.apply_entries(select(self._log.slice(first, commit_index + 1, bytes_max)))
 
     def _apply_observed(self, entry: Entry) -> list[BatchResult]:
         """Retry an entry that has crashed this node, or pause the replica if it has crashed too often."""

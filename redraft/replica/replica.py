@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import chain
 from math import inf
 from typing import Final
 
@@ -24,7 +25,7 @@ from redraft.base.limits import EXPIRE_KEYS_ON_DISK, MIB
 from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, REMOTE_WAKING_AHEAD, SMALL_EXPIRY_ENTRIES
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
-from redraft.replica.apply import Applier, BatchResult
+from redraft.replica.apply import Applier, BatchResult, Select
 from redraft.replica.group_clock import STEP_MS, GroupClock
 from redraft.replica.request_batch import (
     PAYLOAD_BATCHES_MAX,
@@ -65,6 +66,8 @@ EXPIRY_HORIZONS_MS: Final = tuple(1000 * 4**power for power in range(6, 0, -1))
 
 A disk engine can only tell whether any key may expire by a given time.
 """
+ALL_ENTRIES: Final = 1 << 62
+"""An index that no log reaches."""
 _BATCHES: Final = EntryKind.BATCHES
 
 
@@ -357,25 +360,31 @@ class Replica:
         """Load the keys that the next expiry entry will remove.  Return False if another call is needed."""
         return preload_expiry(self.applier.keyspace, clock_ms, self.expired_keys_per_entry)
 
-    def preload_entry(self, entry: Entry) -> bool:
-        """Load the data that an entry will read.  Return False if another call is needed.
+    def preload_entries(self, entries: Sequence[Entry]) -> int:
+        """Load the data that several entries of request batches will read, or one entry of any kind.
+
+        Returns for how many of them all is loaded.  That is only the first if the needs of the others may
+        depend on what it does, and 0 if another call is needed.
 
         Raises NotCachedError if the disk must be read first.  Preloading runs command handlers, so it is
         skipped for an entry that has crashed this node.
         """
-        keyspace, guard = self.applier.keyspace, self.applier.guard
+        keyspace, guard, entry = self.applier.keyspace, self.applier.guard, entries[0]
         if entry.index in guard.indexes:
-            return True
+            return 1
         guard.witness.words[ENTRY] = entry.index << GROUP_BITS | guard.group
-        is_loaded = True
+        count = 1
         try:
             if entry.kind == _BATCHES:
-                header = decode_header(entry.data)
-                batches = decode_batches(entry.data, header.batch_count)
-                preload(keyspace, b"".join([batch.commands for batch in batches]), header.seed)
+                batches = (
+                    decode_batches(each.data, decode_header(each.data).batch_count) for each in entries
+                )
+                requests = b"".join([batch.commands for batch in chain.from_iterable(batches)])
+                if preload(keyspace, requests, decode_header(entry.data).seed):
+                    count = len(entries)
             elif entry.kind == EntryKind.EXPIRE:
                 header = decode_header(entry.data)
-                is_loaded = preload_expiry(keyspace, header.clock_ms, expired_keys_max(header))
+                count = int(preload_expiry(keyspace, header.clock_ms, expired_keys_max(header)))
             elif entry.kind == EntryKind.EVICT and self.disk is not None:
                 keys = decode_evicted(entry.data)[1]
                 self.disk.load_keys(slots_of_keys(keys), keys)
@@ -384,7 +393,7 @@ class Replica:
             guard.witness.words[ENTRY] = 0
             raise
         guard.witness.words[ENTRY] = 0
-        return is_loaded
+        return count
 
     # ---- leading ----
 
@@ -534,11 +543,15 @@ class Replica:
         """Return log entries for replay elsewhere, amended to omit the requests that an operator skipped."""
         return list(map(self.applier.guard.as_applied, self.raft.log.slice(first, end, bytes_max)))
 
-    def apply(self, bytes_max: int, may_apply: Callable[[Entry], bool] | None = None) -> list[BatchResult]:
-        """Apply about `bytes_max` bytes of committed entries, and return the replies to their batches."""
+    def apply(
+        self, bytes_max: int, last_index: int = ALL_ENTRIES, select: Select = iter
+    ) -> list[BatchResult]:
+        """Apply about `bytes_max` bytes of committed entries up to `last_index`, and return their replies."""
+        if last_index <= self.applier.applied_index:
+            return []
         keyspace = self.applier.keyspace
         lookups = keyspace.hits, keyspace.misses
-        results = self.applier.apply_slice(self.raft.commit_index, bytes_max, may_apply)
+        results = self.applier.apply_slice(min(self.raft.commit_index, last_index), bytes_max, select)
         # Only the leader counts the keyspace hits and misses of logged commands, so that they count once.
         if self.raft.role is not LEADER:
             keyspace.hits, keyspace.misses = lookups

@@ -18,6 +18,8 @@ from redraft.replica.replica import SMALL_ENTRY_BYTES, Replica
 SUSPECTED_EVERY_MS: Final = 100.0
 SLOW_BYTES_MIN: Final = 1024 * 1024
 """The size from which an entry counts as slow to apply, whatever its commands are."""
+SEARCHED_ENTRIES_MAX: Final = 64
+"""Only the start of a backlog is searched, or each turn would search the same entries again."""
 SEARCHED_BYTES_MAX: Final = 4096
 SEARCHED_LINES_MAX: Final = 256
 """The most lines that an entry above `SEARCHED_BYTES_MAX` may have to be searched for slow commands."""
@@ -51,7 +53,9 @@ class SlowEntries:
         first = replica.applier.applied_index + 1
         if first > raft.commit_index or not raft.progress:
             return False
-        for entry in raft.log.slice(first, raft.commit_index + 1, APPLY_SLICE_BYTES):
+        for entry in raft.log.slice(
+            first, min(raft.commit_index + 1, first + SEARCHED_ENTRIES_MAX), APPLY_SLICE_BYTES
+        ):
             data, size = entry.data, len(entry.data)
             if size >= SLOW_BYTES_MIN:
                 return True

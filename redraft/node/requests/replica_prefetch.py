@@ -2,13 +2,17 @@
 
 An in-memory replica has no `ReplicaPrefetch`, and no other part of the request paths knows about disks.
 Prefetching only changes when a command is executed, never its result.
+
+Consecutive entries of request batches are loaded together, as a *run*, so a backlog of small entries costs
+about as much as the same requests in large entries.  Threads fetch for the next runs while one is applied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, TypeVar
+from itertools import takewhile
+from typing import Final, NamedTuple, TypeVar
 
 from redraft.base.limits import MIB, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
@@ -18,7 +22,7 @@ from redraft.node.runtime.questions import Submit
 from redraft.node.runtime.scheduler import Action, Event, Task, defer, wait
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import BatchResult
-from redraft.replica.replica import Replica
+from redraft.replica.replica import ALL_ENTRIES, Replica
 from redraft.replica.request import Request
 from redraft.replica.state.preload import ALL_KEYS
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -32,14 +36,21 @@ DELAYED_WRITES_MAX: Final = 256
 """The most writes that may wait for prefetching, each in a task.  Further writes are logged at once."""
 SAMPLE_KEYS: Final = 2
 """The number of a write's keys that are sampled to detect that reads have started to hit the disk."""
-AHEAD_ENTRIES_MAX: Final = 16
-"""How many entries beyond the applied index are prefetched."""
-SLICE_ENTRIES: Final = 16
-"""The most entries that an on-disk replica applies per turn, since each may read from the store."""
+AHEAD_RUNS_MAX: Final = 16
+"""How many runs beyond the applied index are prefetched."""
+AHEAD_JOBS_MAX: Final = 2 * JOBS_MAX
+"""No further run is prefetched while this many jobs keep the threads busy, since clients' reads queue too."""
+SLICE_ENTRIES: Final = 256
+"""The most entries that an on-disk replica applies per turn, and the most in one run."""
 AHEAD_BYTES_MAX: Final = 1 * MIB
 """The most bytes of log entries that are scanned for prefetching in one turn."""
 
 _Result = TypeVar("_Result")
+
+
+class _Run(NamedTuple):
+    last_index: int
+    prefetch: Prefetch
 
 
 def prefetch_for(replica: Replica, prefetcher: Prefetcher, wake: Action) -> ReplicaPrefetch | None:
@@ -59,10 +70,11 @@ class ReplicaPrefetch:
         self.new = partial(Prefetch, prefetcher, engine.reader)
         """Returns a `Prefetch` for this replica's store."""
         self.delayed_writes: dict[Request, Task] = {}
-        self._by_index: dict[int, Prefetch] = {}
+        self._runs: dict[int, _Run] = {}
+        """The unapplied runs that were loaded or are being fetched, by the index of their first entry."""
         self._seen_index = 0
-        self._ends_slice = False
-        """Whether apply must stop for this turn, after enough entries or after a slow expiry entry."""
+        self._singly_until = 0
+        """The index up to which each entry is checked on its own, as its needs depend on those before it."""
         self.delays_apply = False
         """Whether the next entry to apply is waiting for its data to be prefetched."""
 
@@ -227,16 +239,22 @@ class ReplicaPrefetch:
 
     def apply(self, bytes_max: int) -> list[BatchResult]:
         """Apply committed entries like `Replica.apply`, but stop at the first whose data isn't loaded."""
-        self._ends_slice = False
-        results = self._replica.apply(bytes_max, self._may_apply)
+        applier = self._replica.applier
+        last_index = min(applier.applied_index + SLICE_ENTRIES, self._first_fetching() - 1)
+        results = self._replica.apply(bytes_max, last_index, self._loaded)
         self._engine.trim_cache()
-        for index in [index for index in self._by_index if index <= self._replica.applier.applied_index]:
-            self._by_index.pop(index).release()
+        for first in [first for first, run in self._runs.items() if run.last_index <= applier.applied_index]:
+            self._runs.pop(first).prefetch.release()
         self.look_ahead()
+        self.delays_apply = self._first_fetching() <= applier.applied_index + 1
         return results
 
+    def _first_fetching(self) -> int:
+        """Return the index of the first entry for which threads are still reading."""
+        return min([first for first, run in self._runs.items() if run.prefetch.jobs], default=ALL_ENTRIES)
+
     def look_ahead(self) -> None:
-        """If the store is hitting the disk, prefetch for newly appended entries while the log is synced.
+        """If the store is hitting the disk, prefetch for entries that await their sync or their turn.
 
         Each entry is checked again before it is applied, because the state may have changed.
         """
@@ -244,38 +262,60 @@ class ReplicaPrefetch:
         if not self._reader.is_cold or applier.guard.set_aside:
             return
         first = max(min(self._seen_index, log.last_index), applier.applied_index, log.first_index - 1) + 1
-        last = min(log.last_index, applier.applied_index + AHEAD_ENTRIES_MAX)
-        if first <= last and 2 * self._prefetcher.bytes < self._prefetcher.bytes_max:
-            for entry in log.slice(first, last + 1, AHEAD_BYTES_MAX):
-                self._load(entry)
-                self._seen_index = entry.index
+        if first <= log.last_index and self._has_room():
+            entries = log.slice(first, min(first + SLICE_ENTRIES, log.last_index + 1), AHEAD_BYTES_MAX)
+            while entries and self._has_room():
+                self._load(run := self._first_run(entries))
+                del entries[: len(run)]
             self._engine.trim_cache()
 
-    def _may_apply(self, entry: Entry) -> bool:
-        if self._ends_slice:
-            return False
-        is_loaded = self._load(entry)
-        self.delays_apply = not is_loaded and entry.index in self._by_index
-        self._ends_slice = entry.kind == EntryKind.EXPIRE or not entry.index % SLICE_ENTRIES
-        return is_loaded
+    def _has_room(self) -> bool:
+        return (
+            len(self._runs) < AHEAD_RUNS_MAX
+            and sum([run.prefetch.jobs for run in self._runs.values()]) < AHEAD_JOBS_MAX
+            and 2 * self._prefetcher.bytes < self._prefetcher.bytes_max
+        )
 
-    def _load(self, entry: Entry) -> bool:
-        """Return whether an entry may be applied, because its data is loaded or prefetching has given up.
+    def _loaded(self, entries: list[Entry]) -> Iterator[Entry]:
+        """Yield entries to apply for as long as their data is loaded.  An expiry is slow, and ends a turn."""
+        while entries and (count := self._load(run := self._first_run(entries))):
+            if count < len(run):
+                self._singly_until = run[-1].index
+            yield from run[:count]
+            if run[0].kind == EntryKind.EXPIRE:
+                return
+            del entries[:count]
 
-        Otherwise threads are fetching the data, or loading needs more turns.
+    def _first_run(self, entries: list[Entry]) -> list[Entry]:
+        """Return the leading entries that can be loaded together.
+
+        A crash while a run is loaded is blamed on its first entry.  The entries around a suspect are
+        therefore loaded singly, so that the next crash names the right one.
         """
-        prefetch = self._by_index.get(entry.index)
-        if prefetch is not None and (prefetch.jobs or prefetch.has_given_up):
-            return not prefetch.jobs
+        index, suspects = entries[0].index, self._replica.applier.guard.indexes
+        if index <= self._singly_until or any(abs(index - each) < SLICE_ENTRIES for each in suspects):
+            return entries[:1]
+        return list(takewhile(lambda entry: entry.kind == EntryKind.BATCHES, entries)) or entries[:1]
+
+    def _load(self, entries: list[Entry]) -> int:
+        """Return how many entries of a run may be applied, as their data is loaded or prefetching gave up.
+
+        With 0, threads are fetching the data, or loading needs more turns.
+        """
+        first, last = entries[0].index, entries[-1].index
+        known_last, prefetch = self._runs.get(first) or (last, self.new())
+        self._runs[first] = _Run(max(last, known_last), prefetch)
+        self._seen_index = max(last, min(self._seen_index, self._replica.raft.log.last_index))
+        if prefetch.jobs or prefetch.has_given_up:
+            return int(not prefetch.jobs)
         try:
-            is_loaded = self._reader.read_now(partial(self._replica.preload_entry, entry))
+            count = self._reader.read_now(partial(self._replica.preload_entries, entries))
         except NotCachedError as missed:
-            prefetch = self._by_index[entry.index] = prefetch or self.new()
             prefetch.fetch_in_background(missed, self._resume_apply)
-            return False
-        if not is_loaded and prefetch is not None:  # One step of an expiry is done.
-            self._by_index.pop(entry.index).release()
-        return is_loaded
+            return 0
+        if not count:  # One step of an expiry is done.
+            self._runs.pop(first).prefetch.release()
+        return count
 
     def _resume_apply(self) -> None:
         if self.delays_apply:

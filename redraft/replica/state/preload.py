@@ -53,14 +53,16 @@ log = logging.getLogger("redraft.replica")
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
 
 
-def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_max: int = ALL_KEYS) -> None:
+def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_max: int = ALL_KEYS) -> bool:
     """Cache the data that `requests` need, or raise NotCachedError listing what is known to be missing.
 
     `seed` is the random seed of their entry, or None for reads.  Loading stops after the request that brings
     the number of uncached keys to `keys_max`.  The engine's reader must be in non-blocking mode, and the
     caller must call `trim_cache` after executing the requests.
+
+    Returns whether the keys that the requests name are all that they need, whatever their seed and time.
     """
-    engine = cast("DiskEngine", keyspace.engine)
+    engine, others = cast("DiskEngine", keyspace.engine), b""
     if seed is not None:
         engine.reader.at_once_keys_max = AT_ONCE_WRITTEN_KEYS_MAX
     try:
@@ -77,6 +79,7 @@ def preload(keyspace: Keyspace, requests: bytes, seed: int | None = None, keys_m
         log.exception("internal error while preloading the keys of requests:")
     finally:
         engine.reader.at_once_keys_max = AT_ONCE_KEYS_MAX
+    return not others
 
 
 def preload_expiry(keyspace: Keyspace, cutoff_ms: int, limit: int) -> bool:

@@ -221,7 +221,7 @@ def test_followers_fetch_before_an_entry_is_committed() -> None:
         cluster.stalled, committed = True, cluster.nodes[leader].replicas[1].raft.commit_index
         client.sock.sendall(request("INCR", keys[1]))
         site.reactors[leader].cycle()
-        assert cluster.catch(100, lambda: any(node.gateways[1].prefetch._by_index for node in followers))
+        assert cluster.catch(100, lambda: any(node.prefetcher.oldest_unfinished() for node in followers))
         assert [node.replicas[1].raft.commit_index for node in followers] == [committed] * 2
         cluster.stalled = False
         assert client.next() == 2
