@@ -19,6 +19,35 @@ static void free_object(PyObject *self) {
     Py_DECREF((PyObject *)type);
 }
 
+/* ---- searches over the numbers of keys in a range of slots ---- */
+
+static bool as_search(PyObject *const *args, long *first, long *end, long *count) {
+    long *numbers[] = {first, end, count};
+    for (int at = 0; at < 3; at++) {
+        if ((*numbers[at] = PyLong_AsLong(args[at])) == -1 && PyErr_Occurred()) return false;
+    }
+    if (*first >= 0 && *end <= SLOTS && *count >= 0) return true;
+    PyErr_SetString(PyExc_IndexError, "no such slot or key");
+    return false;
+}
+
+PyObject *occupied_slots(size_of_slot *size_of, const void *owner, PyObject *const *args) {
+    long slot, end, count_max;
+    if (!as_search(args, &slot, &end, &count_max)) return NULL;
+    PyObject *slots = allocated(PyList_New(0));
+    for (; slot < end && Py_SIZE(slots) < count_max; slot++) {
+        if (size_of(owner, (int)slot)) append_object(slots, allocated(PyLong_FromLong(slot)));
+    }
+    return slots;
+}
+
+PyObject *locate_key(size_of_slot *size_of, const void *owner, PyObject *const *args) {
+    long slot, end, nth;
+    if (!as_search(args, &slot, &end, &nth)) return NULL;
+    for (int64_t size; slot < end && (size = size_of(owner, (int)slot)) <= nth; slot++) nth -= size;
+    return Py_BuildValue("ll", slot, nth);
+}
+
 /* ---- SlotNumbers ---- */
 
 void init_numbers(slot_numbers *numbers) {
@@ -68,6 +97,16 @@ static PyObject *nonzero(PyObject *self, PyObject *Py_UNUSED(args)) {
     return found;
 }
 
+static int64_t number_of(const void *numbers, int slot) { return *number_at(numbers, slot); }
+
+static PyObject *occupied(PyObject *self, PyObject *const *args, Py_ssize_t given) {
+    return given == 3 ? occupied_slots(number_of, numbers_of(self), args) : PyErr_Format(PyExc_TypeError, "takes 3 arguments");
+}
+
+static PyObject *locate(PyObject *self, PyObject *const *args, Py_ssize_t given) {
+    return given == 3 ? locate_key(number_of, numbers_of(self), args) : PyErr_Format(PyExc_TypeError, "takes 3 arguments");
+}
+
 static PyObject *compare_numbers(PyObject *self, PyObject *other, int operation) {
     if (Py_TYPE(self) != Py_TYPE(other) || (operation != Py_EQ && operation != Py_NE)) Py_RETURN_NOTIMPLEMENTED;
     int page = 0;
@@ -92,7 +131,12 @@ static void destroy_numbers(PyObject *self) {
     free_object(self);
 }
 
-static PyMethodDef numbers_methods[] = {{"nonzero", nonzero, METH_NOARGS, NULL}, {0}};
+static PyMethodDef numbers_methods[] = {
+    {"nonzero", nonzero, METH_NOARGS, NULL},
+    {"occupied_slots", (PyCFunction)(void (*)(void))occupied, METH_FASTCALL, NULL},
+    {"locate_key", (PyCFunction)(void (*)(void))locate, METH_FASTCALL, NULL},
+    {0},
+};
 
 static PyType_Spec numbers_spec = {
     .name = "redraft.accel._engine.SlotNumbers",
@@ -133,7 +177,26 @@ static int contains(PyObject *self, PyObject *slot) {
     return bit < 0 ? -1 : bit < BITS && has_bit((slot_set *)self, bit);
 }
 
+static bool is_slot_set(PyObject *object) { return Py_IS_TYPE(object, (PyTypeObject *)set_type); }
+
+PyObject *as_slot_set(PyObject *slots) {
+    return is_slot_set(slots) ? Py_NewRef(slots) : PyObject_CallFunctionObjArgs(set_type, slots, NULL);
+}
+
+int next_in_set(PyObject *set, int slot) {
+    for (int bit = slot - LOWEST; bit < BITS; bit += 64 - bit % 64) {
+        uint64_t rest = ((slot_set *)set)->words[bit / 64] >> bit % 64;
+        if (rest) return bit + __builtin_ctzll(rest) + LOWEST;
+    }
+    return SLOTS;
+}
+
 static PyObject *isdisjoint(PyObject *self, PyObject *slots) {
+    if (is_slot_set(slots)) {
+        uint64_t common = 0;
+        for (int word = 0; word < WORDS; word++) common |= ((slot_set *)self)->words[word] & ((slot_set *)slots)->words[word];
+        return PyBool_FromLong(!common);
+    }
     PyObject *iterator = PyObject_GetIter(slots), *slot;
     int found = 0;
     while (iterator && !found && (slot = PyIter_Next(iterator))) {
@@ -144,7 +207,20 @@ static PyObject *isdisjoint(PyObject *self, PyObject *slots) {
     return PyErr_Occurred() ? NULL : PyBool_FromLong(!found);
 }
 
+static void put_set(slot_set *set, const slot_set *other, bool value) {
+    for (int word = 0; word < WORDS; word++) {
+        uint64_t changed = other->words[word] & (value ? ~set->words[word] : set->words[word]);
+        if (!changed) continue;
+        set->words[word] ^= changed;
+        set->count += (value ? 1 : -1) * __builtin_popcountll(changed);
+    }
+}
+
 static bool put_all(PyObject *self, PyObject *slots, bool value) {
+    if (is_slot_set(slots)) {
+        put_set((slot_set *)self, (slot_set *)slots, value);
+        return true;
+    }
     PyObject *iterator = PyObject_GetIter(slots), *slot;
     while (!PyErr_Occurred() && (slot = PyIter_Next(iterator))) {
         long bit = bit_of(slot);
@@ -173,8 +249,8 @@ static PyObject *complement(PyObject *self, PyObject *Py_UNUSED(args)) {
 
 static PyObject *iterate(PyObject *self) {
     PyObject *slots = allocated(PyList_New(0));
-    for (long bit = 0; bit < BITS; bit++) {
-        if (has_bit((slot_set *)self, bit)) append_object(slots, allocated(PyLong_FromLong(bit + LOWEST)));
+    for (int slot = next_in_set(self, LOWEST); slot < SLOTS; slot = next_in_set(self, slot + 1)) {
+        append_object(slots, allocated(PyLong_FromLong(slot)));
     }
     PyObject *iterator = PyObject_GetIter(slots);
     Py_DECREF(slots);

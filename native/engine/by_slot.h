@@ -41,6 +41,18 @@ typedef struct {
 
 static inline slot_numbers *numbers_of(PyObject *object) { return &((numbers_object *)object)->numbers; }
 
+/* Returns a slot's number of keys in a table, or in the SlotNumbers of a disk engine. */
+typedef int64_t size_of_slot(const void *owner, int slot);
+
+/* Implement the methods of the same names, given their three arguments. */
+PyObject *occupied_slots(size_of_slot *size_of, const void *owner, PyObject *const *args);
+PyObject *locate_key(size_of_slot *size_of, const void *owner, PyObject *const *args);
+
+/* Return the first member of a SlotSet from `slot` on, or SLOTS if there is none. */
+int next_in_set(PyObject *set, int slot);
+/* Return a new reference to a SlotSet with the slots of any iterable, or NULL on an exception. */
+PyObject *as_slot_set(PyObject *slots);
+
 /* These three functions return false on an exception. */
 bool add_slot_classes(PyObject *module);
 bool check_slot_numbers(PyObject *object);

@@ -131,6 +131,11 @@ METHOD(slot_size, 1) {
     return as_slot(args[0], &slot) ? PyLong_FromSize_t(tree_size(keys_of(t, slot))) : NULL;
 }
 
+static int64_t size_in_table(const void *t, int slot) { return (int64_t)tree_size(keys_of(t, slot)); }
+
+METHOD(occupied_slots, 3) { return occupied_slots(size_in_table, t, args); }
+METHOD(locate_key, 3) { return locate_key(size_in_table, t, args); }
+
 METHOD(position_rank, 2) {
     int slot;
     uint64_t position;
@@ -441,9 +446,11 @@ METHOD(first_expiring, 0) {
 }
 
 METHOD(pause_expiry, 2) {
-    int slot;
-    if (!as_slot(args[0], &slot)) return NULL;
-    table_pause_expiry(t, slot, PyObject_IsTrue(args[1]));
+    bool paused = PyObject_IsTrue(args[1]);
+    PyObject *slots = as_slot_set(args[0]);
+    if (!slots) return NULL;
+    for (int slot = next_in_set(slots, 0); slot < SLOTS; slot = next_in_set(slots, slot + 1)) table_pause_expiry(t, slot, paused);
+    Py_DECREF(slots);
     Py_RETURN_NONE;
 }
 
@@ -532,7 +539,7 @@ static PyMethodDef methods[] = {
     ROW(write_uncached),
     ROW(limit_keys), ROW(survey), ROW(uncached), ROW(keys_in_store), ROW(fill), ROW(trim),
     ROW(use_heads), ROW(fill_heads), ROW(forget_heads), ROW(stored_keys),
-    ROW(share_slot), ROW(first_expiring), ROW(pause_expiry),
+    ROW(share_slot), ROW(first_expiring), ROW(pause_expiry), ROW(occupied_slots), ROW(locate_key),
     ROW(used_slots), ROW(clone), ROW(discard), ROW(free_garbage), ROW(relocate), ROW(execute), ROW(expire_due),
     {0},
 };

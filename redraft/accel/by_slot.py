@@ -39,12 +39,28 @@ class PythonSlotNumbers:
         """Return a dict of the slots whose number is not 0, in slot order."""
         return {slot: number for slot, number in sorted(self._numbers.items()) if number}
 
+    def occupied_slots(self, first: int, end: int, count_max: int, /) -> list[int]:
+        """Return the first `count_max` slots of [first, end) whose number is not 0."""
+        return [slot for slot in self.nonzero() if first <= slot < end][:count_max]
+
+    def locate_key(self, first: int, end: int, nth: int, /) -> tuple[int, int]:
+        """Return the slot of the `nth` key of [first, end), and its index there, if the numbers count keys.
+
+        If these slots have too few keys, the result is `end` and the index among the keys after them.
+        """
+        for slot in self.occupied_slots(first, end, SLOTS):
+            if nth < self[slot]:
+                return slot, nth
+            nth -= self[slot]
+        return end, nth
+
 
 class PythonSlotSet(set[int]):
     """A set of slots, which may also contain the scanner's NO_KEY (-1) and SEVERAL (-2).
 
     The only set operations that the C version supports are `in`, `len`, `iter`, `isdisjoint`, `update`,
-    `difference_update`, and `==` with another SlotSet.
+    `difference_update`, and `==` with another SlotSet.  They handle 64 slots per step if their argument is
+    a SlotSet too.
     """
 
     __slots__ = ()

@@ -6,7 +6,8 @@ slot numbers only; `redraft.accel.scan.key_slot` computes the slot of a key.  Ra
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import chain, pairwise
 from typing import Final
@@ -42,6 +43,18 @@ def ranges_of(slots: Iterable[int]) -> list[tuple[int, int]]:
     gaps = [(last, first) for last, first in pairwise(ordered) if first != last + 1]
     edges = [*ordered[:1], *chain.from_iterable(gaps), *ordered[-1:]]
     return list(zip(edges[::2], edges[1::2], strict=True))
+
+
+def first_missing(slots: Sequence[int], first: int) -> int:
+    """Return the lowest slot from `first` on that is not among the ascending `slots`."""
+    at = bisect_left(slots, first)
+    return first + bisect_left(range(len(slots) - at), True, key=lambda nth: slots[at + nth] != first + nth)
+
+
+def runs_of(slots: Sequence[int], first: int = 0) -> Iterator[range]:
+    """Yield the runs of consecutive slots among the ascending `slots` from `first` on, by binary search."""
+    while (at := bisect_left(slots, first)) < len(slots):
+        yield range(slots[at], first := first_missing(slots, slots[at]))
 
 
 def merge_ranges(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:

@@ -196,7 +196,7 @@ class LockWaits:
         new, votes.new_votes = votes.new_votes, {}
         # Coordinators know about blocked pops, but must be told about blocked stream readers.
         if replica.wait_queue and replica.wait_queue.waits_in(
-            votes.locked.difference(node.reservations.waited_slots)
+            slot for slot in votes.locked if slot not in node.reservations.waited_slots
         ):
             self.contend(replica.group.group_id)
         if new.pop(node.node_id, None) and self.voted.waiters:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import starmap
+from itertools import groupby, starmap
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -27,7 +27,7 @@ from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
 from redraft.replica.state.request_slots import has_patterns, reads_other_slots
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.topology.slots import SLOTS, ranges_of
+from redraft.topology.slots import SLOTS, decode_slots, encode_ranges
 from redraft.transactions.split_commands import for_slots, merge_replies
 
 TOGETHER_MAX: Final = 64
@@ -108,8 +108,7 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
     branches: dict[int, Branch] = {}
     recipe: Recipe = []
     resp3: dict[int, list[int]] = {}
-    # This maps each group whose slots are all needed to its slot ranges.
-    whole: dict[int, list[tuple[int, int]]] = {}
+    whole: set[int] = set()
     for command in commands:
         if command.row.all_groups:
             plan = _divide_by_slot(command.row, command.words, slot_map, whole)
@@ -144,31 +143,44 @@ def _for_one_group(command: ClientCommand, slot_map: Sequence[int]) -> Plan | No
     )
 
 
-def _divide_by_slot(
-    row: Command, words: list[bytes], slot_map: Sequence[int], whole: dict[int, list[tuple[int, int]]]
-) -> Plan:
+def _divide_by_slot(row: Command, words: list[bytes], slot_map: Sequence[int], whole: set[int]) -> Plan:
     """Divide a whole-keyspace command among groups.
 
-    Only the first such command of a transaction lists a group's slots, and records them in `whole`.
+    Only the first such command of a transaction lists a group's slots, and records the group in `whole`.
     """
+    owned = groups = _OWNED.of(slot_map)
     if row.merge is Merge.BY_CURSOR:
         try:
-            groups = {slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]: None}
+            group = slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
         except CommandError:  # The group will report the invalid cursor.
-            groups = {slot_map[0]: None}
-    else:
-        groups = dict.fromkeys(slot_map)
-    parts = {group: Branch([], [], [], whole_slots=True) for group in groups}
-    if new := parts.keys() - whole.keys():
-        for slot, group in enumerate(slot_map):
-            if group in new:
-                parts[group].slots.append(slot)
-        whole |= {group: ranges_of(parts[group].slots) for group in new}
-    for group, part in parts.items():
-        part.requests.append(
-            encode_request(words) if row.merge is Merge.BY_CURSOR else for_slots(whole[group], words)
-        )
+            group = slot_map[0]
+        groups = {group: owned[group]}
+    parts = {}
+    for group, ranges in groups.items():
+        request = encode_request(words) if row.merge is Merge.BY_CURSOR else for_slots(ranges, words)
+        slots = [] if group in whole else list(decode_slots(encode_ranges(ranges)))
+        parts[group] = Branch(slots, [], [request], whole_slots=True)
+    whole.update(groups)
     return Plan(parts, [partial(_merge, row.name, groups)])
+
+
+class _OwnedRanges:
+    """Remembers each group's slot ranges in the latest slot map, which any change replaces."""
+
+    def __init__(self) -> None:
+        self._slot_map: Sequence[int] = ()
+        self._ranges: dict[int, list[tuple[int, int]]] = {}
+
+    def of(self, slot_map: Sequence[int]) -> dict[int, list[tuple[int, int]]]:
+        if slot_map is not self._slot_map:
+            self._slot_map, self._ranges, end = slot_map, {}, 0
+            for group, run in groupby(slot_map):
+                first, end = end, end + len(list(run))
+                self._ranges.setdefault(group, []).append((first, end - 1))
+        return self._ranges
+
+
+_OWNED: Final = _OwnedRanges()
 
 
 class Plan:

@@ -30,6 +30,11 @@ def test_numbers_equal_their_twin(seed: int) -> None:
             assert ours[slot] == twin[slot]
             ours[slot] = twin[slot] = rng.choice((0, -1, 1, 2**63 - 1, -(2**63)))
         assert list(ours.nonzero().items()) == list(twin.nonzero().items())
+        first, end = sorted(rng.choices(EDGES, k=2))
+        assert ours.occupied_slots(first, end, 3) == twin.occupied_slots(first, end, 3)
+        counts = {slot: number % 5 for slot, number in before.items()}
+        search = first, end, rng.randrange(20)
+        assert SlotNumbers(counts).locate_key(*search) == PythonSlotNumbers(counts).locate_key(*search)
         assert (ours == SlotNumbers(before)) == (twin == PythonSlotNumbers(before))
     assert by_slot([twin[slot] for slot in range(SLOTS)]) == ours
     for slot in (-1, SLOTS):
@@ -43,12 +48,13 @@ def test_sets_equal_their_twin(seed: int) -> None:
     for _ in range(20):
         slots = some_slots(rng) + rng.sample((-1, -2), rng.randrange(2))
         assert ours.isdisjoint([*slots, -3, SLOTS]) == twin.isdisjoint(slots)
+        assert ours.isdisjoint(SlotSet(slots)) == twin.isdisjoint(slots)
         assert [slot in ours for slot in slots] == [slot in twin for slot in slots]
         step = rng.choice(("update", "update", "difference_update", "complement"))
         if step == "complement":
             ours, twin = ours.complement(), twin.complement()
         else:
-            getattr(ours, step)(slots)
+            getattr(ours, step)(rng.choice((slots, SlotSet(slots))))
             getattr(twin, step)(slots)
         assert (list(ours), len(ours)) == (sorted(twin), len(twin))
         assert ours == SlotSet(twin)

@@ -12,6 +12,7 @@ from redraft.topology.slots import (
     encode_ranges,
     merge_ranges,
     ranges_of,
+    runs_of,
     subtract_ranges,
 )
 
@@ -46,3 +47,10 @@ def test_encoded_slots_are_decoded_and_other_texts_refused() -> None:
     for text in (b"", b"3-1", b"5,4", b"1-2,3", b"16384", b"-1", b"a", b"1,1"):
         with pytest.raises(ValueError):
             decode_slots(text)
+
+
+@given(RANGES, st.integers(0, 70))
+def test_runs_are_the_ranges_of_ascending_slots(ranges: list[tuple[int, int]], first: int) -> None:
+    slots = sorted({slot for low, high in ranges for slot in range(low, high + 1)})
+    expected = ranges_of(slot for slot in slots if slot >= first)
+    assert [(run[0], run[-1]) for run in runs_of(slots, first)] == expected

@@ -20,6 +20,7 @@ from redraft.commands.errors import DB_OUT_OF_RANGE, SYNTAX
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import is_upload
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.slots import runs_of
 
 _HIDDEN_STARTS: Final = frozenset((b"\0", MARK[:1]))
 """The first bytes of stored keys that database 0 may have to hide: uploads and other databases' keys."""
@@ -37,14 +38,17 @@ def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes
     return keys_in(database, map(itemgetter(0), keyspace.engine.items(slot)))
 
 
-def slots_with_keys(ctx: Context, database: int, skipped: int = 0) -> Iterator[tuple[int, int]]:
-    """Yield (slot, key count), in order, for each of the command's slots in which a database has keys."""
-    size_of, counts = ctx.keyspace.engine.slot_size, ctx.keyspace.databases
-    slots = ctx.covered_slots[skipped:] if skipped else ctx.covered_slots
-    sizes = filter(itemgetter(1), zip(slots, map(size_of, slots), strict=True))
-    if not database and not counts.keys:
-        return sizes
-    return ((slot, count) for slot, size in sizes if (count := counts.in_slot(database, slot, size)))
+def slots_with_keys(ctx: Context, database: int, first: int = 0) -> Iterator[tuple[int, int]]:
+    """Yield (slot, key count) for the command's slots from `first` on in which a database has keys."""
+    return occupied_by(ctx.keyspace, database, runs_of(ctx.covered_slots, first))
+
+
+def occupied_by(keyspace: Keyspace, database: int, runs: Iterable[range]) -> Iterator[tuple[int, int]]:
+    """Yield (slot, key count), in order, for the slots of `runs` in which a database has keys."""
+    size_of, counts = keyspace.engine.slot_size, keyspace.databases
+    for slot in keyspace.engine.occupied(runs) if not database or database in counts.keys else ():
+        if count := counts.in_slot(database, slot, size_of(slot)) if counts.keys else size_of(slot):
+            yield slot, count
 
 
 def check_flush_mode(args: list[bytes]) -> None:
@@ -56,7 +60,7 @@ def check_flush_mode(args: list[bytes]) -> None:
 def flushall(ctx: Context, args: list[bytes]) -> bytes:
     """FLUSHALL [ASYNC|SYNC]."""
     check_flush_mode(args)
-    ctx.keyspace.clear(ctx.requested_slots)
+    ctx.keyspace.clear(list(ctx.keyspace.engine.occupied(runs_of(ctx.covered_slots))))
     return OK
 
 

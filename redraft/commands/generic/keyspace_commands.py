@@ -16,11 +16,11 @@ slot 0, where they are equal.
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 from math import isqrt
+from operator import itemgetter
 from typing import Final
 
 from redraft.accel.glob import matching_texts
@@ -30,7 +30,6 @@ from redraft.base.apply_format import (
     RANKED_MEMBERS_MAX,
     SCANNED_STEPS,
     Format,
-    Local,
 )
 from redraft.base.databases import PREFIX_BYTES, name_of, split_database
 from redraft.base.long_reply import Reply
@@ -47,6 +46,7 @@ from redraft.commands.generic.database_commands import (
     flushdb,
     keys_in,
     keys_of_slot,
+    occupied_by,
     slots_with_keys,
     swapdb,
 )
@@ -55,13 +55,11 @@ from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, intege
 from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, ScanStart, Skips
 from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.slots import SLOTS, decode_ranges, decode_slots
+from redraft.topology.slots import SLOTS, decode_ranges, decode_slots, first_missing, runs_of
 
 CURSOR_POSITION_BITS: Final[Format] = 48
 """The lower bits of a cursor are the position in the slot, the upper bits the slot."""
 SHOWN_POSITION_BITS: Final[Format] = 32
-COUNTED_SLOTS: Final[Local] = 128
-"""The number of slots whose keys RANDOMKEY counts at once, if all keys are in database 0."""
 
 COMMITS: Final = b"commits"
 SLOT_STATS: Final = b"slot-stats"
@@ -122,16 +120,15 @@ def _scan_page(ctx: Context, database: int, first: int, start: int, limit: int) 
     """Scan the slots in which a database has keys, and return the page with the next cursor's two parts."""
     keyspace, engine = ctx.keyspace, ctx.keyspace.engine
 
-    def has_keys(slot: int) -> int:
-        return (size := engine.slot_size(slot)) and keyspace.databases.in_slot(database, slot, size)
-
     span = _scannable(keyspace, first)
     if not span:
         return [], [], first, start
-    engine.load_slots(_scan_starts(keyspace, span, start, limit))
-    scanned: Iterable[int] = span
+    scanned: Iterable[int] = engine.occupied([span])
     if database or keyspace.databases.keys:
-        scanned, start = filter(has_keys, span), start if has_keys(first) else 0
+        scanned = map(itemgetter(0), occupied_by(keyspace, database, [span]))
+    if not keyspace.databases.in_slot(database, first, engine.slot_size(first)):
+        start = 0
+    engine.load_slots(_scan_starts(keyspace, span, start, limit))
     skips = Skips() if ctx.allows_long_reads else None
     stored, labels, slot, position = engine.scan_slots(scanned, start, limit, skips)
     if position == POSITION_END:
@@ -146,22 +143,16 @@ def _scannable(keyspace: Keyspace, first: int) -> range:
     """
     frozen = keyspace.ownership.frozen if keyspace.ownership is not None else ()
     barred = [slot for slot in chain(frozen, keyspace.transactions.locked) if slot >= first]
-    return range(first, min([_first_unowned(keyspace.slots, first), *barred]))
-
-
-def _first_unowned(owned: Sequence[int], first: int) -> int:
-    """Return the lowest slot from `first` on that is not among the ascending slots `owned`."""
-    at = bisect_left(owned, first)
-    return first + bisect_left(range(len(owned) - at), True, key=lambda nth: owned[at + nth] != first + nth)
+    return range(first, min([first_missing(keyspace.slots, first), *barred]))
 
 
 def _scan_starts(keyspace: Keyspace, span: range, position: int, limit: int) -> Iterator[ScanStart]:
     """Yield the slots that a scan of `limit` keys may read."""
     missing = limit
-    for each in span:
-        if (size := keyspace.engine.slot_size(each)) and position < POSITION_END:
+    for each in keyspace.engine.occupied([span]):
+        if position < POSITION_END:
             yield each, position, missing + 1
-            expected = size * (POSITION_END - position) // POSITION_END
+            expected = (size := keyspace.engine.slot_size(each)) * (POSITION_END - position) // POSITION_END
             # The number of keys after a position is an estimate, so leave three standard deviations.
             missing -= max(0, expected - 3 * isqrt(expected + 1)) if position else size
             if missing <= 0:
@@ -180,7 +171,7 @@ def slots(ctx: Context, args: list[bytes]) -> Reply:
     requested = decode_slots(args[2])
     assert ctx.write or handler not in (flushall, flushdb, swapdb), "only entries change keys"
     owned = ctx.keyspace.slots
-    if any(_first_unowned(owned, first) <= last for first, last in decode_ranges(args[2])):
+    if any(first_missing(owned, first) <= last for first, last in decode_ranges(args[2])):
         return REFUSED
     ctx.requested_slots = requested
     try:
@@ -202,7 +193,8 @@ def keys(ctx: Context, args: list[bytes]) -> Reply:
         for slot, _ in slots_with_keys(ctx, database):
             names += _stored_keys(ctx, database, slot)
     elif not database:
-        names += keys_in(0, ctx.keyspace.engine.scan_slots(ctx.covered_slots, 0, UNLIMITED)[0])
+        engine = ctx.keyspace.engine
+        names += keys_in(0, engine.scan_slots(engine.occupied(runs_of(ctx.covered_slots)), 0, UNLIMITED)[0])
     if database:
         names = [key[PREFIX_BYTES:] for key in names]
     return bulk_array(names if args[1] == b"*" else matching_texts(args[1], names))
@@ -225,8 +217,8 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
     count = _count(ctx, database)
     if not count:
         return NIL[ctx.proto]
-    skipped, chosen = _skip_slots(ctx, ctx.random.below(count))
-    for slot, size in chain(slots_with_keys(ctx, database, skipped), slots_with_keys(ctx, database)):
+    first, chosen = _skip_slots(ctx, ctx.random.below(count))
+    for slot, size in chain(slots_with_keys(ctx, database, first), slots_with_keys(ctx, database)):
         if chosen < size:
             if ctx.allows_long_reads and ctx.keyspace.engine.is_mostly_deleted(slot):
                 return long_read(ctx, nth_key(ctx.keyspace, slot, database, chosen))
@@ -244,13 +236,13 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
 
 
 def _skip_slots(ctx: Context, nth: int) -> tuple[int, int]:
-    """Return a number of covered slots that all precede the `nth` key, and that key's index in the rest."""
-    keyspace, covered, skipped = ctx.keyspace, ctx.covered_slots, 0
-    while skipped < len(covered) and not keyspace.databases.keys:
-        if (count := keyspace.count(covered[skipped : skipped + COUNTED_SLOTS])) > nth:
+    """Return a slot that isn't after that of the `nth` key, and that key's index from there on."""
+    slot = 0
+    for run in () if ctx.keyspace.databases.keys else runs_of(ctx.covered_slots):
+        slot, nth = ctx.keyspace.engine.sizes.locate_key(run.start, run.stop, nth)
+        if slot in run:
             break
-        skipped, nth = skipped + COUNTED_SLOTS, nth - count
-    return skipped, nth
+    return slot, nth
 
 
 def _keys_near(ctx: Context, slot: int) -> list[bytes]:

@@ -410,7 +410,7 @@ def _check(ctx: Context, branches: Sequence[Branch]) -> bytes | None:
 
 def _keep_locked(ctx: Context, transaction_id: TransactionId, vote: Vote) -> None:
     ctx.keyspace.transactions.set(transaction_id, vote)
-    ctx.keyspace.keys_locked(vote.slots)
+    ctx.keyspace.keys_locked(vote.slot_set)
 
 
 def _end(ctx: Context, transaction_id: TransactionId) -> Sequence[receipts.Receipt]:
@@ -418,7 +418,7 @@ def _end(ctx: Context, transaction_id: TransactionId) -> Sequence[receipts.Recei
     vote = ctx.keyspace.transactions.remove(transaction_id)
     if vote is None or vote.phase is Phase.COMMITTED:
         return ()
-    ctx.keyspace.keys_unlocked(vote.slots)
+    ctx.keyspace.keys_unlocked(vote.slot_set)
     if carried := receipts.in_branches(vote.branches):
         receipts.release(ctx.keyspace.transactions, carried)
     return carried

@@ -21,7 +21,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import chain, compress, islice, starmap
+from itertools import chain, compress, islice
 from typing import Final, TypeVar
 
 import msgspec
@@ -119,7 +119,7 @@ class DiskEngine(LayeredStore, Engine):
         Engine.__init__(self, self.table)
         self.durable_index = 0
         """The index of the last log entry in the newest checkpoint on disk."""
-        self.sizes = SlotNumbers(self.state.slot_sizes)
+        self.sizes: SlotNumbers = SlotNumbers(self.state.slot_sizes)
         """The number of keys in each slot."""
         self.slot_size = self.sizes.__getitem__
         self.expiry_queue: DiskExpiryQueue = DiskExpiryQueue(weakref.proxy(self))
@@ -198,23 +198,41 @@ class DiskEngine(LayeredStore, Engine):
         labels: list[bytes] = []
         slot, skips = -1, skips or Skips(UNLIMITED)
         for slot in slots:
-            if self.sizes[slot] and start < POSITION_END:
-                last = pack_position(start)
-                for name, record in self._merged(slot, KEYS, (last, None), False, self._names_prefix(slot)):
-                    is_full = len(keys) >= limit
-                    may_stop = skips.left <= 0 or (is_full and record is not None)
-                    if may_stop and name[:POSITION_BYTES] != last[:POSITION_BYTES]:
-                        return keys, labels, slot, int.from_bytes(name[:POSITION_BYTES], "big")
-                    if record is None:
-                        skips.left -= 1
-                    else:
-                        keys.append(name[POSITION_BYTES:])
-                        labels.append(record[:LABEL_BYTES])
-                    last = last if is_full else name
-                if len(keys) >= limit:
-                    break
+            if self._has_all_cached(slot):
+                found, found_labels, _, position = self.table.scan((slot,), start, limit - len(keys))
+            else:
+                found, found_labels, position = self._scan_stored(slot, start, limit - len(keys), skips)
+            keys += found
+            labels += found_labels
+            if position != POSITION_END or len(keys) >= limit:
+                return keys, labels, slot, position
             start = 0
         return keys, labels, slot, POSITION_END
+
+    def _has_all_cached(self, slot: int) -> bool:
+        return self.table.slot_size(slot) == self.sizes[slot]
+
+    def _scan_stored(
+        self, slot: int, start: int, limit: int, skips: Skips
+    ) -> tuple[list[bytes], list[bytes], int]:
+        """Scan one slot through all layers, and return keys, labels and the position to continue from."""
+        keys: list[bytes] = []
+        labels: list[bytes] = []
+        if start >= POSITION_END:
+            return keys, labels, POSITION_END
+        last = pack_position(start)
+        for name, record in self._merged(slot, KEYS, (last, None), False, self._names_prefix(slot)):
+            is_full = len(keys) >= limit
+            may_stop = skips.left <= 0 or (is_full and record is not None)
+            if may_stop and name[:POSITION_BYTES] != last[:POSITION_BYTES]:
+                return keys, labels, int.from_bytes(name[:POSITION_BYTES], "big")
+            if record is None:
+                skips.left -= 1
+            else:
+                keys.append(name[POSITION_BYTES:])
+                labels.append(record[:LABEL_BYTES])
+            last = last if is_full else name
+        return keys, labels, POSITION_END
 
     def is_mostly_deleted(self, slot: int, /) -> bool:
         written = sum(each.rank(slot, KEYS, None) for each in (self._memtable, self._immutable) if each)
@@ -362,7 +380,9 @@ class DiskEngine(LayeredStore, Engine):
         return self.table.keys_in_store(slots, keys, self.state.slot_versions, self.state.first_version)
 
     def load_slots(self, starts: Iterable[ScanStart]) -> None:
-        self.reader.load_pages(starmap(self._page_of_names, starts))
+        self.reader.load_pages(
+            self._page_of_names(*each) for each in starts if not self._has_all_cached(each[0])
+        )
 
     def _page_of_names(self, slot: int, position: int, keys_max: int) -> PageRequest:
         prefix, is_bulk = self._names_prefix(slot), keys_max > AT_ONCE_ROWS_MAX

@@ -128,7 +128,8 @@ class DiskExpiryQueue(ExpiryQueue):
         return record is not None and due_of(record) == deadline_ms
 
     def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
-        for slot in () if is_paused else self._bounds.keys() & slots:
+        fewer, more = sorted((self._bounds, slots), key=len)
+        for slot in () if is_paused else filter(more.__contains__, fewer):
             heappush(self._heads, self._bounds[slot])
 
     def drop_slots(self, slots: Iterable[int]) -> None:

@@ -6,9 +6,7 @@ the frequent operations directly, and this module builds the others on its reads
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import repeat
 from typing import Final, cast
 
 from redraft.accel.table import Table
@@ -47,7 +45,7 @@ class HashEngine(Engine):
     def __init__(self) -> None:
         self.table = Table() if self.in_c else cast("Table", PythonTable())
         super().__init__(self.table)
-        self.slot_size = self.table.slot_size
+        self.slot_size, self.sizes = self.table.slot_size, self.table
         self.expiry_queue = TableExpiryQueue(self.table)
         self._read_view: ClonedView | None = None
 
@@ -184,7 +182,7 @@ class TableExpiryQueue(ExpiryQueue):
         return self._table.first_expiring()
 
     def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
-        deque(map(self._table.pause_expiry, slots, repeat(is_paused)), maxlen=0)
+        self._table.pause_expiry(slots, is_paused)
 
 
 class TableMemberMap(MemberMap):

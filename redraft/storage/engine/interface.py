@@ -23,6 +23,7 @@ from zlib import crc32
 
 import msgspec
 
+from redraft.accel.by_slot import SlotNumbers, SlotSet
 from redraft.accel.native import NATIVE
 from redraft.accel.table import Table
 from redraft.base.apply_format import Format, Local
@@ -41,6 +42,9 @@ KEYS: Final[Format] = 0
 """The pseudo collection id that stands for the keys of a slot."""
 UNLIMITED: Final[Local] = 1 << 62
 """A number of names or bytes that is never reached."""
+
+OCCUPIED_AHEAD: Final[Local] = 32
+"""The number of occupied slots that are looked up at a time, since a caller may need only the first few."""
 
 POSITION_BYTES: Final[Format] = 4
 pack_position: Final = struct.Struct(">I").pack
@@ -223,7 +227,7 @@ class ExpiryQueue:
     """
 
     def __init__(self) -> None:
-        self._paused: set[int] = set()
+        self._paused = SlotSet()
 
     def add(self, deadline_ms: int, slot: int, key: bytes) -> None:
         """Record that a key expires at `deadline_ms`."""
@@ -242,9 +246,10 @@ class ExpiryQueue:
 
     def pause_slots(self, slots: Iterable[int]) -> None:
         """Pause expiry in `slots`, and resume it in all other slots."""
-        paused = set(slots)
-        self.resume(self._paused - paused)
-        self.pause(paused - self._paused)
+        paused, resumed = SlotSet(slots), SlotSet(self._paused)
+        resumed.difference_update(paused)
+        self.resume(resumed)
+        self.pause(paused)
 
     def pause(self, slots: Collection[int]) -> None:
         """Pause expiry in `slots`, in addition to the slots already paused."""
@@ -278,6 +283,8 @@ class Engine(ABC):
     expiry_queue: ExpiryQueue
     slot_size: Callable[[int], int]
     """Returns the number of keys in a slot."""
+    sizes: Table | SlotNumbers
+    """Finds slots by their numbers of keys."""
 
     def __init__(self, table: Table) -> None:
         self.native_table = table if self.in_c else None
@@ -339,6 +346,14 @@ class Engine(ABC):
         """Return the keys and the position of `scan_slots` for a single slot."""
         keys, _, _, position = self.scan_slots((slot,), start, limit, skips)
         return keys, position
+
+    def occupied(self, runs: Iterable[range]) -> Iterator[int]:
+        """Yield the slots of `runs` that have keys.  The empty ones cost next to nothing."""
+        for run in runs:
+            first = run.start
+            while slots := self.sizes.occupied_slots(first, run.stop, OCCUPIED_AHEAD):
+                yield from slots
+                first = slots[-1] + 1
 
     def is_mostly_deleted(self, _slot: int, /) -> bool:
         """Return whether finding even a few of a slot's keys takes long, because of the deleted ones."""

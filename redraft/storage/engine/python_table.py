@@ -13,7 +13,7 @@ from typing import Any
 
 from sortedcontainers import SortedList
 
-from redraft.accel.by_slot import SlotNumbers
+from redraft.accel.by_slot import PythonSlotNumbers, SlotNumbers
 from redraft.storage.engine.interface import KEYS, POSITION_END, KeyPage, scan_name, scan_position
 from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.store_format import HEADS, WITH_HEADS, WITHOUT_HEADS, head_of, prefix_of
@@ -50,6 +50,15 @@ class PythonTable:
 
     def slot_size(self, slot: int) -> int:
         return len(self._rows(slot, KEYS))
+
+    def _sizes(self) -> PythonSlotNumbers:
+        return PythonSlotNumbers({slot: self.slot_size(slot) for slot in self._maps})
+
+    def occupied_slots(self, first: int, end: int, count_max: int) -> list[int]:
+        return self._sizes().occupied_slots(first, end, count_max)
+
+    def locate_key(self, first: int, end: int, nth: int) -> tuple[int, int]:
+        return self._sizes().locate_key(first, end, nth)
 
     def lookup(self, slot: int, number: int, name: bytes, default: bytes | None) -> bytes | None:
         rows, at = self._rows(slot, number), self.rank(slot, number, name)
@@ -156,8 +165,8 @@ class PythonTable:
     def first_expiring(self) -> tuple[int, int, bytes] | None:
         return next((each for each in self._deadlines if not self._is_paused.get(each[1])), None)
 
-    def pause_expiry(self, slot: int, paused: bool) -> None:
-        self._is_paused[slot] = paused
+    def pause_expiry(self, slots: Iterable[int], paused: bool) -> None:
+        self._is_paused |= dict.fromkeys(slots, paused)
 
     # ---- whole slots and tables ----
 

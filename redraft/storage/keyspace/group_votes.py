@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import IntEnum
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
+from redraft.accel.by_slot import SlotSet
 from redraft.base.apply_format import CLAIM_MS, Format, Local
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.long_reply import Reply
@@ -68,7 +69,7 @@ def locks_of(branches: Iterable[Branch]) -> tuple[list[int], list[bytes] | None]
     return slots, None if whole_slots else keys
 
 
-class Vote(msgspec.Struct, array_like=True):
+class Vote(msgspec.Struct, array_like=True, dict=True):
     """A group's record of a cross-group transaction, with its phase, locks and commands."""
 
     phase: Phase
@@ -85,6 +86,11 @@ class Vote(msgspec.Struct, array_like=True):
     """The group's saved reply to COMMIT."""
     terms: tuple[int, int, EntrySettings] | None = None
     """The semantics version, clock offset and settings that COMMIT uses.  Yes votes have them since 0.4."""
+
+    @cached_property
+    def slot_set(self) -> SlotSet:
+        """The `slots` as a bitmap, with which locking thousands of slots costs as little as locking one."""
+        return SlotSet(self.slots)
 
 
 class Claim(msgspec.Struct, array_like=True):
@@ -159,7 +165,7 @@ class GroupVotes:
         """The group time until which commands may be waiting for locks.  It is not replicated."""
         self.new_votes: dict[int, Vote] = {}
         """The latest yes vote for each coordinator, until the node collects it.  It is not replicated."""
-        self.locked: set[int] = set()
+        self.locked = SlotSet()
         """The slots with locked keys."""
         self._shared: dict[int, int] = {}
         """Maps each slot in which several transactions hold locks to their number minus one."""
@@ -170,7 +176,7 @@ class GroupVotes:
         self.session_awaiting: Callable[[int, int, int], Session | None] | None = None
         """Returns the session of a (node, incarnation) that has not acknowledged a sequence number."""
         self._locked_keys: set[bytes] = set()
-        self._locked_whole: set[int] = set()
+        self._locked_whole = SlotSet()
 
     @property
     def is_used(self) -> bool:
@@ -180,7 +186,7 @@ class GroupVotes:
     def locks(self, slots: Collection[int], keys: Iterable[bytes] | None) -> bool:
         """Return whether any of `keys` is locked, or any key of `slots` if `keys` is None."""
         if keys is None:
-            return not self.locked.isdisjoint(slots)
+            return bool(self.locked) and not self.locked.isdisjoint(slots)
         return not (self._locked_keys.isdisjoint(keys) and self._locked_whole.isdisjoint(slots))
 
     def holders(self, slots: Collection[int], keys: Collection[bytes] | None) -> list[Vote]:
@@ -214,11 +220,12 @@ class GroupVotes:
         return vote
 
     def _lock(self, vote: Vote) -> None:
-        for slot in self.locked.intersection(vote.slots):
-            self._shared[slot] = self._shared.get(slot, 0) + 1
-        self.locked.update(vote.slots)
+        if not self.locked.isdisjoint(vote.slot_set):
+            for slot in filter(self.locked.__contains__, vote.slot_set):
+                self._shared[slot] = self._shared.get(slot, 0) + 1
+        self.locked.update(vote.slot_set)
         if vote.keys is None:
-            self._locked_whole.update(vote.slots)
+            self._locked_whole.update(vote.slot_set)
         else:
             for key in self._locked_keys.intersection(vote.keys):
                 self._shared_keys[key] = self._shared_keys.get(key, 0) + 1
@@ -226,13 +233,13 @@ class GroupVotes:
 
     def _unlock(self, vote: Vote) -> None:
         self.releases += 1
-        self.locked.difference_update(vote.slots)
+        self.locked.difference_update(vote.slot_set)
         for slot in self._shared.keys() & vote.slots if self._shared else ():
-            self.locked.add(slot)
+            self.locked.update((slot,))
             if others := self._shared.pop(slot) - 1:
                 self._shared[slot] = others
         if vote.keys is None:
-            self._locked_whole.difference_update(vote.slots)
+            self._locked_whole.difference_update(vote.slot_set)
         else:
             self._locked_keys.difference_update(vote.keys)
             for key in self._shared_keys.keys() & vote.keys if self._shared_keys else ():

@@ -292,15 +292,16 @@ class Keyspace:
 
     def keys_unlocked(self, slots: Collection[int]) -> None:
         """Stop guarding those of `slots` that have no locks left, and resume their expiry."""
-        locked = self.transactions.locked
-        free = [slot for slot in slots if slot not in locked]
+        free = SlotSet(slots)
+        free.difference_update(self.transactions.locked)
         self._stop_guarding(free)
         self.expiry_queue.resume(free)
 
     def reserve(self, reserved: Reservations | None) -> None:
         """Replace the keys that are reserved for blocked clients."""
         before, self.reserved = self._reserved_slots, reserved
-        self._stop_guarding([slot for slot in before - self.transactions.locked if slot not in self.foreign])
+        locked = self.transactions.locked
+        self._stop_guarding([slot for slot in before if slot not in locked and slot not in self.foreign])
         if reserved is not None:
             if self.guarded is None:
                 self.guarded = SlotSet(NO_SINGLE_SLOT)

@@ -12,6 +12,7 @@ from zlib import crc32
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.databases import prefix_of
 from redraft.commands.collections import member_scan
 from redraft.commands.context import Context
 from redraft.commands.generic.keyspace_commands import CURSOR_POSITION_BITS, stored_cursor
@@ -19,13 +20,14 @@ from redraft.commands.reply import array, bulk, bulk_array
 from redraft.commands.splitmix import SplitMix64
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.topology.slots import SLOTS, contiguous_ranges
+from redraft.topology.slots import SLOTS, contiguous_ranges, decode_slots
 from tests.rules import checks, storage_rules
 from tests.support.commands.executors import without_packing
 from tests.support.commands.oracle import execute_one
 from tests.support.storage.engines import ENGINES, write_checkpoint
 
 NOW_MS = 1_700_000_000_000
+DATABASE_COMMANDS = (b"FLUSHDB", b"KEYS", b"RANDOMKEY", b"SCAN")
 
 
 def cluster(groups: int) -> list[Context]:
@@ -237,3 +239,33 @@ def test_randomkey_chooses_by_rank_over_all_slots() -> None:
     for seed in range(50):
         ctx.begin(now_ms=NOW_MS, write=True, seed=seed)
         assert execute_one(ctx, [b"RANDOMKEY"]) == bulk(names[SplitMix64(seed).below(len(names))])
+
+
+@pytest.mark.parametrize("database", [0, 1])
+@pytest.mark.parametrize("line", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "KEYS *", "RANDOMKEY", "SCAN 0"])
+@pytest.mark.parametrize("kind", ENGINES)
+def test_command_on_all_keys_skips_empty_slots(kind: str, line: str, database: int, tmp_path: Path) -> None:
+    """Its work follows the number of keys, not the 16,384 slots."""
+    with closing(ENGINES[kind](tmp_path)) as engine:
+        ctx, prefix = Context(Keyspace(engine, range(SLOTS))), prefix_of(database)
+        ctx.begin(now_ms=NOW_MS, write=True)
+        execute_one(ctx, [b"SET", prefix + b"alice", b"1"])
+        visited, size_of = set(), engine.slot_size
+        engine.slot_size = lambda slot: visited.add(slot) or size_of(slot)
+        words = line.encode().split()
+        reply = execute_one(ctx, [*words, prefix] if database and words[0] in DATABASE_COMMANDS else words)
+        assert reply == b"+OK\r\n" or b"alice" in reply
+        assert visited <= {0, key_slot(b"alice")}
+
+
+def test_randomkey_chooses_by_rank_over_separate_runs_of_slots() -> None:
+    """The keys of slots that the command doesn't cover have no rank."""
+    (ctx,) = contexts = cluster(1)
+    names = sorted((b"%d" % number for number in range(200)), key=lambda name: (key_slot(name), name))
+    fill(contexts, names)
+    ranges = b"0-3000,3002,9000-12000,16383"
+    names = [name for name in names if key_slot(name) in decode_slots(ranges)]
+    for seed in range(50):
+        ctx.begin(now_ms=NOW_MS, write=True, seed=seed)
+        reply = execute_one(ctx, [b"REDRAFT", b"SLOTS", ranges, b"RANDOMKEY"])
+        assert reply == bulk(names[SplitMix64(seed).below(len(names))])

@@ -125,7 +125,7 @@ def test_votes_survive_their_encoding(group: Group, monkeypatch: pytest.MonkeyPa
     for part in parts:
         copy.load(part)
     assert (copy.votes, copy.locked, copy.claims) == (votes.votes, votes.locked, votes.claims)
-    assert copy.locked == {key_slot(b"a"), key_slot(b"c")}
+    assert set(copy.locked) == {key_slot(b"a"), key_slot(b"c")}
 
 
 def test_no_is_not_kept_for_a_process_that_has_ended(group: Group) -> None:

@@ -177,3 +177,17 @@ def test_damage_is_raised_through_the_cache(ctx: Context, command: str) -> None:
     with pytest.raises(StoreCorruptionError):
         execute_batch(ctx, encode_request(words), [(1, 2)])
     assert not ctx.keyspace.engine.dirty_bytes
+
+
+def test_slots_that_are_cached_whole_are_scanned_without_the_store(tmp_path: Path) -> None:
+    """Their pages are those that the store gives."""
+    with closing(DiskEngine(BTreeStore(tmp_path))) as engine:
+        for number in range(50):
+            engine.put(number % 3, b"%d" % number, b"$%d" % number)
+        write_checkpoint(engine)
+        scans = [(range(5), start, limit) for start in (0, 1 << 31, 1 << 32) for limit in (1, 17, 20, 99)]
+        reader, engine.reader = engine.reader, None
+        cached = [engine.scan_slots(*each) for each in scans]
+        engine.reader = reader
+        engine.evict(Cached.KEYS, 0)
+        assert cached == [engine.scan_slots(*each) for each in scans]

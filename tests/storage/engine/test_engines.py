@@ -13,6 +13,7 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import POSITION_END, Engine, scan_position
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.slots import SLOTS
 from tests.support.campaign import seeds
 from tests.support.storage.engines import ENGINES, write_checkpoint
 
@@ -324,3 +325,17 @@ def test_memory_of_long_values_is_freed_in_smaller_steps(engine: Engine) -> None
     while engine.lazy_free():
         pass
     assert sys.getrefcount(piece) == references
+
+
+@pytest.mark.parametrize("seed", seeds(3, MANY))
+def test_engine_finds_occupied_slots_and_keys_by_rank(engine: Engine, seed: int) -> None:
+    """The result is that of visiting every slot."""
+    rng = random.Random(seed)
+    for number in range(150):
+        engine.put(rng.choice((0, 127, 128, SLOTS - 1, rng.randrange(SLOTS))), b"%d" % number, b"$")
+    for first, end in [(0, SLOTS), (128, 128), *(sorted(rng.sample(range(SLOTS), 2)) for _ in range(3))]:
+        slots = list(filter(engine.slot_size, range(first, end)))
+        assert list(engine.occupied([range(first, end)])) == slots
+        places = [(slot, nth) for slot in slots for nth in range(engine.slot_size(slot))]
+        found = [engine.sizes.locate_key(first, end, nth) for nth in range(len(places) + 2)]
+        assert found == [*places, (end, 0), (end, 1)]
