@@ -23,6 +23,7 @@ from redraft.node.snapshots.reloads import reload_all
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.status import info_of, status_in_parts, status_of
 from redraft.replica import local_reads
+from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.topology.cluster_map import ClusterMap, Group, Member
@@ -137,6 +138,11 @@ class NodeApi:
         """Return the error reply of a group that is set aside after a crash loop, or else empty bytes."""
         gateway = self._node.gateways.get(group)
         return gateway.refusal if gateway is not None else b""
+
+    def unserved_reply(self, group: int) -> bytes:
+        """Return the error reply for a request that a group has failed to serve in time."""
+        gateway = self._node.gateways.get(group)
+        return gateway.unserved_reply() if gateway is not None else CLUSTERDOWN
 
     def silent_ms_of(self, peer: int) -> float:
         """Return the time since a peer last answered a heartbeat or reported that it is busy."""

@@ -352,9 +352,12 @@ class NodeParts:
 
     @property
     def ready(self) -> bool:
-        """Whether this node can reach every group's leader, ignoring groups that a split will create."""
+        """Whether this node can reach every group's leader, and none of them is still applying its log.
+
+        Groups that a split will create are ignored.
+        """
         unborn = self.unborn_groups
-        return all(
+        return not self.heartbeat.loading_nodes() and all(
             each.find_route() is not None or each.group_id in unborn for each in self.gateways.values()
         )
 

@@ -16,7 +16,7 @@ import msgspec
 from redraft.base.databases import name_of
 from redraft.node.parts import NodeParts
 from redraft.raft.core import Role
-from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
+from redraft.raft.messages import DISK_FULL, LOADING, OVER_MEMORY, SICK
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
@@ -151,6 +151,7 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
         "peer_port": member.peer_port,
         "alive": not node.reachability.is_down(node_id),
         "sick": bool(flags & SICK),
+        "loading": bool(flags & LOADING),
         "disk_full": bool(flags & DISK_FULL),
         "over_memory": bool(flags & OVER_MEMORY),
         "rtt_ms": round(rtt, 3),
@@ -248,6 +249,7 @@ def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
             **{f"memory_budget_{part}": size for part, size in parts.items()},
         },
         "persistence": {
+            "loading": int(bool(node.heartbeat.loading_nodes())),
             "aof_current_size": sum(replica.raft.log.bytes for replica in node.replicas.values()),
             "aof_last_write_status": "err" if node.health.is_full else "ok",
             **node.archiver.info(),

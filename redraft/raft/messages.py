@@ -230,5 +230,7 @@ SICK = 16
 """The heartbeat flag of a node that stalls while others don't (`redraft.node.peers.sickness`)."""
 INDEXES_FULL = 32
 """The heartbeat flag of a node whose search indexes are over their memory limit."""
+LOADING = 64
+"""The heartbeat flag of a node that leads a group, but must apply a backlog of its log before it serves."""
 STALL_LEVEL_SHIFT = 24
 """The highest byte of the heartbeat flags says how long the node has recently stalled."""

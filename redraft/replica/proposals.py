@@ -19,11 +19,12 @@ import msgspec
 
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
-from redraft.commands.errors import DISK_FULL, NO_LEADER, NO_QUORUM, ROLE_CHANGED
+from redraft.commands.errors import DISK_FULL, LEADER_LOADING, NO_LEADER, NO_QUORUM, ROLE_CHANGED
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
 from redraft.replica.request_batch import encode_batch, mark
 
 CLUSTERDOWN: Final = error(NO_LEADER)
+STILL_LOADING: Final = error(LEADER_LOADING)
 TIMEOUT: Final = error(NO_QUORUM)
 MISCONF: Final = error(DISK_FULL)
 FENCED: Final = error(ROLE_CHANGED)
@@ -231,18 +232,20 @@ class Proposals:
             for request in filter(self.withdraw, refused):
                 request.fail(FENCED)
 
-    def time_out(self, now_ms: float, leader_wait_ms: float, answer_wait_ms: float) -> None:
-        """Fail overdue requests, with CLUSTERDOWN if unsent and TIMEOUT if they may have executed."""
+    def time_out(
+        self, now_ms: float, leader_wait_ms: float, answer_wait_ms: float, unserved: bytes = CLUSTERDOWN
+    ) -> None:
+        """Fail overdue requests, with `unserved` if unsent and TIMEOUT if they may have executed."""
         pending = self.pending
         while pending and now_ms - pending[0].submitted_ms > leader_wait_ms:
             request = pending.popleft()
             self.pending_bytes -= len(request.data)
-            request.fail(CLUSTERDOWN)
+            request.fail(unserved)
         late = [batch for batch in self.inflight.values() if now_ms - batch.since_ms > answer_wait_ms]
         for batch in late:
             del self.inflight[batch.sequence]
             for request in batch.requests:
-                request.fail(TIMEOUT if batch.sends else CLUSTERDOWN)
+                request.fail(TIMEOUT if batch.sends else unserved)
 
     def close(self) -> list[Request]:
         """Handle the end of the group: fail requests that may have executed, and return the rest in order."""

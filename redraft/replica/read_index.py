@@ -111,8 +111,8 @@ class ReadIndexQueue:
         pending, self.pending = self.pending, []
         return pending
 
-    def time_out(self, now_ms: float, wait_ms: float) -> None:
-        """Fail the reads that have waited for longer than `wait_ms` with CLUSTERDOWN."""
+    def time_out(self, now_ms: float, wait_ms: float, unserved: bytes = CLUSTERDOWN) -> None:
+        """Fail the reads that have waited for longer than `wait_ms` with the reply `unserved`."""
 
         def is_late(request: Request) -> bool:
             return now_ms - request.submitted_ms > wait_ms
@@ -126,6 +126,6 @@ class ReadIndexQueue:
                 late = [request for request in requests if is_late(request)]
                 requests[:] = [request for request in requests if not is_late(request)]
                 for request in late:
-                    request.fail(CLUSTERDOWN)
+                    request.fail(unserved)
         if any(not batch.requests for batch in self.ready):
             self.ready = deque(batch for batch in self.ready if batch.requests)

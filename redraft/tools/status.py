@@ -29,6 +29,7 @@ class NodeRow(msgspec.Struct):
     tls_port: int = 0
     locality: str = ""
     sick: bool = False
+    loading: bool = False
     disk_full: bool = False
     over_memory: bool = False
     machine: str = ""

@@ -481,7 +481,7 @@ class Commit:
         if not all(map(self._node.has_leader, self._branches)):
             if refusal := max(map(self._node.refusal_of, self._branches)):
                 raise AbortError(refusal)
-            return error(NO_LEADER)
+            return max(map(self._node.unserved_reply, self._branches))
         if not in_order:
             return None
         for group, own in self._branches.items():
@@ -547,9 +547,9 @@ class Commit:
 
     def _raise(self, refused: Mapping[int, StepAnswer]) -> NoReturn:
         """Raise the exception that matches the groups' refusals.  Errors take precedence over conflicts."""
-        for _group, answer in sorted(refused.items()):
+        for group, answer in sorted(refused.items()):
             if answer.result is Result.UNKNOWN:
-                raise LockedError(error(NO_LEADER))
+                raise LockedError(self._node.unserved_reply(group))
             if answer.result in (Result.NOT_EXECUTED, Result.NOT_FORWARDED):
                 raise AbortError(answer.reply)
         if groups_with(refused, Result.CONFLICT):

@@ -83,7 +83,9 @@ async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:
     if check is Check.CLUSTER:  # Releases before 0.3 support only the cluster check.
         report = await fetch_report(address, timeout_s)
         if not (report.nodes and report.nodes[0].machine):
-            return Answer("" if report.ready else "it knows no leader for some groups", node=report.node)
+            is_loading = any(row.loading for row in report.nodes)
+            reason = "a leader is applying its log" if is_loading else "it knows no leader for some groups"
+            return Answer("" if report.ready else reason, node=report.node)
     reply = await send_command(address, timeout_s, "REDRAFT", "STATUS", "CHECK", check)
     try:
         return msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=Answer)

@@ -57,6 +57,9 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
     if (role := report.replication).get("cluster_role") == "standby":
         state = "loading" if role["standby_loading"] else f"{role['standby_lag_seconds']:.1f} s behind"
         head.append(f"\nstandby of {role['standby_source']}, {state}", "yellow")
+    if loading := [row.id for row in report.nodes if row.loading]:
+        nodes_text = f"{plural(len(loading), 'node')} {format_numbers(loading)}"
+        head.append(f"\nSome groups can't serve until their logs are applied on {nodes_text}.", "bold red")
     if report.broken_links:
         head.append(f"\n{describe_broken_links(report.broken_links)}", "bold red")
     refusing = defaultdict(list)

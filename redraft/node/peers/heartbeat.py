@@ -28,7 +28,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.transport.node_messages import NO_GROUP, Missed
 from redraft.raft.core import NEVER_MS, Role
-from redraft.raft.messages import LAGGING, OVER_MEMORY, SICK, Busy, LeaderClaims
+from redraft.raft.messages import LAGGING, LOADING, OVER_MEMORY, SICK, Busy, LeaderClaims
 from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -295,6 +295,11 @@ class Heartbeat:
         """Return the nodes that report being sick, which may include this one."""
         sick = {peer for peer, state in self._liveness.peers.items() if state.flags & SICK}
         return sick | {self._context.node_id} if self._health.sickness else sick
+
+    def loading_nodes(self) -> set[int]:
+        """Return the nodes, possibly including this one, that lead a group but still apply its log."""
+        nodes = (self._context.node_id, *self._liveness.peers)
+        return {node for node in nodes if self.flags_of(node) & LOADING}
 
     def is_silent(self, peer: int) -> bool:
         """Return whether a peer has no link, or has for a while neither answered nor reported being busy."""

@@ -14,7 +14,7 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
-from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS
+from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS, LOADING_REPLIES
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.holds import QueueHolds
@@ -29,7 +29,8 @@ from redraft.node.requests.write_path import WritePath
 from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead
 from redraft.raft.core import LEADER
-from redraft.replica.proposals import Proposals
+from redraft.raft.messages import LOADING
+from redraft.replica.proposals import CLUSTERDOWN, STILL_LOADING, Proposals
 from redraft.replica.read_index import ReadBatch, ReadIndexQueue
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, refuse_all
@@ -263,12 +264,18 @@ class GroupGateway(GroupQueues):
         if self.refusal:
             for request in (*self.read_queue.take_pending(), *self.proposals.close()):
                 request.fail(self.refusal)
-        self.writes.time_out(now_ms)
+        self.writes.time_out(now_ms, unserved := self.unserved_reply())
         forwarded = [*self.read_queue.forwarded.values()]
-        self.reads.time_out(now_ms)
+        self.reads.time_out(now_ms, unserved)
         if forwarded and self.route is not None and self._services.context.semantics >= CANCELLED_READS:
             self._cancel_abandoned(forwarded, self.route.leader)
         self._work.touch(self)
+
+    def unserved_reply(self) -> bytes:
+        """Return the error for a request that was not executed, because the leader didn't serve in time."""
+        services, leader = self._services, self._work.leaders.leader_of(self.group_id)
+        is_loading = leader and services.heartbeat.flags_of(leader) & LOADING
+        return STILL_LOADING if is_loading and services.context.semantics >= LOADING_REPLIES else CLUSTERDOWN
 
     def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:
         """Stop the forwarded reads that have just timed out or lost their clients, or defer them."""

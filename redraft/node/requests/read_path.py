@@ -47,7 +47,7 @@ from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, Re
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.liveness import Liveness
 from redraft.raft.messages import SICK, LeaseRequest
-from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.proposals import CLUSTERDOWN, STILL_LOADING
 from redraft.replica.read_index import ReadBatch
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, count_connections, deliver_any
@@ -347,7 +347,7 @@ class ReadPath:
         batch = self.queue.forwarded.pop(message.request_id, None)
         if batch is not None:
             # Only the leader reports when keys are unlocked, and the sibling may be unable to reach it.
-            if batch.sibling and message.replies[-1] in (REFUSED, CLUSTERDOWN):
+            if batch.sibling and message.replies[-1] in (REFUSED, CLUSTERDOWN, STILL_LOADING):
                 self._bypass_until_ms = batch.since_ms + BYPASS_MS
             self.delay.answered(count_connections(batch.requests))
             if untouched := deliver_any(batch.requests, message.replies, self._node.context.refused):
@@ -378,7 +378,7 @@ class ReadPath:
         queue.ready.clear()
         self.restart_slow()
 
-    def time_out(self, now_ms: float) -> None:
+    def time_out(self, now_ms: float, unserved: bytes) -> None:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
         config, queue = self._node.context.config, self.queue
         self._extend_long_reads(now_ms)
@@ -388,7 +388,7 @@ class ReadPath:
         if any(self._is_stuck_at_sibling(batch, now_ms) for batch in queue.forwarded.values()):
             self._bypass_until_ms = now_ms + BYPASS_MS
             queue.reset()
-        queue.time_out(now_ms, config.leader_wait_ms)
+        queue.time_out(now_ms, config.leader_wait_ms, unserved)
         self.execute()  # A ready batch may have been queued behind a batch that timed out.
         if queue.unconfirmed and now_ms - queue.unconfirmed[0].since_ms > config.election_timeout_ms:
             self._ask_again()  # A leader drops read index requests when it transfers leadership.

@@ -152,11 +152,11 @@ class WritePath:
             else:
                 self._send(batch, route.leader)
 
-    def time_out(self, now_ms: float) -> None:
+    def time_out(self, now_ms: float, unserved: bytes) -> None:
         """Fail the writes that have waited too long, and acknowledge replies so the group can drop them."""
         config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
         self._retry_postponed()
-        proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms)
+        proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms, unserved)
         for batch in proposals.inflight.values():
             if batch.is_undecided and route is not None:
                 batch.is_undecided = False

@@ -20,6 +20,7 @@ from redraft.raft.messages import (
     DISK_FULL,
     INDEXES_FULL,
     LAGGING,
+    LOADING,
     OVER_MEMORY,
     SICK,
     STALL_LEVEL_SHIFT,
@@ -57,13 +58,17 @@ class IndexState(IntFlag):
 
 
 def has_backlog(replica: Replica) -> bool:
-    """Return whether a replica's unapplied entries would noticeably delay clients, as after a snapshot."""
-    return replica.raft.commit_index - replica.applier.applied_index > BACKLOG_ENTRIES_MAX
+    """Return whether a replica's unapplied entries would noticeably delay clients, as after a snapshot.
+
+    The entries from before a restart always count, because even a few large ones find all caches empty.
+    """
+    unapplied = range(replica.applier.applied_index + 1, replica.raft.commit_index + 1)
+    return len(unapplied) > BACKLOG_ENTRIES_MAX or (bool(unapplied) and unapplied.start in replica.opened_log)
 
 
 class Health:
     __slots__ = (
-        "_committed", "_context", "_disk_full", "_has_backlog", "_log", "_rejected_bytes", "_replicas",
+        "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
         "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "over_memory",
         "request_memory", "search_peers", "sickness", "stall_level", "stalls", "write_memory",
@@ -92,7 +97,9 @@ class Health:
         self._replicas = replicas
         self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
         self._used_bytes = context.awake.total(statistics.used_bytes)
-        self._disk_full = self._has_backlog = False
+        self._disk_full = False
+        self._behind: list[Replica] = []
+        """The replicas that had a backlog at the last measurement."""
         self._log = node_log
         self._rejected_bytes = 0
         """The size of the last batch that didn't fit into the log, or 0 once there is room for it."""
@@ -120,6 +127,11 @@ class Health:
         """Whether the node is rejecting writes for lack of disk space.  Smaller writes may still fit."""
         return not self.has_room(self._rejected_bytes)
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether this node leads a group that can't serve until its replica has applied a backlog."""
+        return any(each.leads and each.clock is None for each in self._behind)
+
     def free_bytes(self) -> int | None:
         """Return the free disk space, or None if the file system doesn't report it."""
         return self._log.free_bytes()
@@ -134,10 +146,11 @@ class Health:
     def measure(self) -> None:
         """Measure memory use and apply backlogs, and log when the disk fills up or has room again."""
         config = self._context.config
-        self._has_backlog = any(
-            not each.applier.guard.set_aside
+        self._behind = [
+            each
             for each in filter(has_backlog, self._context.awake.replicas.values())
-        )
+            if not each.applier.guard.set_aside
+        ]
         is_full = self.is_full
         if not is_full:
             self._rejected_bytes = 0
@@ -199,7 +212,8 @@ class Health:
             (OVER_MEMORY if self.over_memory else 0)
             | (DISK_FULL if self.is_full else 0)
             | (STOPPING if self._context.stopping else 0)
-            | (LAGGING if self.is_lagging or self._has_backlog else 0)
+            | (LAGGING if self.is_lagging or self._behind else 0)
+            | (LOADING if self.is_loading else 0)
             | (INDEXES_FULL if self.indexes_full else 0)
             | (SICK if self.sickness else 0)
             | self.stall_level << STALL_LEVEL_SHIFT

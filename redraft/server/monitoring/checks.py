@@ -156,6 +156,8 @@ class Checks:
         for group, _node_id, report in self._node.crash_loops.listing():
             if not self._node.api.has_leader(group):
                 return describe(group, report)
+        if loading := self._node.heartbeat.loading_nodes():
+            return f"node {min(loading)} leads a group whose log it is still applying"
         if not self._node.ready:
             return "some groups have no leader that this node can reach"
         if sickness := self._node.health.sickness:

@@ -157,7 +157,8 @@ def _slots(observer: Observer) -> Iterator[Family]:
         leader = reachable_leader(node, group.group_id)
         state = "fail" if not leader else "ok" if node.heartbeat.contact(leader).answers else "pfail"
         slots[state] += slot_count(group.slots)
-    yield single("redis_cluster_state", "Whether every slot has a leader.", not slots["fail"])
+    is_ok = not (slots["fail"] or node.heartbeat.loading_nodes())
+    yield single("redis_cluster_state", "Whether every slot has a leader that serves it.", is_ok)
     yield single("redis_cluster_slots_assigned", "Slots that belong to a group.", sum(slots.values()))
     yield single("redis_cluster_slots_ok", "Slots whose leader answers.", slots["ok"])
     yield single("redis_cluster_slots_pfail", "Slots whose leader does not answer.", slots["pfail"])

@@ -85,11 +85,12 @@ def _info(connection: Session, _args: list[bytes], roles: NodeRoles) -> Value:
     epoch, view, slot_counts = connection.front.node.cluster.epoch, roles.view, roles.slot_counts
     members = {member.node_id for member in view.cluster.members}
     lost = view.failed | (slot_counts.keys() - members)
+    is_loading = connection.front.node.heartbeat.loading_nodes()
     assigned = sum(slot_counts.values())
     failed = sum(count for leader, count in slot_counts.items() if leader in lost)
     failing = sum(count for leader, count in slot_counts.items() if leader not in view.answering) - failed
     fields = {
-        "cluster_state": "ok" if assigned - failed == SLOTS else "fail",
+        "cluster_state": "ok" if assigned - failed == SLOTS and not is_loading else "fail",
         "cluster_slots_assigned": assigned,
         "cluster_slots_ok": assigned - failing - failed,
         "cluster_slots_pfail": failing,

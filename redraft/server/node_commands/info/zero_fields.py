@@ -16,7 +16,7 @@ ZERO_FIELDS: Final = {
         lazyfreed_objects
     """,
     "persistence": """
-        loading async_loading current_cow_peak current_cow_size current_cow_size_age current_fork_perc
+        async_loading current_cow_peak current_cow_size current_cow_size_age current_fork_perc
         current_save_keys_processed current_save_keys_total rdb_last_cow_size
         rdb_last_load_keys_expired rdb_last_load_keys_loaded aof_rewrite_scheduled
         aof_rewrites_consecutive_failures aof_last_cow_size aof_base_size aof_pending_rewrite
