@@ -114,6 +114,12 @@ def test_status_shows_nodes_and_groups() -> None:
     assert "0.0 ms" not in text, "a node that is down has no round trip"
 
 
+def test_status_names_the_nodes_that_are_loading() -> None:
+    rows = [NodeRow(1, alive=True), NodeRow(2, alive=True, loading=True)]
+    assert "until their logs are applied on node 2." in drawn(Report(nodes=rows))
+    assert "logs are applied" not in drawn(Report(nodes=rows[:1]))
+
+
 def test_status_shows_a_group_without_a_leader() -> None:
     """Without a lag."""
     text = drawn(Report(node=1, groups=[GroupRow(1, leader=0)]))

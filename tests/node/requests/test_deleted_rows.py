@@ -38,6 +38,7 @@ def call(cluster, *words, write=False):
 def churn_keys(cluster):
     call(cluster, b"MSET", *(word for key in LIVE + DELETED for word in (key, b"v")), write=True)
     call(cluster, b"DEL", *DELETED, write=True)
+    engine_of(cluster).evict(Cached.KEYS, 0)  # A slot that is cached whole is scanned without the memtable.
 
 
 def check_scan(cluster, *command):

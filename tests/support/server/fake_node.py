@@ -32,6 +32,7 @@ from redraft.node.snapshots.saves import Saves
 from redraft.node.transport.node_messages import Published
 from redraft.replica import stored_scripts
 from redraft.replica.apply import Applier
+from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, deliver, postpone_rest
 from redraft.replica.state.change_recorder import ChangeRecorder
@@ -279,6 +280,9 @@ class FakeNode:
     def heartbeat(self) -> FakeNode:
         return self
 
+    def loading_nodes(self) -> set[int]:
+        return set()
+
     def contact(self, peer: int) -> Contact:
         if peer not in self.silent_ms:
             return Contact(5000.0, 50.0, 0, True)
@@ -418,6 +422,9 @@ class FakeNode:
 
     def refusal_of(self, group: int) -> bytes:
         return b""
+
+    def unserved_reply(self, group: int) -> bytes:
+        return CLUSTERDOWN
 
     def is_gone(self, group: int) -> bool:
         return not group
