@@ -236,6 +236,19 @@ def test_benchmarks_commands_measures_every_engine(directory: Path) -> None:
 
 
 @pytest.mark.campaign
+def test_benchmarks_large_values_measures_every_call(directory: Path) -> None:
+    redis_server.program()
+    out = directory / "large_values.json"
+    flags = ["--members", "1000", "--rounds", "1", "--json", str(out), "--dir", str(directory)]
+    command = [sys.executable, "-m", "benchmarks.large_values", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    for times in json.loads(out.read_text())["results"].values():
+        stall_ms, total_ms = times["hash"]
+        assert stall_ms <= total_ms
+
+
+@pytest.mark.campaign
 def test_benchmarks_compare_measures_another_checkout(directory: Path) -> None:
     out = directory / "compare.json"
     flags = ["--rounds", "1", "--seconds", "0.1", "--systems", "redis,leader", "--loads", "50:1:64"]
