@@ -6,6 +6,7 @@
 #include "overlay.h"
 #include "record_heads.h"
 #include "relocate.h"
+#include "sorting.h"
 #include "survey.h"
 
 typedef struct {
@@ -64,18 +65,18 @@ static bool prepare(map m, slice name) {
     return load_key(m.table, (hashed_key){name, m.slot, crc32_of(name)});
 }
 
-static PyObject *get_value(map m, PyObject *name_object, PyObject *missing) {
-    slice name;
-    if (!as_slice(name_object, &name) || !prepare(m, name)) return NULL;
+static PyObject *get_value(map m, slice name, PyObject *missing) {
+    if (!prepare(m, name)) return NULL;
     const item *it = tree_find(tree_of(m), order_in(m, name), name);
     return it ? value_object(it) : Py_NewRef(missing);
 }
 
-/* Store a value under a name, or delete the name if the value is None. */
-static bool write_value(map m, PyObject *name_object, PyObject *value, item **old) {
-    slice name, bytes = {0};
-    if (!as_slice(name_object, &name) || (value != Py_None && !as_slice(value, &bytes))) return false;
-    if (!prepare(m, name)) return false;
+/* Store a value under a name, or delete the name if the value is None.  The first write to a collection opens the
+ * finger, whose tree must be NULL until then.
+ */
+static bool write_value(map m, finger *at, slice name, PyObject *value, item **old) {
+    slice bytes = {0};
+    if ((value != Py_None && !as_slice(value, &bytes)) || !prepare(m, name)) return false;
     item *it = value == Py_None ? NULL : item_new(name, bytes, value);
     if (!m.id) {
         *old = table_write(m.table, (hashed_key){name, m.slot, crc32_of(name)}, it);
@@ -84,17 +85,23 @@ static bool write_value(map m, PyObject *name_object, PyObject *value, item **ol
     /* A short command such as BITOP can build a huge value, so large members pay for freeing by their size. */
     /* Local */ enum { BYTES_PER_FREED_ITEM = 1024 };
     free_garbage(&m.table->garbage, bytes.size / BYTES_PER_FREED_ITEM);
-    node **members = table_open_members(m.table, m.slot, m.id);
-    *old = member_write(members, name, it);
+    if (!at->tree) open_finger(at, table_open_members(m.table, m.slot, m.id));
+    *old = tree_write(at, member_order(name), name, it);
     if (m.table->cache) cache_member_written(m.table->cache, m.slot, m.id, name, *old, it);
     /* Drop an emptied collection now: after an undo, no record refers to it. */
-    if (!*members) table_drop_members(m.table, m.slot, m.id);
+    if (!*at->tree) {
+        table_drop_members(m.table, m.slot, m.id);
+        open_finger(at, NULL);
+    }
     return true;
 }
 
-static PyObject *swap_value(map m, PyObject *name, PyObject *value) {
+static PyObject *swap_value(map m, PyObject *name_object, PyObject *value) {
+    slice name;
     item *old;
-    if (!write_value(m, name, value, &old)) return NULL;
+    finger at;
+    open_finger(&at, NULL);
+    if (!as_slice(name_object, &name) || !write_value(m, &at, name, value, &old)) return NULL;
     PyObject *result = value_object(old);
     item_release(old);
     return result;
@@ -113,7 +120,8 @@ static PyObject *swap_value(map m, PyObject *name, PyObject *value) {
 
 METHOD(get, 2) {
     map m = {.table = t};
-    return as_slot(args[0], &m.slot) ? get_value(m, args[1], Py_None) : NULL;
+    slice name;
+    return as_slot(args[0], &m.slot) && as_slice(args[1], &name) ? get_value(m, name, Py_None) : NULL;
 }
 
 METHOD(put, 3) {
@@ -201,18 +209,59 @@ METHOD(share_slot, 2) {
 
 METHOD(lookup, 4) {
     map m;
-    return as_map(t, args, &m) ? get_value(m, args[2], args[3]) : NULL;
+    slice name;
+    return as_map(t, args, &m) && as_slice(args[2], &name) ? get_value(m, name, args[3]) : NULL;
+}
+
+/* Many members are visited in sorted order, so that each tree node is fetched from memory once, and a new tree
+ * fills leaf by leaf.  Equal names keep their order.
+ */
+/* Local */ enum { SORTED_MIN = 2048 };
+
+/* Return the objects of an iterable as a list, or NULL on an exception.  Reading a key may run Python code, which
+ * could change the caller's list, so only a list of members is used without a copy.
+ */
+static PyObject *list_of(map m, PyObject *objects) {
+    return m.id && PyList_CheckExact(objects) ? Py_NewRef(objects) : PySequence_List(objects);
+}
+
+static bool has_length(PyObject *list, PyObject *of) {
+    return Py_SIZE(list) == Py_SIZE(of) || fail(PyExc_ValueError, "the lengths differ");
+}
+
+/* Pair a list of names with as many `values`, or with none if that is NULL.  Return NULL on an exception. */
+static sort_key *keys_for(PyObject *names, PyObject *values) {
+    sort_key *keys = allocate_keys((size_t)Py_SIZE(names));
+    slice name;
+    for (Py_ssize_t i = 0; i < Py_SIZE(names); i++) {
+        if (!as_slice(PyList_GetItem(names, i), &name)) {
+            PyMem_Free(keys);
+            return NULL;
+        }
+        keys[i] = key_of(member_order(name), name, (size_t)i, values ? PyList_GetItem(values, i) : NULL);
+    }
+    return keys;
 }
 
 METHOD(lookup_many, 3) {
     map m;
-    PyObject *list = as_map(t, args, &m) ? PySequence_List(args[2]) : NULL;
-    for (Py_ssize_t i = 0; list && i < Py_SIZE(list); i++) {
-        PyObject *value = get_value(m, PyList_GetItem(list, i), Py_None);
-        if (value) PyList_SetItem(list, i, value);
-        else Py_CLEAR(list);
+    PyObject *names = as_map(t, args, &m) ? list_of(m, args[2]) : NULL;
+    if (!names) return NULL;
+    size_t count = (size_t)Py_SIZE(names);
+    /* Create the list before borrowing the names: doing so may run the garbage collector, and so any code. */
+    PyObject *values = allocated(PyList_New((Py_ssize_t)count));
+    sort_key *keys = has_length(names, values) ? keys_for(names, NULL) : NULL;
+    if (!keys) Py_CLEAR(values);
+    else if (m.id && least(count, tree_size(tree_of(m))) >= SORTED_MIN) sort_keys(keys, count);
+    for (size_t i = 0; values && i < count; i++) {
+        const sort_key *key = sorted_key(keys, i, count);
+        PyObject *value = get_value(m, name_in(key), Py_None);
+        if (value) PyList_SetItem(values, key->index, value);
+        else Py_CLEAR(values);
     }
-    return list;
+    PyMem_Free(keys);
+    Py_DECREF(names);
+    return values;
 }
 
 METHOD(write, 4) {
@@ -221,35 +270,51 @@ METHOD(write, 4) {
 }
 
 /* Like `write_value`, but bypass the cache and write only to its memtable. */
-static bool write_uncached(map m, PyObject *name_object, PyObject *value, item **Py_UNUSED(old)) {
-    slice name, bytes = {0};
-    if (!as_slice(name_object, &name) || (value != Py_None && !as_slice(value, &bytes))) return false;
+static bool write_uncached(map m, finger *Py_UNUSED(at), slice name, PyObject *value, item **Py_UNUSED(old)) {
+    slice bytes = {0};
+    if (value != Py_None && !as_slice(value, &bytes)) return false;
     item *it = value == Py_None ? NULL : item_new(name, bytes, value);
     cache_write_uncached(m.table->cache, m.slot, m.id, name, it);
     item_release(it);
     return true;
 }
 
-static PyObject *write_each(table *t, PyObject *const *args, bool (*write)(map, PyObject *, PyObject *, item **)) {
+typedef bool writer(map m, finger *at, slice name, PyObject *value, item **old);
+
+/* Write many values.  Return a list of the old ones if `returns_old`, and otherwise None. */
+static PyObject *write_each(table *t, PyObject *const *args, writer *write, bool returns_old) {
     map m;
-    PyObject *names = as_map(t, args, &m) ? PySequence_Tuple(args[2]) : NULL;
-    PyObject *values = names ? PySequence_Tuple(args[3]) : NULL;
-    bool ok = values && (Py_SIZE(names) == Py_SIZE(values) || fail(PyExc_ValueError, "the lengths differ"));
-    for (Py_ssize_t i = 0; ok && i < Py_SIZE(names); i++) {
+    PyObject *names = as_map(t, args, &m) ? list_of(m, args[2]) : NULL, *values = names ? list_of(m, args[3]) : NULL;
+    /* Create the list before borrowing the names, as `lookup_many` does. */
+    PyObject *result = values && returns_old ? allocated(PyList_New(Py_SIZE(names))) : Py_NewRef(Py_None);
+    bool ok = values && has_length(names, values) && (!returns_old || has_length(names, result));
+    sort_key *keys = ok ? keys_for(names, values) : NULL;
+    size_t count = keys ? (size_t)Py_SIZE(names) : 0;
+    if (count >= SORTED_MIN && m.id) sort_keys(keys, count);
+    finger at;
+    open_finger(&at, NULL);
+    ok = keys;
+    for (size_t i = 0; ok && i < count; i++) {
+        const sort_key *key = sorted_key(keys, i, count);
         item *old = NULL;
-        ok = write(m, PyTuple_GetItem(names, i), PyTuple_GetItem(values, i), &old);
+        ok = write(m, &at, name_in(key), key->value, &old);
+        if (returns_old) PyList_SetItem(result, key->index, value_object(old));
         item_release(old);
     }
+    PyMem_Free(keys);
     /* Free garbage in proportion to the writes.  Uncached writes must not: they store expiry times in the
      * middle of a command, which may still be using the garbage.
      */
-    if (ok && write == write_value) free_garbage(&t->garbage, (size_t)Py_SIZE(names));
+    if (ok && write == write_value) free_garbage(&t->garbage, count);
     Py_XDECREF(names);
     Py_XDECREF(values);
-    return ok ? Py_NewRef(Py_None) : NULL;
+    if (!ok) Py_CLEAR(result);
+    return result;
 }
 
-METHOD(write_many, 4) { return write_each(t, args, write_value); }
+METHOD(write_many, 4) { return write_each(t, args, write_value, false); }
+
+METHOD(swap_many, 4) { return write_each(t, args, write_value, true); }
 
 METHOD(rank, 3) {
     map m;
@@ -372,7 +437,7 @@ METHOD(cache_members, 3) {
     Py_RETURN_NONE;
 }
 
-METHOD(write_uncached, 4) { return is_cache(t) ? write_each(t, args, write_uncached) : NULL; }
+METHOD(write_uncached, 4) { return is_cache(t) ? write_each(t, args, write_uncached, false) : NULL; }
 
 METHOD(limit_keys, 1) {
     int64_t bytes_max;
@@ -533,7 +598,7 @@ static void table_dealloc(PyObject *self) {
 
 static PyMethodDef methods[] = {
     ROW(get), ROW(put), ROW(delete), ROW(slot_size), ROW(position_rank), ROW(scan), ROW(delete_slot),
-    ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(rank), ROW(read),
+    ROW(lookup), ROW(lookup_many), ROW(write), ROW(write_many), ROW(swap_many), ROW(rank), ROW(read),
     ROW(drop_members), ROW(copy_members), ROW(first_collection), ROW(collection_ids),
     ROW(become_cache), ROW(set_memtables), ROW(cache_bytes), ROW(cache_members), ROW(evict_members),
     ROW(write_uncached),

@@ -247,6 +247,59 @@ item *tree_delete(node **tree, uint64_t order, slice name) {
     return old;
 }
 
+/* ---- runs of nearby names ---- */
+
+/* Move a finger to the leaf in which a name belongs, and make its path writable.  The tree must not be empty. */
+static void descend(finger *at, uint64_t order, slice name) {
+    node *n = unshare(at->tree);
+    at->end = UINT64_MAX;
+    for (at->depth = 0; !n->is_leaf; at->depth++) {
+        bool found;
+        int index = search(n, order, name, &found);
+        if (index < 0) index = 0;
+        if (index + 1 < n->count) at->end = n->entries[index + 1].order;
+        at->path[at->depth].parent = n;
+        at->path[at->depth].child = &n->entries[index];
+        n = unshare(&n->entries[index].child);
+    }
+    at->leaf = n;
+}
+
+/* Update the sizes and first orders along a finger's path, after its leaf has gained or lost an entry. */
+static void resize_path(finger *at, int change) {
+    at->leaf->size = at->leaf->count;
+    for (int level = at->depth; level--;) {
+        at->path[level].parent->size += (size_t)change;
+        *at->path[level].child = entry_of(at->path[level].child->child);
+    }
+}
+
+item *tree_write(finger *at, uint64_t order, slice name, item *it) {
+    if (!*at->tree) return it ? tree_put(at->tree, order, it) : NULL;
+    bool found;
+    int index = at->leaf && order < at->end ? search(at->leaf, order, name, &found) : -1;
+    if (index < 0) {
+        descend(at, order, name);
+        index = search(at->leaf, order, name, &found);
+    }
+    node *leaf = at->leaf;
+    item *old = found ? leaf->entries[index].item : NULL;
+    if (!it && !old) return NULL;
+    if (it && old) {
+        leaf->entries[index].item = it;
+    } else if (it && leaf->count < leaf->capacity) {
+        add_entry(leaf, index + 1, (entry){.order = order, .item = it});
+        resize_path(at, 1);
+    } else if (!it && leaf->count != ENTRIES_MIN && leaf->count != 1) {
+        remove_entry(leaf, index);
+        resize_path(at, -1);
+    } else { /* The leaf must grow or split, has just become small enough to merge, or disappears. */
+        at->leaf = NULL;
+        return it ? tree_put(at->tree, order, it) : tree_delete(at->tree, order, name);
+    }
+    return old;
+}
+
 /* ---- freeing ---- */
 
 void discard_tree(garbage *pile, node *tree) {

@@ -94,6 +94,31 @@ static inline const item *cursor_next(cursor *at) {
 item *tree_put(node **tree, uint64_t order, item *it);
 item *tree_delete(node **tree, uint64_t order, slice name);
 
+/* A node splits only after 7 of its children have, so a deeper tree would take more than 2^64 writes. */
+/* Local */ enum { DEPTH_MAX = 24 };
+
+/* The path to the leaf that was written last, which saves a search from the root if the next name is near.  It
+ * is valid until the tree is copied, or is changed in another way.
+ */
+typedef struct {
+    node **tree;
+    node *leaf;   /* NULL if there is no path. */
+    uint64_t end; /* All items of later leaves have at least this order. */
+    int depth;
+    struct {
+        node *parent;
+        entry *child;
+    } path[DEPTH_MAX];
+} finger;
+
+static inline void open_finger(finger *at, node **tree) {
+    at->tree = tree;
+    at->leaf = NULL;
+}
+
+/* Do what `tree_put` does, or what `tree_delete` does if `it` is NULL. */
+item *tree_write(finger *at, uint64_t order, slice name, item *it);
+
 /* Drop a reference, deferring the freeing of tree nodes to `pile`.  Both functions accept NULL. */
 void discard_tree(garbage *pile, node *tree);
 void discard_item(garbage *pile, item *it);

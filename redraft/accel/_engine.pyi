@@ -62,6 +62,11 @@ class Table:
     def write_many(
         self, slot: int, number: int, names: Iterable[bytes], values: Iterable[bytes | None], /
     ) -> None: ...
+    def swap_many(
+        self, slot: int, number: int, names: Iterable[bytes], values: Iterable[bytes | None], /
+    ) -> list[bytes | None]:
+        """Return the results of a `write` for each name and value in turn."""
+
     def rank(self, slot: int, number: int, name: bytes | None, /) -> int:
         """Return how many names sort before `name`, or the size of the map if `name` is None."""
 

@@ -23,6 +23,7 @@ from redraft.storage.engine.interface import (
     ReadView,
     Rows,
     Skips,
+    differing,
     rank_range,
     scan_name,
 )
@@ -213,6 +214,9 @@ class TableMemberMap(MemberMap):
 
     def store_many(self, names: Sequence[bytes], values: Sequence[bytes | None]) -> None:
         self._table.write_many(self.slot, self.id, names, values)
+
+    def assign_many(self, names: list[bytes], value: bytes | None) -> tuple[list[bytes], list[bytes | None]]:
+        return differing(names, self._table.swap_many(self.slot, self.id, names, [value] * len(names)), value)
 
     def copy_from(self, source: MemberMap) -> None:
         self._table.copy_members(source.slot, source.id, self.slot, self.id)

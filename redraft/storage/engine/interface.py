@@ -18,6 +18,8 @@ import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import IntEnum
+from itertools import compress, repeat
+from operator import ne
 from typing import ClassVar, Final, Protocol, TypeVar
 from zlib import crc32
 
@@ -69,6 +71,16 @@ def rank_range(first: int, end: int, offset: int, limit: int | None, reverse: bo
         return 0, 0
     first = end - offset - count if reverse else first + offset
     return first, first + count
+
+
+def differing(
+    names: list[bytes], values: list[bytes | None], value: bytes | None
+) -> tuple[list[bytes], list[bytes | None]]:
+    """Return the names whose value is not `value`, and their values."""
+    if value not in values:
+        return names, values
+    differs = list(map(ne, values, repeat(value)))
+    return list(compress(names, differs)), list(compress(values, differs))
 
 
 class Chunk(msgspec.Struct, frozen=True, gc=False):
@@ -193,6 +205,17 @@ class MemberMap(ABC):
     def delete_many(self, names: Sequence[bytes]) -> None:
         """Delete distinct members, all of which must exist."""
         self.store_many(names, (None,) * len(names))
+
+    def assign_many(self, names: list[bytes], value: bytes | None) -> tuple[list[bytes], list[bytes | None]]:
+        """Give members the same value, or delete them if it is None.  The names may repeat.
+
+        Return the distinct names that have changed, in their order, and their old values.
+        """
+        distinct = list(dict.fromkeys(names))
+        changed, old = differing(distinct, self.get_many(distinct), value)
+        if changed:
+            self.store_many(changed, [value] * len(changed))
+        return changed, old
 
     def copy_from(self, source: MemberMap) -> None:
         """Fill this new collection with the members of another collection in the same engine."""

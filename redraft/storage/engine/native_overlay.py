@@ -49,6 +49,8 @@ class _Members(TableMemberMap):
 
     # Copy member by member, because the source may not be in the table and the copy must count as written.
     copy_from = MemberMap.copy_from
+    # Look the members up first, because one that stays the same must not count as written.
+    assign_many = MemberMap.assign_many
 
 
 class NativeOverlay(OverlayEngine):

@@ -141,8 +141,10 @@ class PythonTable:
         return old
 
     def write_many(self, slot: int, number: int, names: Iterable[bytes], values: Values) -> None:
-        for name, value in zip(names, values, strict=True):
-            self.write(slot, number, name, value)
+        self.swap_many(slot, number, names, values)
+
+    def swap_many(self, slot: int, number: int, names: Iterable[bytes], values: Values) -> list[bytes | None]:
+        return [self.write(slot, number, name, value) for name, value in zip(names, values, strict=True)]
 
     def put(self, slot: int, key: bytes, record: bytes | None) -> bytes | None:
         return self.write(slot, KEYS, key, record)

@@ -152,6 +152,40 @@ def test_engine_members_are_an_ordered_map(engine: Engine, seed: int) -> None:
     assert engine.members(7, 2).get(b"n") == b"another's"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_engine_large_batches_of_members_agree_with_a_model(engine: Engine, seed: int) -> None:
+    """A batch is scattered, or is a run in either direction.  A copy that shares members stays as it is."""
+    print("seed", seed)
+    rng = random.Random(seed)
+    members = engine.members(7, 1)
+    model: dict[bytes, bytes] = {}
+    prefixes = rng.sample([b"", b"m", b"\xff" * 8, b"the same first bytes"], 2)
+    names = sorted({rng.choice(prefixes) + rng.randbytes(rng.choice((2, 9))) for _ in range(9000)})
+    for number in range(2, 14):
+        copy, copied = engine.members(7, number), sorted(model.items())
+        if number % 2:
+            copy.copy_from(members)
+        count, first = rng.choice((100, 3000, len(names))), rng.choice((0, rng.randrange(len(names))))
+        run = names[first : first + count]
+        batch = rng.choice((run, run[::-1], rng.choices(names, k=count)))
+        assert members.get_many(batch) == list(map(model.get, batch))
+        written: dict[bytes, bytes | None] = dict.fromkeys(
+            batch, value := rng.choice((None, b"", b"v" * 600))
+        )
+        if rng.random() < 0.5:
+            changed = [name for name in written if model.get(name) != value]
+            assert members.assign_many(batch, value) == (changed, list(map(model.get, changed)))
+        else:
+            written = {name: None if name in model and rng.random() < 0.7 else name for name in batch}
+            members.store_many(list(written), list(written.values()))
+        model = {name: each for name, each in (model | written).items() if each is not None}
+        assert members.range() == sorted(model.items())
+        for rank, name in list(enumerate(sorted(model)))[::97]:
+            assert (members.count(b"", name), members.get(name)) == (rank, model[name])
+        assert copy.range() == (copied if number % 2 else [])
+
+
 @pytest.mark.parametrize("seed", seeds(2, 20))
 def test_engine_read_view_does_not_show_later_writes(engine: Engine, seed: int) -> None:
     """Every key and record is returned once and unchanged, also if it is deleted meanwhile."""
