@@ -85,12 +85,12 @@ class Scanner(twin.Scanner):
         return result[1], result[2], result[7], result[8]
 
 
-def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], list[int]]:
+def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], Sequence[int]]:
     with ffi.from_buffer(data) as held:
         return scan_args(held)
 
 
-def scan_args(data: bytes) -> tuple[list[int], list[int]]:
+def scan_args(data: bytes) -> tuple[list[int], Sequence[int]]:
     state = _State
     size = len(data)
     count = _scan_args(state.table, data, size, state.commands, _ARGS, state.args, _ARGS, state.found)
@@ -99,6 +99,6 @@ def scan_args(data: bytes) -> tuple[list[int], list[int]]:
     if count == -2:  # The shared arrays are too small, which is rare.  Allocate for the worst case.
         commands, args = ffi.new("int64_t[]", size), ffi.new("int64_t[]", size)
         count = _scan_args(state.table, data, size, commands, size // 3, args, size // 2, state.found)
-        if count >= 0:
-            return _unpack(commands, 3 * count), _unpack(args, 2 * state.found[0])
+        if count >= 0:  # Most callers need few of these offsets, so they become objects only when read.
+            return _unpack(commands, 3 * count), memoryview(ffi.buffer(args)).cast("q")[: 2 * state.found[0]]
     raise ValueError("not whole, valid requests")

@@ -277,13 +277,13 @@ class Scanner:
         return OK, cursor, cursor, left
 
 
-def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], list[int]]:
+def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], Sequence[int]]:
     """Like `scan_args`, but for a bytearray, which the C version reads without copying."""
     return scan_args(bytes(data))
 
 
-def scan_args(data: bytes) -> tuple[list[int], list[int]]:
-    """Parse requests into two flat lists: (id, slot, argc) per command, and (start, end) per argument.
+def scan_args(data: bytes) -> tuple[list[int], Sequence[int]]:
+    """Parse requests into flat sequences: (id, slot, argc) per command, and (start, end) per argument.
 
     Raise ValueError unless the requests are complete and valid.  Id and slot are as in `Scanner.commands`,
     except that LOOSE is added to the id if the arguments can't be copied together with their framing.

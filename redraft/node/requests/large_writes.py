@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import count
+from operator import sub
 from typing import Final, NamedTuple, cast
 
 from redraft.accel.scan import key_slot, scan_buffer_args
@@ -181,8 +182,9 @@ def _first_long(data: bytes) -> _LongCommand | None:
     commands, spans = scan_buffer_args(data)
     at = begin = 0
     for before, (number, argc) in enumerate(zip(commands[::3], commands[2::3], strict=True)):
-        arguments = list(zip(spans[at : at + 2 * argc : 2], spans[at + 1 : at + 2 * argc : 2], strict=True))
-        if any(stop - start >= ARGUMENT_BYTES_MIN for start, stop in arguments[FIRST_VALUE:]):
+        starts, ends = spans[at : at + 2 * argc : 2], spans[at + 1 : at + 2 * argc : 2]
+        if max(map(sub, ends[FIRST_VALUE:], starts[FIRST_VALUE:]), default=0) >= ARGUMENT_BYTES_MIN:
+            arguments = list(zip(starts, ends, strict=True))
             slot = _slot_of(number, data, arguments) if number in _COUNTING_KEYS else commands[3 * before + 1]
             if slot >= 0:
                 return _LongCommand(before, begin, slot, arguments)

@@ -333,3 +333,14 @@ def test_upload_at_a_follower_does_not_keep_the_leaders_clients_out(monkeypatch:
     assert small.replies == [b"+OK\r\n"]
     assert log.last_index < start + 50
     assert upload.all_replies() == [b"+OK\r\n"]
+
+
+def test_a_long_argument_is_found_among_very_many() -> None:
+    """The scanner's reused arrays are too small for such a request."""
+    short = encode_request([b"RPUSH", b"k", *[b"x" * (LONG - 1)] * 20_000])
+    long = encode_request([b"RPUSH", b"k", *[b"x"] * 20_000, b"y" * LONG])
+    assert large_writes._first_long(short) is None
+    found = large_writes._first_long(short + long)
+    assert found is not None
+    assert (found.before, found.begin) == (1, len(short))
+    assert (short + long)[slice(*found.arguments[-1])] == b"y" * LONG
