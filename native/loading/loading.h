@@ -2,7 +2,7 @@
 #ifndef REDRAFT_LOADING_H
 #define REDRAFT_LOADING_H
 
-#include "../engine/bytes.h"
+#include "../words/rdb_strings.h"
 
 /* A larger value is left to Python, which divides it among several commands. */
 enum { VALUE_WORDS_MAX = 1000, COLLECTION_BYTES_MAX = 32 << 10, STRING_BYTES_MAX = 256 << 10 };
@@ -17,22 +17,6 @@ typedef struct {
     int word_count;
     buffer unpacked_name, unpacked;
 } decoded_key;
-
-static inline bool take(slice *rest, uint64_t size, slice *taken) {
-    if (size > rest->size) return false;
-    *taken = (slice){rest->data, size};
-    *rest = skip(*rest, size);
-    return true;
-}
-
-/* Consume an unsigned big-endian number. */
-static inline bool take_number(slice *rest, size_t width, uint64_t *number) {
-    slice bytes;
-    if (!take(rest, width, &bytes)) return false;
-    *number = 0;
-    for (size_t i = 0; i < width; i++) *number = *number << 8 | (uint8_t)bytes.data[i];
-    return true;
-}
 
 /* module.c */
 bool add_word(decoded_key *key, slice word);

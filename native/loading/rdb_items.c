@@ -7,7 +7,7 @@
 enum { STRING = 0, LIST = 1, SET = 2, HASH = 4, SORTED_SET = 5, INTSET = 11 };
 enum { HASH_LISTPACK = 16, SORTED_SET_LISTPACK = 17, LIST_NODES = 18, SET_LISTPACK = 20 };
 enum { IDLE = 0xf8, FREQUENCY = 0xf9, EXPIRY_MS = 0xfc };
-enum { LENGTH_32 = 0x80, INTEGER_8 = 0xc0, LZF = 0xc3, PACKED_NODE = 2, LISTPACK_END = 0xff };
+enum { LZF = 0xc3, PACKED_NODE = 2, LISTPACK_END = 0xff };
 
 typedef bool element_decoder(decoded_key *key, slice *rest);
 
@@ -17,30 +17,7 @@ typedef struct {
     char digits[VALUE_WORDS_MAX][DECIMAL_BYTES_MAX];
 } listpack;
 
-/* ---- numbers and strings ---- */
-
-/* Consume the next byte if it is the given one. */
-static bool take_if(slice *rest, int byte) {
-    return rest->size && (uint8_t)rest->data[0] == byte && take(rest, 1, &(slice){0});
-}
-
-/* Consume a signed little-endian number. */
-static bool take_signed(slice *rest, size_t width, int64_t *number) {
-    uint64_t reversed;
-    if (!take_number(rest, width, &reversed)) return false;
-    *number = (int64_t)__builtin_bswap64(reversed) >> (64 - 8 * width);
-    return true;
-}
-
-static bool take_length(slice *rest, uint64_t *length) {
-    uint64_t low;
-    if (take_if(rest, LENGTH_32)) return take_number(rest, 4, length);
-    if (!take_number(rest, 1, length) || *length >= 0x80) return false;
-    if (*length < 0x40) return true;
-    if (!take_number(rest, 1, &low)) return false;
-    *length = (*length & 0x3f) << 8 | low;
-    return true;
-}
+/* ---- strings ---- */
 
 static bool take_compressed(slice *rest, buffer *room, slice *string) {
     uint64_t length, size;
@@ -56,16 +33,8 @@ static bool take_compressed(slice *rest, buffer *room, slice *string) {
 
 /* Consume a string, which is valid until `room` is used again. */
 static bool take_string(slice *rest, buffer *room, slice *string) {
-    uint64_t length;
-    int64_t number;
-    for (int kind = 0; kind < 3; kind++) {
-        if (!take_if(rest, INTEGER_8 + kind)) continue;
-        if (!take_signed(rest, (size_t)1 << kind, &number)) return false;
-        *string = format_integer(extend(emptied(room), DECIMAL_BYTES_MAX), number);
-        return true;
-    }
     if (take_if(rest, LZF)) return take_compressed(rest, room, string);
-    return take_length(rest, &length) && take(rest, length, string);
+    return take_plain_string(rest, extend(emptied(room), DECIMAL_BYTES_MAX), string);
 }
 
 /* ---- listpacks ---- */

@@ -79,7 +79,8 @@ static PyObject *split_packed(PyObject *Py_UNUSED(module), PyObject *args) {
 static PyObject *hashed_names(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *members, *prefix_object = NULL;
     slice member, prefix = LITERAL("");
-    if (!PyArg_ParseTuple(args, "O|S", &members, &prefix_object)) return NULL;
+    Py_ssize_t skipped = 0;
+    if (!PyArg_ParseTuple(args, "O|Sn", &members, &prefix_object, &skipped)) return NULL;
     if (prefix_object && !view_bytes(prefix_object, &prefix)) return NULL;
     PyObject *list = PySequence_List(members);
     for (Py_ssize_t i = 0; list && i < Py_SIZE(list); i++) {
@@ -87,6 +88,7 @@ static PyObject *hashed_names(PyObject *Py_UNUSED(module), PyObject *args) {
             Py_DECREF(list);
             return NULL;
         }
+        member = skip(member, least((size_t)skipped, member.size));
         char hash[8];
         write_u64(hash, crc32_of(member));
         PyList_SetItem(list, i, join_three(prefix, (slice){hash + 4, 4}, member));
@@ -107,7 +109,6 @@ static bool append_scored(buffer *out, PyObject *member, PyObject *score, size_t
     if (!view_bytes(member, &name)) return false;
     double number = PyFloat_AsDouble(score);
     if (number == -1 && PyErr_Occurred()) return false;
-    if (proto == 3) append(out, LITERAL("*2\r\n"));
     append_bulk(out, skip(name, least(skipped, name.size)));
     append_double(out, number, proto, shortest);
     return true;
@@ -116,14 +117,15 @@ static bool append_scored(buffer *out, PyObject *member, PyObject *score, size_t
 static PyObject *encode_scored(PyObject *Py_UNUSED(module), PyObject *args) {
     PyObject *members, *scores;
     Py_ssize_t skipped;
-    int proto, shortest;
-    if (!PyArg_ParseTuple(args, "OOnip", &members, &scores, &skipped, &proto, &shortest)) return NULL;
+    int proto, shortest, is_nested = false;
+    if (!PyArg_ParseTuple(args, "OOnip|p", &members, &scores, &skipped, &proto, &shortest, &is_nested)) return NULL;
     members = PySequence_Tuple(members);
     scores = members ? PySequence_Tuple(scores) : NULL;
     bool ok = scores && (Py_SIZE(members) == Py_SIZE(scores) || PyErr_Format(PyExc_ValueError, "a score is missing"));
     buffer out = {0};
     for (Py_ssize_t i = 0; ok && i < Py_SIZE(members); i++) {
         PyObject *member = PyTuple_GetItem(members, i), *score = PyTuple_GetItem(scores, i);
+        if (is_nested || proto == 3) append(&out, LITERAL("*2\r\n"));
         ok = append_scored(&out, member, score, (size_t)skipped, proto, shortest);
     }
     Py_XDECREF(members);
@@ -136,6 +138,11 @@ static PyMethodDef functions[] = {
     {"encode_bulks", encode_bulks, METH_VARARGS, NULL},
     {"split_packed", split_packed, METH_VARARGS, NULL},
     {"hashed_names", hashed_names, METH_VARARGS, NULL},
+    {"score_rows", score_rows, METH_VARARGS, NULL},
+    {"scores_in", scores_in, METH_O, NULL},
+    {"pack_scores", pack_scores, METH_O, NULL},
+    {"numbered_names", numbered_names, METH_VARARGS, NULL},
+    {"decode_strings", decode_strings, METH_VARARGS, NULL},
     {"double_text", double_text, METH_VARARGS, NULL},
     {"split_single", split_single, METH_O, NULL},
     {"key_slot", key_slot, METH_O, NULL},

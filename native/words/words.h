@@ -22,6 +22,14 @@ static inline bool take_bulk(slice *rest, slice *word) {
     return true;
 }
 
+/* members.c */
+PyObject *score_rows(PyObject *module, PyObject *args);
+PyObject *scores_in(PyObject *module, PyObject *names);
+PyObject *pack_scores(PyObject *module, PyObject *scores);
+PyObject *numbered_names(PyObject *module, PyObject *args);
+PyObject *decode_strings(PyObject *module, PyObject *args);
+
+/* request_division.c */
 PyObject *divide(PyObject *module, PyObject *args);
 PyObject *merge(PyObject *module, PyObject *args);
 

@@ -32,11 +32,17 @@ def double_text_python(number: float, shortest: bool = True, /) -> bytes:
 
 
 def encode_scored_python(
-    members: Sequence[bytes], scores: Sequence[float], skip: int, proto: int, shortest: bool, /
+    members: Sequence[bytes],
+    scores: Sequence[float],
+    skip: int,
+    proto: int,
+    shortest: bool,
+    nested: bool = False,
+    /,
 ) -> bytes:
     """Return the members without their first `skip` bytes, each followed by its score.
 
-    These are bulk strings in RESP2, and arrays of a bulk string and a double in RESP3.
+    A score is a bulk string in RESP2, and a double in RESP3.  Each pair is an array in RESP3, or if `nested`.
     """
     parts = []
     for member, score in zip(members, scores, strict=True):
@@ -44,7 +50,8 @@ def encode_scored_python(
         if proto == 3:
             parts.append(b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(name), name, text))
         else:
-            parts.append(b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(text), text))
+            head = b"*2\r\n" if nested else b""
+            parts.append(b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (head, len(name), name, len(text), text))
     return b"".join(parts)
 
 

@@ -1,7 +1,8 @@
-"""Encodes strings for DUMP payloads, using C for large batches.
+"""Encodes and decodes the strings of DUMP payloads, using C for large batches.
 
 The formats are in `redraft.commands.rdb.payload` and `compact_encodings`.  `encode_strings_python` and
-`encode_elements_python` are the specification of `native/payload.c`.
+`encode_elements_python` are the specification of `native/payload.c`.  `decode_strings` is in
+`native/words/members.c`.
 """
 
 from __future__ import annotations
@@ -9,9 +10,10 @@ from __future__ import annotations
 import re
 import struct
 from array import array
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import cycle
-from typing import Any, Final
+from mmap import mmap
+from typing import TYPE_CHECKING, Any, Final
 
 from redraft.accel.native import NATIVE
 from redraft.base.apply_format import Format, Local
@@ -31,6 +33,14 @@ _BACK_SIZES: Final = (127, 16382, 2097150, 268435454)
 """The largest listpack element sizes whose backlen takes one, two, three and four bytes."""
 
 _new: Any = NATIVE.ffi.new_allocator(should_clear_after_alloc=False) if NATIVE is not None else None
+
+decode_strings: Callable[[bytes | mmap, int, int, int], tuple[list[bytes], int]] | None = None
+"""Decodes (data, offset, count, tail_bytes) like `PayloadReader.strings`, which is its specification.
+
+It stops before a string that is unusual or invalid, and also returns the offset that it has reached.
+"""
+if not TYPE_CHECKING and NATIVE is not None:
+    from redraft.accel._words import decode_strings  # noqa: F401 - for `PayloadReader`
 
 
 def encode_length(size: int) -> bytes:

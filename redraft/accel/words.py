@@ -42,21 +42,33 @@ def split_packed_python(body: bytes, at: int, count: int, fixed: int, prefix: by
     return entries
 
 
-def hashed_names_python(members: Iterable[bytes], prefix: bytes = b"", /) -> list[bytes]:
-    """Return each member with `prefix` and its CRC-32 in front."""
-    return [prefix + crc32(member).to_bytes(4, "big") + member for member in members]
+def hashed_names_python(members: Iterable[bytes], prefix: bytes = b"", skip: int = 0, /) -> list[bytes]:
+    """Return each member without its first `skip` bytes, and with `prefix` and its CRC-32 in front."""
+    return [prefix + crc32(member[skip:]).to_bytes(4, "big") + member[skip:] for member in members]
+
+
+def numbered_names_python(first: int, count: int, /) -> list[bytes]:
+    """Return `count` consecutive numbers, each in 8 big-endian bytes."""
+    return [number.to_bytes(8) for number in range(first, first + count)]
 
 
 if TYPE_CHECKING or NATIVE is None:
     hashed_names, split_packed = hashed_names_python, split_packed_python
-    encode_bulks = encode_bulks_python
+    encode_bulks, numbered_names = encode_bulks_python, numbered_names_python
     split_request, slots_of_keys = split_request_python, slots_of_keys_python
 else:
-    from redraft.accel._words import encode_bulks, hashed_names, slots_of_keys, split_packed, split_single
+    from redraft.accel._words import (
+        encode_bulks,
+        hashed_names,
+        numbered_names,
+        slots_of_keys,
+        split_packed,
+        split_single,
+    )
 
     def split_request(data: bytes) -> list[bytes]:
         """Return a request's words, falling back to Python unless `data` is exactly one request."""
         return split_single(data) or split_request_python(data)
 
 
-__all__ = ["encode_bulks", "hashed_names", "slots_of_keys", "split_packed", "split_request"]
+__all__ = ["encode_bulks", "hashed_names", "numbered_names", "slots_of_keys", "split_packed", "split_request"]

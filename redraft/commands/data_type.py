@@ -7,7 +7,7 @@ because a record's first byte tells them whether it has members (`redraft.storag
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from redraft.base.databases import MARK
@@ -43,6 +43,14 @@ ChangedMembers = dict[bytes, bytes | None]
 """Maps the names of changed members, in order, to their new values, or to None if they were deleted."""
 
 
+class SlicedDump(NamedTuple):
+    """The parts of a collection's RDB value: a type byte, a count, and the encoded members in slices."""
+
+    rdb_type: int
+    member_count: int
+    slices: Generator[bytes, None, None]
+
+
 class DataType(NamedTuple):
     """The description of a data type: its commands, keyspace events and serialization."""
 
@@ -76,6 +84,8 @@ class DataType(NamedTuple):
     """The RDB types that RESTORE rejects before the gate `NEWER_RDB_TYPES`."""
     semantics: int = OLDEST
     """The first semantics version in which RESTORE accepts this data type."""
+    dump_in_slices: Callable[[Context, bytes], SlicedDump] | None = None
+    """A function that prepares a long read with the result of `dump`, for a value that is not packed."""
     dumped_bytes: Callable[[bytes], int] | None = None
     """A function that estimates a record's uncompressed DUMP size, for types that store far less."""
     added_by: bytes = b""

@@ -55,3 +55,4 @@ def test_c_and_python_write_the_same_text_which_identifies_the_number(shortest: 
 def test_c_and_python_encode_the_same_members(scored, skip: int, proto: int, shortest: bool) -> None:
     arguments = [member for member, _ in scored], [score for _, score in scored], skip, proto, shortest
     assert encode_scored(*arguments) == encode_scored_python(*arguments)
+    assert encode_scored(*arguments, True) == encode_scored_python(*arguments, True)

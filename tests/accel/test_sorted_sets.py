@@ -1,22 +1,65 @@
-"""The names of sorted sets' members, built in C and in Python."""
+"""The indexes of sorted sets, built and read in C and in Python."""
 
 from __future__ import annotations
 
+import random
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.sorted_sets import score_names_native, score_names_python
+from redraft.accel import sorted_sets
 from redraft.commands.sorted_sets.scores import pack, sortable
+from tests.support.campaign import seeds
 
 SCORES = st.one_of(st.sampled_from([0.0, -0.0, 1.0, float("inf"), float("-inf")]), st.floats(allow_nan=False))
-MEMBERS = st.lists(st.tuples(st.binary(max_size=12), SCORES), max_size=40)
 
 
-@given(members=MEMBERS, member_at=st.integers(0, 9))
-def test_score_names_c_and_python_agree(members: list[tuple[bytes, float]], member_at: int) -> None:
-    """Both build the same names, in the order of the scores and then of the members."""
-    names = [b"x" * member_at + member for member, _ in members]
-    scores = [pack(score) for _, score in members]
-    expected = sorted(b"s" + sortable(score) + member for member, score in members)
-    assert score_names_python(names, scores, member_at) == expected
-    assert score_names_native(names, scores, member_at) == expected
+def check_indexes(members: dict[bytes, float], member_at: int) -> None:
+    names = [b"x" * member_at + member for member in members]
+    packed = list(map(pack, members.values()))
+    rows = sorted(
+        (b"s" + sortable(score) + member, b"-" if pack(score) == pack(-0.0) else b"")
+        for member, score in members.items()
+    )
+    expected = [name for name, _ in rows], [value for _, value in rows]
+    for pack_scores in (sorted_sets.pack_scores, sorted_sets.pack_scores_python):
+        assert pack_scores(members.values()) == packed
+    for score_rows in (sorted_sets.score_rows, sorted_sets.score_rows_python):
+        assert score_rows(names, packed, member_at) == expected
+    for scores_in in (sorted_sets.scores_in, sorted_sets.scores_in_python):
+        assert list(map(pack, scores_in(expected[0]))) == [
+            pack(each + 0.0) for each in sorted(members.values())
+        ]
+
+
+@given(members=st.dictionaries(st.binary(max_size=12), SCORES, max_size=40), member_at=st.integers(0, 9))
+def test_indexes_c_and_python_agree(members: dict[bytes, float], member_at: int) -> None:
+    """Both build the same rows, in the order of the scores and then of the members, and read them alike."""
+    check_indexes(members, member_at)
+
+
+@pytest.mark.parametrize("seed", seeds(2, 20))
+def test_many_rows_are_sorted(seed: int) -> None:
+    """The scores may differ in any of their bytes, or in none."""
+    print("seed", seed)
+    rng = random.Random(seed)
+    for step in (0.0, 2.0**-52, 2.0**-30, -1.0, 1e290):
+        spread = rng.choice([3, 300, 1 << 20])
+        check_indexes({rng.randbytes(3): 1 + step * rng.randrange(spread) for _ in range(2000)}, 5)
+
+
+@pytest.mark.skipif(sorted_sets.NATIVE is None, reason="Only C can read beyond an object.")
+def test_malformed_names_are_not_read() -> None:
+    for names, packed in (
+        ([b"abcd"], [pack(1)]),
+        ([b"abcde"], [b"1"]),
+        ([b"abcde"], []),
+        (["abcde"], [pack(1)]),
+    ):
+        with pytest.raises((ValueError, IndexError, TypeError)):
+            sorted_sets.score_rows(names, packed, 5)
+    with pytest.raises(ValueError, match="length"):
+        sorted_sets.scores_in([b"s" + bytes(8), bytes(8)])
+    with pytest.raises(TypeError):
+        sorted_sets.pack_scores([1.0, None])

@@ -47,6 +47,12 @@ def test_members_are_unpacked_and_hashed_alike(members: list[bytes], fixed: int,
         with pytest.raises(IndexError):
             split(body, 3, len(members) + 1, fixed, prefix)
     assert words.hashed_names(iter(members), prefix) == words.hashed_names_python(members, prefix)
+    assert words.hashed_names(members, prefix, fixed) == words.hashed_names_python(members, prefix, fixed)
+
+
+@given(st.integers(0, 2**64 - 300), st.integers(-1, 300))
+def test_names_are_numbered_alike(first: int, count: int) -> None:
+    assert words.numbered_names(first, count) == words.numbered_names_python(first, count)
 
 
 def test_text_is_no_word() -> None:

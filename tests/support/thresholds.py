@@ -17,7 +17,6 @@ import pytest
 from tests.support.commands.executors import set_native_limits
 
 SCALED_DOWN: dict[str, dict[str, object]] = {
-    "accel.sorted_sets": {"NATIVE_MIN": 2},
     "base.apply_format": {
         "ANY_BATCH_SIZE": 2, "COPIED_BYTES_MAX": 40, "ENTRY_REPLIES_BYTES_MAX": 60,
         "EXPIRE_FIELDS_PER_COMMAND": 1, "EXPIRE_KEYS_MAX": 2, "FLAT_BYTES_MAX": 16,

@@ -18,9 +18,7 @@ from __future__ import annotations
 import struct
 from binascii import crc32
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from itertools import compress
-from operator import is_not
 from typing import ClassVar, Final, Self, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, find_entry
@@ -40,7 +38,7 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers
 from redraft.commands.errors import WRONG_TYPE
 from redraft.commands.gates import PACKED_COLLECTIONS
-from redraft.storage.engine.interface import Bounds, MemberMap
+from redraft.storage.engine.interface import Bounds, MemberMap, differing
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     HEADER_BYTES,
@@ -79,6 +77,11 @@ def hashed_name(name: bytes) -> bytes:
 def deleted_members(members: ChangedMembers, name_at: int = NAME_HASH_BYTES) -> list[bytes]:
     """Return the deleted members among the changed ones, without the hash prefix of their stored names."""
     return [name[name_at:] for name, value in members.items() if value is None]
+
+
+def is_long(count: int, size: int) -> bool:
+    """Return whether `count` members with `size` bytes in all are too much to read in one turn."""
+    return count > LONG_READ_MEMBERS or size > LONG_READ_BYTES
 
 
 def slice_size_of(record: bytes) -> int:
@@ -233,7 +236,7 @@ class Collection:
             return False
         size = self.size
         if count is None or count >= size:
-            return size > LONG_READ_MEMBERS or self._bytes > LONG_READ_BYTES
+            return is_long(size, self._bytes)
         return count > LONG_READ_MEMBERS or self._bytes * count > LONG_READ_BYTES * size
 
     # ---- packed ----
@@ -360,6 +363,16 @@ class Collection:
         if not names:
             return
         self.members.store_many(names, values)
+        self._note_added(names, values)
+
+    def add_names(self, names: list[bytes]) -> list[bytes]:
+        """Add names, which may exist or repeat, and return the new ones.  All values must be empty."""
+        new, _ = self.members.assign_many(names, b"")
+        if new:
+            self._note_added(new, ())
+        return new
+
+    def _note_added(self, names: list[bytes], values: Sequence[bytes]) -> None:
         self._journal.append((self.members, names, None))
         self.size += len(names)
         self._bytes += sum(map(len, names)) + sum(map(len, values))
@@ -377,13 +390,24 @@ class Collection:
         if not names:
             return
         self.members.delete_many(names)
+        self._note_deleted(names, values)
+
+    def take_many(self, names: list[bytes]) -> Columns:
+        """Delete members, which may be missing or repeated; return those that existed, with their values."""
+        found, values = cast("Columns", self.members.assign_many(names, None))
+        if found:
+            self._note_deleted(found, values)
+        return found, values
+
+    def _note_deleted(self, names: list[bytes], values: list[bytes]) -> None:
         self._journal.append((self.members, names, values))
         self.size -= len(names)
         self._bytes -= sum(map(len, names)) + sum(map(len, values))
 
     def put_many(self, values: dict[bytes, bytes]) -> None:
         """Store several members, and remove from `values` the members that already existed."""
-        known, old = self.find_many(list(values))
+        names = list(values)
+        known, old = cast("Columns", differing(names, self.members.get_many(names), None))
         self.put_known_many(known, list(map(values.pop, known)), old)
         self.put_new_many(list(values), list(values.values()))
 
@@ -391,16 +415,7 @@ class Collection:
         """Delete members, which may be missing or repeated; return how many existed."""
         if len(names) < TOGETHER_MIN:
             return sum([self.delete(name) is not None for name in names])
-        found, values = self.find_many(names)
-        self.delete_many(found, values)
-        return len(found)
-
-    def find_many(self, names: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Look up several names, and return the distinct names that exist and their values."""
-        distinct = list(dict.fromkeys(names))
-        values = self.members.get_many(distinct)
-        existing = list(map(partial(is_not, None), values))
-        return list(compress(distinct, existing)), cast("list[bytes]", list(compress(values, existing)))
+        return len(self.take_many(names)[0])
 
     # ---- long ranges ----
 

@@ -97,6 +97,15 @@ def read_slices(
     return reply_of(head(count), pieces)
 
 
+def encoded_slices(
+    reader: MemberReader, encode: Callable[[list[bytes], list[bytes]], bytes]
+) -> Generator[bytes, None, None]:
+    """Yield all of a reader's slices, encoded.  The first must be taken before another command runs."""
+    with reader:
+        while not reader.finished:
+            yield encode(*reader.read())
+
+
 def count_range(
     ctx: Context, key: bytes, collection: Collection, bounds: Bounds, reply: Callable[[int], bytes]
 ) -> Reply | None:

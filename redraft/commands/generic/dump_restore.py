@@ -6,17 +6,23 @@ RESTORE parses the whole payload before it writes anything.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from typing import Final
 
+from redraft.accel.crc64 import crc64
+from redraft.accel.payload import encode_length
 from redraft.base.apply_format import LOADED_MEMBER_BYTES, SPARSE_BYTES_MAX, VALUE_BYTES_MAX
 from redraft.base.databases import MARK
 from redraft.base.denial import ANY_TYPE
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import INT64_MAX
+from redraft.commands.collections.collection import is_long
+from redraft.commands.collections.long_read import Slices, long_read, reply_of
 from redraft.commands.context import Context
-from redraft.commands.data_type import PART, StoreValue
+from redraft.commands.data_type import PART, SlicedDump, StoreValue
 from redraft.commands.errors import SYNTAX, invalid_expire_time
 from redraft.commands.gates import LARGE_PAYLOADS, NEWER_RDB_TYPES, RESTORE_EVENTS, RESTORE_IN_PARTS
 from redraft.commands.generic.data_types import BY_RDB_TYPE, CLASS_OF, data_type_of
@@ -28,13 +34,16 @@ from redraft.commands.rdb.payload import (
     LimitError,
     PayloadReader,
     add_footer,
+    footer,
     verify_footer,
     version_in,
 )
 from redraft.commands.reply import NIL, OK, bulk
 from redraft.storage.engine.value_record import (
     STRINGS,
+    collection_id,
     collection_size,
+    has_expiring_fields,
     type_of,
     with_key_deadline,
 )
@@ -70,7 +79,7 @@ def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreVa
         raise CommandError(b"ERR Bad data format") from None
 
 
-def dump(ctx: Context, args: list[bytes]) -> bytes:
+def dump(ctx: Context, args: list[bytes]) -> Reply:
     """DUMP key."""
     record = ctx.keyspace.find(ctx.slot_of(args[1]), args[1])
     if record is None:
@@ -79,6 +88,8 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
         count, size = collection_size(record)
         ctx.keyspace.budget.visit(count, size // (count or 1))
         ctx.keyspace.budget.need(count * LOADED_MEMBER_BYTES + 3 * size)
+        if ctx.allows_long_reads and is_long(count, size) and (prepare := _dump_in_slices(record)):
+            return long_read(ctx, _payload_slices(prepare(ctx, args[1])))
     dumped_bytes = data_type_of(record).dumped_bytes
     if dumped_bytes is not None and dumped_bytes(record) > VALUE_BYTES_MAX:
         is_sparse = collection_size(record)[1] <= SPARSE_BYTES_MAX
@@ -87,6 +98,25 @@ def dump(ctx: Context, args: list[bytes]) -> bytes:
     elif dumped_bytes is not None and 4 * collection_size(record)[1] >= dumped_bytes(record):
         ctx.keyspace.budget.need(3 * dumped_bytes(record))
     return bulk(payload_of(ctx, args[1], record))
+
+
+def _dump_in_slices(record: bytes) -> Callable[[Context, bytes], SlicedDump] | None:
+    """Return the data type's `dump_in_slices`, unless the value is packed or has fields that expire."""
+    is_plain = collection_id(record) and not has_expiring_fields(record)
+    return data_type_of(record).dump_in_slices if is_plain else None
+
+
+def _payload_slices(value: SlicedDump) -> Slices:
+    """Build the reply to DUMP, yielding between slices."""
+    pieces = [value.rdb_type.to_bytes() + encode_length(value.member_count)]
+    checksum = crc64(pieces[0])
+    with closing(value.slices) as slices:
+        for piece in slices:
+            pieces.append(piece)
+            checksum = crc64(piece, checksum)
+            yield
+    pieces.append(footer(checksum))
+    return reply_of(b"$%d\r\n" % sum(map(len, pieces)), [*pieces, b"\r\n"])
 
 
 def payload_of(ctx: Context, key: bytes, record: bytes) -> bytes:

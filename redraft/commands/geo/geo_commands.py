@@ -145,11 +145,8 @@ def geoadd(ctx: Context, args: list[bytes]) -> bytes:
     others = options.greater or options.less or options.increment
     if len(triples) % 3 or others or (options.absent and options.present):
         raise CommandError(SYNTAX)
-    members = [
-        (float(cell_of(*_position(triples[i], triples[i + 1])).bits), triples[i + 2])
-        for i in range(0, len(triples), 3)
-    ]
-    added, changed, _last = add(ctx, args[1], options, members)
+    scores = [float(cell_of(*_position(triples[i], triples[i + 1])).bits) for i in range(0, len(triples), 3)]
+    added, changed, _last = add(ctx, args[1], options, triples[2::3], scores)
     return integer(added + changed if options.changed else added)
 
 

@@ -25,12 +25,15 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from redraft.accel.payload import RAW, encode_length, encode_strings
 from redraft.base.apply_format import FIELD_DEADLINE_MS_MAX, Format
+from redraft.commands.collections.collection import NAME_HASH_BYTES
+from redraft.commands.collections.long_read import encoded_slices
 from redraft.commands.context import Context
-from redraft.commands.data_type import StoreValue
+from redraft.commands.data_type import SlicedDump, StoreValue
 from redraft.commands.hashes.expiring_fields import ExpiringFields
 from redraft.commands.hashes.fields import Fields, find_hash
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
@@ -63,6 +66,12 @@ def write(ctx: Context, key: bytes) -> bytes:
     return encode(TIMED, list(zip(fields, values, times, strict=True)))
 
 
+def write_in_slices(ctx: Context, key: bytes) -> SlicedDump:
+    collection = find_hash(ctx, key)
+    assert collection is not None
+    return SlicedDump(_PLAIN, collection.size, encoded_slices(collection.reader(ctx), _encode_fields))
+
+
 def encode(type_: int, fields: Sequence[TimedField]) -> bytes:
     """Serialize a hash as `type_` (TIMED or TIMED_BY_VALKEY), or as a plain hash if no field expires."""
     names, values, times = map(list, zip(*fields, strict=True))
@@ -79,9 +88,13 @@ def encode(type_: int, fields: Sequence[TimedField]) -> bytes:
 
 
 def _encode_plain(names: list[bytes], values: list[bytes], field_at: int) -> bytes:
+    return bytes((_PLAIN,)) + encode_length(len(names)) + _encode_fields(names, values, field_at)
+
+
+def _encode_fields(names: list[bytes], values: list[bytes], field_at: int = NAME_HASH_BYTES) -> bytes:
     parts = names * 2
     parts[::2], parts[1::2] = names, values
-    return bytes((_PLAIN,)) + encode_length(len(names)) + encode_strings(parts, (field_at, 0))
+    return encode_strings(parts, (field_at, 0))
 
 
 def read_fields(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, bytes]]:
@@ -131,12 +144,15 @@ def read(type_: int, reader: PayloadReader) -> StoreValue:
         timed = list(read_timed_fields(type_, reader))
         distinct([field for field, _, _ in timed])
         return partial(_store_timed, timed)
-    fields = list(read_fields(type_, reader))
-    names = distinct([field for field, _ in fields])
+    if type_ == _PLAIN:
+        strings = reader.strings(2 * reader.count())
+    else:
+        strings = list(chain.from_iterable(read_fields(type_, reader)))
+    names = distinct(strings[::2])
 
     def store(ctx: Context, key: bytes) -> None:
         collection = Fields.new(ctx, key, HASH)
-        collection.set_many(names, [value for _, value in fields])
+        collection.set_many(names, strings[1::2])
         collection.save()
 
     return store

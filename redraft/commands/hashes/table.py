@@ -188,6 +188,7 @@ HASHES = DataType(
     commands=(*_COMMANDS, *_EXPIRY_COMMANDS), encoding=fields.encoding,
     event_class="h", events=b"hset hdel hincrby hincrbyfloat hexpire hpersist hexpired",
     edits=expiring_fields.edits,
-    dump=hash_payload.write, parse=hash_payload.read, rdb_types=hash_payload.TYPES,
+    dump=hash_payload.write, dump_in_slices=hash_payload.write_in_slices,
+    parse=hash_payload.read, rdb_types=hash_payload.TYPES,
     newer_rdb_types=hash_payload.TIMED_TYPES, added_by=b"HSET", elements=hash_payload.read_fields,
 )  # fmt: skip

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, cast
 
 from redraft.accel.packed_search import entry_offset
+from redraft.accel.words import numbered_names
 from redraft.base.apply_format import (
     LIST_BATCH_SIZE,
     LOADED_MEMBER_BYTES,
@@ -123,7 +124,7 @@ class Elements(Collection):
         return _name(self.head + start), _name(self.head + stop)
 
     def _names(self, start: int, stop: int) -> list[bytes]:
-        return list(map(_name, range(self.head + start, self.head + stop)))
+        return numbered_names(self.head + start, stop - start)
 
     def matches(self, value: bytes, *, backwards: bool = False, limit: int | None = None) -> Iterator[int]:
         """Yield the indexes of elements equal to `value`, examining at most `limit` from one end."""

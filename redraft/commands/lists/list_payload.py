@@ -14,8 +14,10 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from redraft.accel.payload import encode_length, encode_strings
+from redraft.commands.collections.long_read import encoded_slices
+from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.data_type import StoreValue
+from redraft.commands.data_type import SlicedDump, StoreValue
 from redraft.commands.lists.elements import Elements, find_list
 from redraft.commands.rdb.compact_encodings import (
     check_count,
@@ -42,6 +44,13 @@ def write(ctx: Context, key: bytes) -> bytes:
     return bytes((_PLAIN,)) + encode_length(len(values)) + encode_strings(values)
 
 
+def write_in_slices(ctx: Context, key: bytes) -> SlicedDump:
+    elements = find_list(ctx, key)
+    assert elements is not None
+    slices = encoded_slices(MemberReader(ctx, key, elements), lambda _names, values: encode_strings(values))
+    return SlicedDump(_PLAIN, elements.size, slices)
+
+
 def read_elements(type_: int, reader: PayloadReader) -> Iterable[bytes]:
     """Lazily parse the elements of a serialized list.  Raises FormatError."""
     if type_ == _PLAIN:
@@ -51,7 +60,7 @@ def read_elements(type_: int, reader: PayloadReader) -> Iterable[bytes]:
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a serialized list and return a function that stores it.  Raises FormatError."""
-    values = list(read_elements(type_, reader) if type_ == _PLAIN else _unpack_within_limit(type_, reader))
+    values = reader.strings(reader.count()) if type_ == _PLAIN else list(_unpack_within_limit(type_, reader))
     if not values:
         raise FormatError
 

@@ -181,6 +181,7 @@ LISTS = DataType(
     name=b"list", title="Lists", letters=(LIST, PACKED_LIST), commands=_COMMANDS,
     encoding=lambda _body: b"quicklist",  # OBJECT ENCODING also asks `fits_listpack`.
     event_class="l", events=b"lpush rpush lpop rpop linsert lset lrem ltrim sortstore", edits=elements.edits,
-    dump=list_payload.write, parse=list_payload.read, rdb_types=list_payload.TYPES,
+    dump=list_payload.write, dump_in_slices=list_payload.write_in_slices,
+    parse=list_payload.read, rdb_types=list_payload.TYPES,
     added_by=b"RPUSH", elements=lambda type_, reader: zip(list_payload.read_elements(type_, reader)),
 )  # fmt: skip

@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from redraft.accel.crc64 import crc64
 from redraft.accel.lzf import DISTANCE_MAX, GROWTH_MAX, compress_sparse, decompress, decompress_part
-from redraft.accel.payload import encode_length
+from redraft.accel.payload import decode_strings, encode_length
 from redraft.base.apply_format import (
     LOADED_MEMBER_BYTES,
     RESTORED_BYTES_PER_STEP,
@@ -187,6 +187,20 @@ class PayloadReader:
             raise FormatError
         return value
 
+    def strings(self, count: int, tail_bytes: int = 0) -> list[bytes]:
+        """Read `count` strings.  With `tail_bytes`, each is followed in the list by that many raw bytes."""
+        found: list[bytes] = []
+        wanted = 2 * count if tail_bytes else count
+        while len(found) < wanted:
+            found.append(self.string())
+            if tail_bytes:
+                found.append(self.take(tail_bytes))
+            if decode_strings is not None:  # C stops at a string that is compressed or invalid.
+                left = min(wanted - len(found), len(self._data)) // (2 if tail_bytes else 1)
+                plain, self._at = decode_strings(self._data, self._at, left, tail_bytes)
+                found += plain
+        return found
+
     def sparse_string(self, size: int, part_bytes: int) -> SparseString:
         """Read a string of exactly `size` bytes, neither keeping nor charging for its all-zero parts."""
         is_packed = self._data[self._at : self._at + 1] == _LZF.to_bytes()
@@ -270,8 +284,12 @@ def add_footer(contents: bytes, version: int = 0) -> bytes:
     Version 0 selects the oldest that supports its type.
     """
     version = version or (_VERSION_OF_TYPE.get(contents[0], VERSION) if contents else VERSION)
-    versioned = contents + version.to_bytes(2, "little")
-    return versioned + crc64(versioned).to_bytes(_CHECKSUM_BYTES, "little")
+    return contents + footer(crc64(contents), version)
+
+
+def footer(checksum: int, version: int = VERSION) -> bytes:
+    """Return the footer of a value that has this CRC-64."""
+    return _FOOTER.pack(version, crc64(version.to_bytes(2, "little"), checksum))
 
 
 def verify_footer(payload: bytes, version_max: int = VERSION_MAX) -> bytes | None:

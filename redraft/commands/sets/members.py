@@ -100,14 +100,11 @@ class Members(Collection):
             self._convert()
         if self.packed or len(members) < TOGETHER_MIN:
             return sum(map(self.add, members))
-        names = list(dict.fromkeys(hashed_names(members)))
-        held = self.members.get_many(names)
-        new = [name for name, value in zip(names, held, strict=True) if value is None]
-        for size, name in enumerate(new, self.size + 1):
+        new = self.add_names(hashed_names(members))
+        for size, name in enumerate(new, self.size - len(new) + 1):
             if self.flags == HASHTABLE:
                 break
             self.flags = _next_encoding(self._keyspace.settings, self.flags, name[NAME_HASH_BYTES:], size)
-        self.put_new_many(new, [b""] * len(new))
         return len(new)
 
     def remove_many(self, members: list[bytes]) -> int:

@@ -7,7 +7,7 @@ order on every replica, and for small sets that order matches Redis.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import compress, repeat
 from operator import attrgetter, is_not, not_
@@ -38,9 +38,13 @@ def names_of(collection: Collection) -> list[bytes]:
 
 
 def _names(collection: Collection, low: bytes, limit: int | None) -> list[bytes]:
-    at = len(collection.prefix)
-    names = collection.members.names(low, collection.end, limit=limit)
-    return [name[at:] for name in names] if at else names
+    return _renamed(collection.members.names(low, collection.end, limit=limit), collection.prefix, b"")
+
+
+def _renamed(names: list[bytes], prefix: bytes, new_prefix: bytes) -> list[bytes]:
+    """Replace the prefix of stored names, which differs between sets and sorted sets."""
+    at = len(prefix)
+    return names if prefix == new_prefix else [new_prefix + name[at:] for name in names]
 
 
 def _batches(collection: Collection) -> Iterator[list[bytes]]:
@@ -175,9 +179,19 @@ class Source(NamedTuple):
 
 
 def _source(ctx: Context, key: bytes, found: Collection) -> Source:
-    return Source(
-        found, PackedReader(found) if found.packed else MemberReader(ctx, key, found, with_values=False)
-    )
+    if found.packed:
+        return Source(found, PackedReader(found))
+    return Source(found, MemberReader(ctx, key, found, (found.prefix, found.end), with_values=False))
+
+
+@contextmanager
+def _reading(sources: list[Source | None]) -> Iterator[None]:
+    """Let the readers of all sources observe writes."""
+    with ExitStack() as stack:
+        for source in sources:
+            if source is not None and isinstance(source.reader, MemberReader):
+                stack.enter_context(source.reader)
+        yield
 
 
 FindSlices = Callable[[list[Source | None]], Iterator[list[bytes]]]
@@ -188,16 +202,25 @@ def _reply_slices(proto: int, sources: list[Source | None], find_slices: FindSli
     """Build the reply to an incremental set operation, yielding between slices."""
     pieces: list[bytes] = []
     count = 0
-    with ExitStack() as stack:
-        for source in sources:
-            if source is not None and isinstance(source.reader, MemberReader):
-                stack.enter_context(source.reader)
+    with _reading(sources):
         for names in find_slices(sources):
             if pieces:  # Yield only between slices, so that a short read finishes in its first step.
                 yield
             count += len(names)
             pieces += name_pieces(names, [])
     return reply_of(set_head(proto, count), pieces)
+
+
+def _count_slices(sources: list[Source | None], limit: int) -> Slices:
+    """Reply with what `count_up_to` returns, yielding between slices."""
+    total = 0
+    with _reading(sources):
+        for names in _intersection_slices(sources):
+            total += len(names)
+            if limit and total >= limit:
+                return integer(limit)
+            yield
+    return integer(total)
 
 
 def _union_slices(sources: list[Source | None]) -> Iterator[list[bytes]]:
@@ -213,11 +236,12 @@ def _intersection_slices(sources: list[Source | None]) -> Iterator[list[bytes]]:
     present = [source for source in sources if source is not None]
     if len(present) < len(sources):
         return
-    smallest, *others = sorted(present, key=lambda source: source.found.size)
+    smallest, *others = sorted(present, key=lambda source: source.found.member_count)
     while not smallest.reader.finished:
         names = smallest.reader.read()[0]
         for other in others:
-            names = list(compress(names, other.reader.contains(names)))
+            is_common = other.reader.contains(_renamed(names, smallest.found.prefix, other.found.prefix))
+            names = list(compress(names, is_common))
         yield names
 
 
@@ -268,6 +292,14 @@ def _reply(ctx: Context, keys: list[bytes], combine: Combine, find_slices: FindS
     return bulk_members(ctx.proto, _combine(ctx, sets, combine), NAME_HASH_BYTES)
 
 
+def count_reply(ctx: Context, keys: list[bytes], sets: list[Collection | None], limit: int) -> Reply:
+    """Reply with the size of an intersection, which is counted in slices if all its sets are long."""
+    long = [found for found in sets if found is not None and found.is_long()]
+    if ctx.allows_long_reads and len(long) == len(sets):
+        return long_read(ctx, _count_slices(list(map(partial(_source, ctx), keys, long)), limit))
+    return integer(count_up_to(sets, limit))
+
+
 def sinter(ctx: Context, args: list[bytes]) -> Reply:
     """SINTER key [key ...]."""
     return _reply(ctx, args[1:], intersection, _intersection_slices)
@@ -298,10 +330,10 @@ def sdiffstore(ctx: Context, args: list[bytes]) -> bytes:
     return _store(ctx, args, difference)
 
 
-def sintercard(ctx: Context, args: list[bytes]) -> bytes:
+def sintercard(ctx: Context, args: list[bytes]) -> Reply:
     """SINTERCARD numkeys key [key ...] [LIMIT limit]."""
     end = 2 + arguments.key_count(args, 1)
     limit = 0
     for _, argument in arguments.options(args[end:], b"limit"):
         limit = arguments.non_negative(argument, NEGATIVE_LIMIT)
-    return integer(count_up_to([find_set(ctx, key) for key in args[2:end]], limit))
+    return count_reply(ctx, args[2:end], [find_set(ctx, key) for key in args[2:end]], limit)

@@ -123,6 +123,7 @@ SETS = DataType(
     name=b"set", title="Sets", letters=(SET, PACKED_SET, PACKED_INTEGERS), commands=_COMMANDS,
     encoding=members.encoding, edits=members.edits,
     event_class="s", events=b"sadd srem spop sinterstore sunionstore sdiffstore",
-    dump=set_payload.write, parse=set_payload.read, rdb_types=set_payload.TYPES,
+    dump=set_payload.write, dump_in_slices=set_payload.write_in_slices,
+    parse=set_payload.read, rdb_types=set_payload.TYPES,
     added_by=b"SADD", elements=lambda type_, reader: zip(set_payload.read_members(type_, reader)),
 )  # fmt: skip

@@ -39,8 +39,8 @@ from redraft.commands.sorted_sets.sorted_set import (
     Rows,
     SortedSet,
     find,
-    member_names,
     members_of,
+    names_of,
     scores_of,
 )
 from redraft.commands.sorted_sets.sorted_set_commands import elements_head, rows_reply
@@ -258,7 +258,7 @@ def zrangestore(ctx: Context, args: list[bytes]) -> bytes:
     """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]."""
     request = _parse(args[3:], None, storing=True)
     rows = _rows(find(ctx, args[2]), request)
-    sorted_set.store(ctx, args[1], member_names(members_of(rows)), scores_of(rows))
+    sorted_set.store(ctx, args[1], names_of(rows), scores_of(rows))
     return integer(len(rows[0]))
 
 

@@ -11,9 +11,11 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
 from typing import Final
 
-from redraft.base.apply_format import Format, Local
+from redraft.base.apply_format import TOGETHER_MIN, Format, Local
 from redraft.base.resp import CommandError
 from redraft.commands.errors import NOT_FLOAT
 
@@ -23,13 +25,14 @@ _double: Final = struct.Struct(">d")
 _bits: Final = struct.Struct(">Q")
 _SIGN: Final[Format] = 1 << 63
 _ALL: Final[Format] = (1 << 64) - 1
-_INVERTED_SIGN: Final = bytes(byte ^ 0x80 for byte in range(256))
 _PLAIN_DIGITS_MAX: Final[Local] = 15
 _DECIMAL: Final = re.compile(rb"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?\Z")
 _HEXADECIMAL: Final = re.compile(
     rb"[+-]?0[xX](?:[0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)(?:[pP][+-]?[0-9]+)?\Z"
 )
 _INFINITE: Final = re.compile(rb"([+-]?)inf(?:inity)?\Z", re.IGNORECASE)
+_DECIMAL_BYTES: Final = b"0123456789+-.eE"
+"""Of the texts that have only these bytes, `float` accepts exactly those that `_DECIMAL` matches."""
 _SPACE: Final = b" \t\n\v\f\r"
 
 pack = _double.pack
@@ -39,10 +42,6 @@ pack = _double.pack
 def unpack(packed: bytes) -> float:
     number: float = _double.unpack(packed)[0]
     return number
-
-
-def pack_many(scores: Sequence[float]) -> list[bytes]:
-    return list(map(pack, scores))
 
 
 def unpack_many(packed: Sequence[bytes]) -> tuple[float, ...]:
@@ -73,16 +72,6 @@ def from_sortable(name: bytes, at: int) -> float:
     return number
 
 
-def from_sortable_many(names: Sequence[bytes], at: int) -> Sequence[float]:
-    """Decode the order-preserving score at offset `at` in each of the names."""
-    data = bytearray(b"".join([name[at : at + SCORE_BYTES] for name in names]))
-    first_bytes = data[::SCORE_BYTES].translate(_INVERTED_SIGN)
-    if not first_bytes.isascii():
-        return [from_sortable(name, at) for name in names]
-    data[::SCORE_BYTES] = first_bytes
-    return struct.unpack(f">{len(names)}d", data)
-
-
 def parse_score(text: bytes) -> float | None:
     """Parse a score, or return None if the text is invalid or out of a double's range."""
     if len(text) <= _PLAIN_DIGITS_MAX and text.isdigit():
@@ -101,6 +90,15 @@ def score_argument(text: bytes, complaint: bytes = NOT_FLOAT) -> float:
     if number is None:
         raise CommandError(complaint)
     return number
+
+
+def score_arguments(texts: list[bytes]) -> list[float]:
+    """Parse several scores like `score_argument`, which is needed only for unusual ones."""
+    if len(texts) >= TOGETHER_MIN and not b"".join(texts).translate(None, _DECIMAL_BYTES):
+        with suppress(ValueError):
+            numbers = zip(texts, map(float, texts), strict=True)
+            return [number if 0 < abs(number) < inf else score_argument(text) for text, number in numbers]
+    return list(map(score_argument, texts))
 
 
 def parse_bound(text: bytes) -> float | None:

@@ -14,11 +14,12 @@ return rows in the format of the score index.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import chain
+from itertools import chain, compress
+from operator import not_
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
-from redraft.accel.sorted_sets import score_names
+from redraft.accel.sorted_sets import pack_scores, score_rows, scores_in
 from redraft.accel.words import hashed_names, split_packed
 from redraft.base.apply_format import Format
 from redraft.commands.collections.collection import (
@@ -34,9 +35,7 @@ from redraft.commands.data_type import ChangedMembers, KeyDifference
 from redraft.commands.sorted_sets.scores import (
     SCORE_BYTES,
     from_sortable,
-    from_sortable_many,
     pack,
-    pack_many,
     sortable,
     unpack,
     unpack_many,
@@ -69,10 +68,15 @@ def members_of(rows: Rows) -> list[bytes]:
     return [name[MEMBER_AT:] for name in rows[0]]
 
 
+def names_of(rows: Rows) -> list[bytes]:
+    """Return the member index keys that belong to score index entries."""
+    return hashed_names(rows[0], MEMBER_PREFIX, MEMBER_AT)
+
+
 def scores_of(rows: Rows) -> Sequence[float]:
     """Extract the scores from score index entries."""
     names, values = rows
-    scores = from_sortable_many(names, len(SCORE_PREFIX))
+    scores = scores_in(names)
     if not any(values):
         return scores
     return [-0.0 if value else score for score, value in zip(scores, values, strict=True)]
@@ -111,13 +115,14 @@ class SortedSet(Collection):
         if self.packed:
             return [self.score(name[self.name_at :]) for name in names]
         found = self.members.get_many(names)
-        return [unpack(encoded) if encoded is not None else None for encoded in found]
+        scores = iter(unpack_many(list(filter(None, found))))
+        return [None if encoded is None else next(scores) for encoded in found]
 
     def all_scores(self) -> tuple[list[bytes], Sequence[float]]:
         """Return all keys of the member index, and the corresponding scores."""
         if self.packed:
             rows = self._packed_rows(0, self.size)
-            return member_names(members_of(rows)), scores_of(rows)
+            return names_of(rows), scores_of(rows)
         names, encoded = self.members.columns(self.prefix, self.end)
         return names, unpack_many(encoded)
 
@@ -146,30 +151,24 @@ class SortedSet(Collection):
             self.splice(at, at + _ENTRY_BYTES + len(member), b"", -1)
         return at != 0
 
-    def set_scores(self, scores: dict[bytes, float]) -> tuple[int, int]:
-        """Set scores by member index key, and return the numbers of added and changed members.
-
-        The set must have the flag `LARGE`.  Members whose score stays the same are not written.
-        """
+    def set_scores(self, names: list[bytes], scores: list[float], old: list[float | None]) -> None:
+        """Do what `set_score` does, for distinct member index keys of a set that has the flag `LARGE`."""
         assert self.flags & LARGE
-        old = dict(zip(*self.find_many(list(scores)), strict=True))
-        names = [name for name, score in scores.items() if name not in old or unpack(old[name]) != score]
-        changed = self._remove_named([name for name in names if name in old])
-        encoded = [pack(scores[name]) for name in names]
-        in_order = score_names(names, encoded, SortedSet.name_at)
-        self.put_new_many(names + in_order, encoded + _values_of(names, encoded, in_order))
-        return len(names) - changed, changed
+        encoded, is_known = pack_scores(scores), [score is not None for score in old]
+        known = list(compress(names, is_known))
+        before = pack_scores([each for each in old if each is not None])
+        self.delete_many(*score_rows(known, before, self.name_at))
+        self.put_known_many(known, list(compress(encoded, is_known)), before)
+        is_new = list(map(not_, is_known))
+        self.put_new_many(list(compress(names, is_new)), list(compress(encoded, is_new)))
+        self.put_new_many(*score_rows(names, encoded, self.name_at))
 
     def remove_many(self, members: list[bytes]) -> int:
         """Remove members, which may be missing or repeated; return how many existed."""
         if self.packed:
             return sum(map(self._remove_packed, self.candidates(members)))
-        return self._remove_named(member_names(members))
-
-    def _remove_named(self, names: list[bytes]) -> int:
-        names, encoded = self.find_many(names)
-        self.discard_many(score_names(names, encoded, SortedSet.name_at))
-        self.delete_many(names, encoded)
+        names, encoded = self.take_many(member_names(members))
+        self.delete_many(*score_rows(names, encoded, self.name_at))
         return len(names)
 
     def remove_rows(self, rows: Rows) -> None:
@@ -202,7 +201,7 @@ class SortedSet(Collection):
 
     def indexed(self, columns: Rows) -> Rows:
         names, values = columns
-        return names + member_names(members_of(columns)), values + pack_many(scores_of(columns))
+        return names + names_of(columns), values + pack_scores(scores_of(columns))
 
     def rows(self, first: int, count: int, *, reverse: bool = False) -> Rows:
         """Return up to `count` score index entries, starting at rank `first`."""
@@ -250,11 +249,11 @@ class SortedSet(Collection):
         self.flags |= flags
         if self.packed:
             names, values = rows = self._packed_rows(0, self.size)
-            self.unpack(member_names(members_of(rows)) + names, pack_many(scores_of(rows)) + values)
+            self.unpack(names_of(rows) + names, pack_scores(scores_of(rows)) + values)
 
     def packed_columns(self, index: int, count: int) -> tuple[list[bytes], list[bytes]]:
         rows = self._packed_rows(index, count)
-        return members_of(rows), pack_many(scores_of(rows))
+        return members_of(rows), pack_scores(scores_of(rows))
 
     def packed_names(self) -> list[bytes]:
         return members_of(self._packed_rows(0, self.size))
@@ -305,25 +304,16 @@ def store(ctx: Context, key: bytes, names: Sequence[bytes], scores: Sequence[flo
         zset.convert()
     elif not may_pack(len(names), longest):
         zset.convert(0)
-    encoded = pack_many(scores)
-    if _NEGATIVE_ZERO in encoded and not zset.flags & LARGE:
-        encoded = pack_many([score + 0.0 for score in scores])  # The sum turns -0 into 0.
-    in_order = score_names(names, encoded, SortedSet.name_at)
+    encoded = pack_scores(scores)
+    if not zset.flags & LARGE and _NEGATIVE_ZERO in encoded:
+        encoded = pack_scores([score + 0.0 for score in scores])  # The sum turns -0 into 0.
+    in_order, values = score_rows(names, encoded, SortedSet.name_at)
     if zset.packed:
         entries = [_entry(name[len(SCORE_PREFIX) : MEMBER_AT], name[MEMBER_AT:]) for name in in_order]
         zset.pack(PACKED_ZSET, len(entries), b"".join(entries))
     else:
-        zset.fill([*names, *in_order], encoded + _values_of(names, encoded, in_order))
+        zset.fill([*names, *in_order], encoded + values)
     zset.save()
-
-
-def _values_of(names: Sequence[bytes], encoded: list[bytes], in_order: list[bytes]) -> list[bytes]:
-    """Return the value for each score index key in `in_order`: "-" for a score of -0, or else empty."""
-    if _NEGATIVE_ZERO not in encoded:
-        return [b""] * len(names)
-    at = SortedSet.name_at
-    negative = {name[at:] for name, each in zip(names, encoded, strict=True) if each == _NEGATIVE_ZERO}
-    return [b"-" if name[MEMBER_AT:] in negative else b"" for name in in_order]
 
 
 def store_copy(ctx: Context, key: bytes, source: SortedSet) -> None:

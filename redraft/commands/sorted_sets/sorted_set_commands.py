@@ -6,8 +6,9 @@ for ranges, and `sorted_set_operations` for commands that combine several sorted
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import compress
 from math import isnan
 from typing import Final
 
@@ -19,7 +20,7 @@ from redraft.base.databases import name_of
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.collections.collection import Collection, Columns, hashed_name
+from redraft.commands.collections.collection import Collection, Columns
 from redraft.commands.collections.long_read import count_range
 from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import count_and_option, pick, pick_many
@@ -33,20 +34,21 @@ from redraft.commands.reply import (
     NULL_ARRAY,
     ZERO,
     array,
+    array_head,
     bulk,
     bulk_array,
     integer,
 )
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
-from redraft.commands.sorted_sets.scores import unpack_many
+from redraft.commands.sorted_sets.scores import score_arguments, unpack_many
 from redraft.commands.sorted_sets.sorted_set import (
     LARGE,
     MEMBER_AT,
-    MEMBER_PREFIX,
     Rows,
     SortedSet,
     find,
+    member_names,
     members_of,
     names_before,
     scores_of,
@@ -94,6 +96,12 @@ class AddOptions(Struct, frozen=True):
     increment: bool = False
     """Whether INCR was given, so the score is added to the member's current score."""
 
+    def allows(self, old: float | None, score: float) -> bool:
+        """Return whether a member with the score `old`, or a new one if that is None, may get `score`."""
+        if old is None:
+            return not self.present
+        return not (self.absent or (self.less and score >= old) or (self.greater and score <= old))
+
 
 _PLAIN: Final = AddOptions()
 _INCREMENT: Final = AddOptions(increment=True)
@@ -115,46 +123,57 @@ def add_one(
     The score is None if the options prevented the change.  Raises CommandError if it would be NaN.
     """
     old = zset.score(member)
-    if old is None:
-        if options.present:
-            return False, False, None
-        zset.set_score(member, score, old)
-        return True, False, score
-    if options.absent:
-        return False, False, None
-    if options.increment:
+    if options.increment and old is not None and not options.absent:
         score += old
         if isnan(score):
             raise CommandError(_NOT_A_NUMBER)
-    if (options.less and score >= old) or (options.greater and score <= old):
+    if not options.allows(old, score):
         return False, False, None
     if score == old:
         return False, False, score
     zset.set_score(member, score, old)
-    return False, True, score
+    return old is None, old is not None, score
+
+
+def _add_distinct(zset: SortedSet, options: AddOptions, scores: dict[bytes, float]) -> tuple[int, int]:
+    """Do what `add_one` does for many members of a set with the flag `LARGE`; return (added, changed)."""
+    names = member_names(scores)
+    old = zset.scores_of(names)
+    written = [new != was and options.allows(was, new) for was, new in zip(old, scores.values(), strict=True)]
+    old = list(compress(old, written))
+    zset.set_scores(list(compress(names, written)), list(compress(scores.values(), written)), old)
+    added = old.count(None)
+    return added, len(old) - added
 
 
 def add(
-    ctx: Context, key: bytes, options: AddOptions, elements: list[tuple[float, bytes]]
+    ctx: Context, key: bytes, options: AddOptions, members: list[bytes], scores: list[float]
 ) -> tuple[int, int, float | None]:
-    """Add members, given as (score, member); return (added, changed, the result of INCR)."""
+    """Add members with their scores, in order; return (added, changed, the result of INCR)."""
     zset = sorted_set.open_(ctx, key)
     if options.present and not zset.size:
         return 0, 0, None
     flags = zset.flags
-    if not zset.is_compact(len(elements), 0):
+    if not zset.is_compact(len(members), 0):
         zset.convert()
     added = changed = 0
     last = None
-    is_bulk = options is _PLAIN and zset.flags & LARGE and len(elements) >= TOGETHER_MIN
-    scores = {MEMBER_PREFIX + hashed_name(member): score for score, member in elements} if is_bulk else {}
-    if is_bulk and len(scores) == len(elements):
-        added, changed = zset.set_scores(scores)
-    else:
-        for score, member in elements:
-            new, other, last = add_one(zset, options, member, score)
-            added += new
-            changed += other
+    elements: Iterable[tuple[bytes, float]] = zip(members, scores, strict=True)
+    if zset.flags & LARGE and len(members) >= TOGETHER_MIN:
+        # Members do not affect each other, so only the repetitions of a member must follow one by one.
+        first: dict[bytes, float] = {}
+        repeated = []
+        for member, score in elements:
+            if member in first:
+                repeated.append((member, score))
+            else:
+                first[member] = score
+        added, changed = _add_distinct(zset, options, first)
+        elements = repeated
+    for member, score in elements:
+        new, other, last = add_one(zset, options, member, score)
+        added += new
+        changed += other
     if added or changed or zset.flags != flags:
         zset.save()
     return added, changed, last
@@ -186,8 +205,7 @@ def zadd(ctx: Context, args: list[bytes]) -> bytes:
     check_add_options(options)
     if options.increment and pairs > 2:
         raise CommandError(b"ERR INCR option supports a single increment-element pair")
-    elements = [(parsed_score(args[n]), args[n + 1]) for n in range(at, len(args), 2)]
-    added, changed, last = add(ctx, args[1], options, elements)
+    added, changed, last = add(ctx, args[1], options, args[at + 1 :: 2], score_arguments(args[at::2]))
     if options.increment:
         return ctx.double(last) if last is not None else NIL[ctx.proto]
     return integer(added + changed if options.changed else added)
@@ -195,7 +213,7 @@ def zadd(ctx: Context, args: list[bytes]) -> bytes:
 
 def zincrby(ctx: Context, args: list[bytes]) -> bytes:
     """ZINCRBY key increment member."""
-    _, _, score = add(ctx, args[1], _INCREMENT, [(parsed_score(args[2]), args[3])])
+    _, _, score = add(ctx, args[1], _INCREMENT, [args[3]], [parsed_score(args[2])])
     assert score is not None
     return ctx.double(score)
 
@@ -235,14 +253,13 @@ def zmpop(ctx: Context, args: list[bytes]) -> bytes:
     popped = pop_first(ctx, keys, count, reverse=end == b"max")
     if popped is None:
         return NULL_ARRAY[ctx.proto]
-    pairs = [array([bulk(member), ctx.double(score)]) for member, score in popped[1]]
-    return array([bulk(name_of(popped[0])), array(pairs)])
+    key, rows = popped
+    pairs = encode_scored(rows[0], scores_of(rows), MEMBER_AT, ctx.proto, ctx.shortest_doubles, True)
+    return array([bulk(name_of(key)), array_head(len(rows[0])) + pairs])
 
 
-def pop_first(
-    ctx: Context, keys: list[bytes], count: int, *, reverse: bool
-) -> tuple[bytes, list[tuple[bytes, float]]] | None:
-    """Remove up to `count` members from the first key that has a sorted set; return the key and the members.
+def pop_first(ctx: Context, keys: list[bytes], count: int, *, reverse: bool) -> tuple[bytes, Rows] | None:
+    """Remove up to `count` members from the first key that has a sorted set; return the key and their rows.
 
     Returns None if no key has one; raises CommandError if an earlier key has another type.
     """
@@ -251,7 +268,7 @@ def pop_first(
         if zset is not None:
             rows = zset.rows(0, count, reverse=reverse)
             zset.remove_rows(rows)
-            return key, list(zip(members_of(rows), scores_of(rows), strict=True))
+            return key, rows
     return None
 
 
@@ -339,8 +356,8 @@ def bzpop(ctx: Context, args: list[bytes], *, reverse: bool) -> bytes:
     popped = pop_first(ctx, args[1:-1], 1, reverse=reverse)
     if popped is None:
         return NULL_ARRAY[ctx.proto]
-    key, ((member, score),) = popped
-    return array([bulk(name_of(key)), bulk(member), ctx.double(score)])
+    key, rows = popped
+    return array([bulk(name_of(key)), bulk(members_of(rows)[0]), ctx.double(scores_of(rows)[0])])
 
 
 def bzmpop(ctx: Context, args: list[bytes]) -> bytes:

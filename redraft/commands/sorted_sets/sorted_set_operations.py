@@ -12,7 +12,8 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from redraft.accel.sorted_sets import score_names
+from redraft.accel.sorted_sets import pack_scores, score_rows
+from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.collections.collection import Collection
@@ -24,10 +25,9 @@ from redraft.commands.sets import set_operations
 from redraft.commands.sets.members import find_set
 from redraft.commands.sets.set_operations import names_of
 from redraft.commands.sorted_sets import sorted_set
-from redraft.commands.sorted_sets.scores import pack_many
 from redraft.commands.sorted_sets.scores import score_argument as parsed_score
 from redraft.commands.sorted_sets.sorted_set import MEMBER_AT, MEMBER_PREFIX, SortedSet
-from redraft.commands.sorted_sets.sorted_set_commands import elements_reply, rows_reply
+from redraft.commands.sorted_sets.sorted_set_commands import rows_reply
 from redraft.storage.engine.value_record import SET, type_of
 
 Scores = tuple[Sequence[bytes], Sequence[float]]
@@ -215,11 +215,8 @@ _NO_OPTIONS: Final = frozenset[bytes]()
 
 def _reply(ctx: Context, request: CombineRequest, result: Scores) -> bytes:
     names, scores = result
-    if request.scores and 0.0 in scores:  # The keys of the score index do not tell -0 from 0.
-        in_order = sorted((score, name[SortedSet.name_at :]) for name, score in zip(*result, strict=True))
-        return elements_reply(ctx, [member for _, member in in_order], [score for score, _ in in_order])
-    rows = score_names(names, pack_many(scores), SortedSet.name_at)
-    return rows_reply(ctx, (rows, [])) if request.scores else bulk_array(rows, MEMBER_AT)
+    rows = score_rows(names, pack_scores(scores), SortedSet.name_at)
+    return rows_reply(ctx, rows) if request.scores else bulk_array(rows[0], MEMBER_AT)
 
 
 def _store(ctx: Context, key: bytes, result: Scores) -> bytes:
@@ -266,7 +263,7 @@ def zdiffstore(ctx: Context, args: list[bytes]) -> bytes:
     return _store(ctx, args[1], difference(_parse(ctx, args, 2, _NO_OPTIONS)))
 
 
-def zintercard(ctx: Context, args: list[bytes]) -> bytes:
+def zintercard(ctx: Context, args: list[bytes]) -> Reply:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     request = _parse(ctx, args, 1, _CARD_OPTIONS)
-    return integer(set_operations.count_up_to(request.sets, request.limit))
+    return set_operations.count_reply(ctx, args[2 : 2 + len(request.sources)], request.sets, request.limit)

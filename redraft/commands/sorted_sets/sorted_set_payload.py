@@ -17,12 +17,14 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from redraft.accel.payload import RAW, encode_length, encode_strings
+from redraft.commands.collections.long_read import encoded_slices
+from redraft.commands.collections.member_reader import MemberReader
 from redraft.commands.context import Context
-from redraft.commands.data_type import StoreValue
+from redraft.commands.data_type import SlicedDump, StoreValue
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
 from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.commands.sorted_sets import sorted_set
-from redraft.commands.sorted_sets.scores import pack_many, parse_score
+from redraft.commands.sorted_sets.scores import parse_score
 
 _TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK = 3, 5, 12, 17  # Format
 TYPES: Final = (_TEXTS, _DOUBLES, _ZIPLIST, _LISTPACK)
@@ -36,10 +38,20 @@ def write(ctx: Context, key: bytes) -> bytes:
     zset = sorted_set.find(ctx, key)
     assert zset is not None
     rows = zset.rows(0, zset.member_count, reverse=True)  # Redis also writes members in descending order.
-    parts = rows[0] * 2
-    parts[::2], parts[1::2] = rows[0], [score[::-1] for score in pack_many(sorted_set.scores_of(rows))]
-    elements = encode_strings(parts, (sorted_set.MEMBER_AT, RAW))
-    return bytes((_DOUBLES,)) + encode_length(zset.member_count) + elements
+    return bytes((_DOUBLES,)) + encode_length(zset.member_count) + _encode_rows(*rows)
+
+
+def write_in_slices(ctx: Context, key: bytes) -> SlicedDump:
+    zset = sorted_set.find(ctx, key)
+    assert zset is not None
+    reader = MemberReader(ctx, key, zset, (sorted_set.SCORE_PREFIX, None), reverse=True)
+    return SlicedDump(_DOUBLES, zset.member_count, encoded_slices(reader, _encode_rows))
+
+
+def _encode_rows(names: list[bytes], values: list[bytes]) -> bytes:
+    parts = names * 2
+    parts[::2], parts[1::2] = names, map(_DOUBLE.pack, sorted_set.scores_of((names, values)))
+    return encode_strings(parts, (sorted_set.MEMBER_AT, RAW))
 
 
 def read_members(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, float]]:
@@ -62,12 +74,16 @@ def read_arguments(type_: int, reader: PayloadReader) -> Iterator[tuple[bytes, b
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:
     """Parse a serialized sorted set and return a function that stores it.  Raises FormatError."""
-    elements = list(read_members(type_, reader))
-    distinct([member for member, _ in elements])
-    scores = [score for _, score in elements]
+    if type_ == _DOUBLES:
+        parts = reader.strings(reader.count(), _DOUBLE.size)
+        members = parts[::2]
+        scores = struct.unpack(f"<{len(members)}d", b"".join(parts[1::2]))
+    else:
+        elements = list(read_members(type_, reader))
+        members, scores = [member for member, _ in elements], tuple(score for _, score in elements)
     if any(map(math.isnan, scores)):
         raise FormatError
-    names = sorted_set.member_names(member for member, _ in elements)
+    names = sorted_set.member_names(distinct(members))
 
     def store(ctx: Context, key: bytes) -> None:
         sorted_set.store(ctx, key, names, scores)

@@ -285,6 +285,7 @@ SORTED_SETS = DataType(
     encoding=sorted_set.encoding, edits=sorted_set.edits, event_class="z",
     events=b"zadd zincr zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex zinterstore "
     b"zunionstore zdiffstore zrangestore geosearchstore georadiusstore",
-    dump=sorted_set_payload.write, parse=sorted_set_payload.read, rdb_types=sorted_set_payload.TYPES,
+    dump=sorted_set_payload.write, dump_in_slices=sorted_set_payload.write_in_slices,
+    parse=sorted_set_payload.read, rdb_types=sorted_set_payload.TYPES,
     added_by=b"ZADD", elements=sorted_set_payload.read_arguments,
 )  # fmt: skip

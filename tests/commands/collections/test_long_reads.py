@@ -105,20 +105,24 @@ def random_read(rng: random.Random, kind: str) -> tuple[bytes, ...]:
             (b"MGET", KEY, OTHER, b"second", KEY),
             (b"DIGEST", KEY),
         ],
-        "hash": [(b"HGETALL", KEY), (b"HKEYS", KEY), (b"HVALS", KEY)],
+        "hash": [(b"HGETALL", KEY), (b"HKEYS", KEY), (b"HVALS", KEY), (b"DUMP", KEY)],
         "set": [
             (b"SMEMBERS", KEY),
+            (b"DUMP", KEY),
+            (b"SINTERCARD", b"2", KEY, OTHER, b"LIMIT", rng.choice([b"0", b"7"])),
             (b"SUNION", OTHER, KEY, b"none"),
             (b"SINTER", KEY, OTHER),
             (b"SDIFF", KEY, OTHER, SMALL),
             (rng.choice([b"SUNION", b"SINTER", b"SDIFF"]), *rng.sample([KEY, PACKED], 2)),
         ],
-        "list": [(b"LRANGE", KEY, b"0", b"-1"), (b"LRANGE", KEY, *ends)],
+        "list": [(b"LRANGE", KEY, b"0", b"-1"), (b"LRANGE", KEY, *ends), (b"DUMP", KEY)],
         "zset": [
             (b"ZRANGE", KEY, *ends, *rng.choice([(), (b"REV",)]), *with_scores),
             (b"ZRANGEBYSCORE", KEY, *scores, *limit, *with_scores),
             (b"ZREVRANGEBYSCORE", KEY, *scores[::-1], *limit, *with_scores),
             (b"ZRANGEBYLEX", KEY, b"-", b"[4", *limit),
+            (b"DUMP", KEY),
+            (b"ZINTERCARD", b"2", *rng.choice([(KEY, OTHER), (KEY, KEY)])),
         ],
         "stream": [
             (b"XRANGE", KEY, b"-", b"+", *rng.choice([(), (b"COUNT", b"20")])),
@@ -182,3 +186,32 @@ def test_few_long_elements_of_many_are_sent_in_pieces(group: Group, monkeypatch:
     assert type(reply) is LongRead
     assert whole(finish(reply)) == group.read(words)
     assert type(group.read((b"LRANGE", KEY, b"0", b"3"), long=True)) is bytes
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        "DUMP set",
+        "DUMP list",
+        "DUMP hash",
+        "DUMP zset",
+        "SINTERCARD 2 set set",
+        "ZINTERCARD 2 zset set LIMIT 25",
+    ],
+)
+def test_dumps_and_counts_of_long_collections_are_sliced(group: Group, read: str) -> None:
+    members = [b"%d" % number for number in range(30)]
+    group.write(b"SADD", b"set", *members)
+    group.write(b"RPUSH", b"list", *members)
+    group.write(b"HSET", b"hash", *members)
+    group.write(b"ZADD", b"zset", *(part for each in members for part in (b"-" + each, each)))
+    words = tuple(read.encode().split())
+    reply = group.read(words, long=True)
+    assert type(reply) is LongRead
+    assert whole(finish(reply)) == group.read(words)
+
+
+def test_dump_of_a_long_hash_keeps_the_expiry_times_of_its_fields(group: Group) -> None:
+    group.write(b"HSET", KEY, *(b"%d" % number for number in range(30)))
+    group.write(b"HEXPIRE", KEY, b"100", b"FIELDS", b"1", b"0")
+    assert group.read((b"DUMP", KEY), long=True) == group.read((b"DUMP", KEY))

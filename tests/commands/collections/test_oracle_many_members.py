@@ -15,6 +15,7 @@ READS = (
     "SMEMBERS s|SCARD s|OBJECT ENCODING s|ZRANGE z 0 -1 WITHSCORES|OBJECT ENCODING z|HGETALL h|"
     "OBJECT ENCODING h|LRANGE l 0 -1"
 )
+OPTIONS = (b"", b"", b"CH", b"NX", b"XX CH", b"GT CH", b"LT XX CH")
 
 
 @pytest.mark.parametrize("seed", seeds(3, 60))
@@ -47,7 +48,7 @@ def test_commands_with_many_members_get_redis_replies(oracle: Oracle, proto: int
                     [b"SREM", b"s", *members(count)],
                     [b"HSET", b"h", *chain(*pairs(count, (b"", b"1", b"v" * 64, b"v" * 65)))],
                     [b"HDEL", b"h", *members(count)],
-                    [b"ZADD", b"z", *chain(*(pair[::-1] for pair in scores))],
+                    [b"ZADD", b"z", *rng.choice(OPTIONS).split(), *chain(*(pair[::-1] for pair in scores))],
                     [b"ZREM", b"z", *members(count)],
                     [b"RPUSH", b"l", *members(count)],
                     [b"LPUSH", b"l", *members(count)],
