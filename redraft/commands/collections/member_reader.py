@@ -2,7 +2,7 @@
 
 The reader observes every write and saves the overwritten values, so it needs no copy of the collection and
 writes do not restart it.  The read fails with `MembersGoneError` only if the key is deleted, renamed or
-replaced.
+replaced, or if a large write has discarded its old values (`Keyspace.commit_members`).
 """
 
 from __future__ import annotations
@@ -153,6 +153,8 @@ class MemberReader(SlicedReader):
     def _check(self) -> None:
         record = self._keyspace.engine.get(self.slot, self._key)
         if record is None or collection_id(record) != self._members.id:
+            raise MembersGoneError
+        if self._keyspace.emptied != self._emptied:
             raise MembersGoneError
 
     def _restore(

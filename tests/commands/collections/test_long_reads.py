@@ -215,3 +215,27 @@ def test_dump_of_a_long_hash_keeps_the_expiry_times_of_its_fields(group: Group) 
     group.write(b"HSET", KEY, *(b"%d" % number for number in range(30)))
     group.write(b"HEXPIRE", KEY, b"100", b"FIELDS", b"1", b"0")
     assert group.read((b"DUMP", KEY), long=True) == group.read((b"DUMP", KEY))
+
+
+@pytest.mark.parametrize(
+    ("read", "write"),
+    [
+        ("DUMP zset", "ZREMRANGEBYRANK zset 10 25"),
+        ("ZRANGE zset 0 -1", "ZREMRANGEBYSCORE zset 10 25"),
+        ("ZINTERCARD 2 zset zset", "ZREMRANGEBYRANK zset 10 25"),
+        ("LRANGE list 0 -1", "LTRIM list 0 10"),
+    ],
+)
+def test_read_starts_again_after_a_removal_in_slices(
+    group: Group, monkeypatch: pytest.MonkeyPatch, read: str, write: str
+) -> None:
+    """Such a removal keeps no old values, so the reply would lack the members that it had not reached."""
+    monkeypatch.setattr("redraft.commands.collections.collection.slice_size_of", lambda _record: SLICE)
+    members = [b"%d" % number for number in range(30)]
+    group.write(b"RPUSH", b"list", *members)
+    group.write(b"ZADD", b"zset", *(part for each in members for part in (each, each)))
+    reply = group.read(tuple(read.encode().split()), long=True)
+    assert type(reply) is LongRead
+    group.write(*write.encode().split())
+    with pytest.raises(MembersGoneError):
+        finish(reply)
