@@ -10,7 +10,8 @@ cluster grows or shrinks.  Its clients move only after the kill.  The step that 
 spared, because groups would lose their majority.  Requests that fail around a kill are counted and allowed.
 
 Exits with 1 if another request has failed, a value is wrong, a node has died, the replicas' digests differ,
-or the settled cluster is not calm.  That happens on a virtual machine whose host steals CPU time.
+or the settled cluster is not calm.  That happens on a virtual machine whose host steals CPU time.  With
+`--kill-leaders` it also does if no leader was killed, or the kills made a step send far too much.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ STOLEN_PERCENT_MAX = 3.0
 KILLED_SHARES = 0.25, 0.9
 """A leader is killed when the share of a snapshot that it has sent lies between these."""
 DOWN_S = 2.0
+SENT_RATIO_MAX = 1.5
+"""The most bytes that a step with kills may send for each byte of its new replicas."""
 IN_FLIGHT_S = 5.0
 """A request that was due this long before a kill may still fail because of it."""
 INSTALLED = re.compile(r"group ([1-9]\d*): installed the snapshot of entry \d+, with (\d+) bytes")
@@ -79,6 +82,9 @@ class ZonedCluster:
         self.nodes: list[Node] = []
         self._received: dict[tuple[int, int], int] = {}
         """Maps (node, incarnation) to the bytes of snapshots that it had received when it was last asked."""
+        self._created_bytes = 0
+        self._counted: Counter[Path] = Counter()
+        """The length of the part of each log whose new replicas have been counted."""
         self.add(ZONES, "--cluster", ",".join(map(self.address, range(ZONES))))
 
     def address(self, number: int) -> str:
@@ -121,15 +127,18 @@ class ZonedCluster:
         return status
 
     def copies(self) -> Counter[str]:
-        """Return what has been copied so far.  A replica that a node has installed twice counts once."""
+        """Return what has been copied so far.  A replica installed twice between calls counts once."""
         for node in self.living:
             self.status(node)
-        logs = [log.read_text() for log in self.directory.glob("*.log")]
-        created = [int(size) for log in logs for size in dict(INSTALLED.findall(log)).values()]
+        logs = {path: path.read_text() for path in self.directory.glob("*.log")}
+        for path, log in logs.items():
+            installed = dict(INSTALLED.findall(log, self._counted[path]))
+            self._created_bytes += sum(map(int, installed.values()))
+            self._counted[path] = len(log)
         return Counter(
             sent_bytes=sum(self._received.values()),
-            created_bytes=sum(created),
-            restarts=sum(log.count(" starts over: ") for log in logs),
+            created_bytes=self._created_bytes,
+            restarts=sum(log.count(" starts over: ") for log in logs.values()),
         )
 
     def check(self) -> None:
@@ -191,6 +200,11 @@ class Drill:
             raise click.ClickException(
                 f"Failures: {unexplained}. Keys with wrong values: {seen['wrong'][:9]}. Missing: {missing}."
             )
+        if self._kill_s and not self._kills:
+            raise click.ClickException("No transfer lasted long enough for its leader to be killed.")
+        for row in self.rows:
+            if row["kills"] and row["sent_bytes"] > SENT_RATIO_MAX * row["created_bytes"]:
+                raise click.ClickException(f"The step '{row['step']}' has copied replicas more than once.")
         if calm["p99_ms"] > calm_ms:
             raise click.ClickException(f"The settled cluster is not calm: p99 is {calm['p99_ms']:.0f} ms.")
 

@@ -47,6 +47,14 @@ def test_merged_reports_have_the_leaders_view() -> None:
         assert [(each.id, each.role, each.term) for each in report.groups] == [(1, "leader", 5), (2, "", 0)]
 
 
+def test_merged_reports_have_the_transfer_of_a_former_leader() -> None:
+    sender = Report(node=1, groups=[GroupRow(1, role="follower", snapshot_sending={4: (5, 9)})])
+    leader = Report(node=2, groups=[group("leader", 5)])
+    for first, other in ((sender, leader), (leader, sender)):
+        (merged,) = merge_reports(first, [other]).groups
+        assert (merged.role, merged.snapshot_sending) == ("leader", {4: (5, 9)})
+
+
 def test_status_of_many_groups_lists_those_that_need_attention() -> None:
     groups = [
         GroupRow(number, leader=1 + number % 2, role="leader", keys=10, stored_bytes=10**9, lags={3: 0})

@@ -91,7 +91,7 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
     """Combine the status reports of several nodes, starting from `first`.
 
     Each group is taken from its leader's report, and each migration from that of the source group's leader.
-    The long-running operations, the refusals and the reads of all nodes are included.
+    The transfers, the long-running operations, the refusals and the reads of all nodes are included.
     """
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}
@@ -101,6 +101,9 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
             if known is None or (group.role == "leader" and group.term >= known.term):
                 groups[group.id] = group
         migrations |= {each.id: each for each in report.migrations if each.phase and each.id in migrations}
+    for group in (each for report in (first, *others) for each in report.groups if each.snapshot_sending):
+        sending = group.snapshot_sending | groups[group.id].snapshot_sending
+        groups[group.id] = msgspec.structs.replace(groups[group.id], snapshot_sending=sending)
     return msgspec.structs.replace(
         first,
         groups=[groups[number] for number in sorted(groups)],

@@ -3,8 +3,9 @@
 The sources are the topology, this node's heartbeats, and the load reports of all nodes.  Stale reports and
 those of unresponsive nodes are ignored.  If several nodes claim to lead a group, the highest term wins.
 
-A group for which no leader reports keeps its last size and load, so that the others can still be balanced.
-If these are unknown or its slots have changed, it counts as an average group after `UNREPORTED_MS`.
+A group for which no leader reports is omitted, which holds up balancing for as long as an election may take.
+After `STALE_MS` it counts with its last size and load, so that the others can be balanced.  If these are
+unknown or its slots have changed, it counts as an average group after `UNREPORTED_MS`.
 
 Durations count only from when this node began to observe the cluster, and restart after a gap.  A process
 that was suspended for ten minutes must not conclude that its peers were dead for ten minutes.
@@ -55,6 +56,7 @@ class _Steady(Struct):
     slots: SlotRanges
     since_ms: float
     facts: GroupFacts | None = None
+    reported_ms: float = 0.0
 
 
 class ClusterStats:
@@ -207,9 +209,10 @@ class ClusterStats:
         groups = dict(reported)
         for group, steady in self._steady.items():
             if group in reported:
-                steady.facts = reported[group]
+                steady.facts, steady.reported_ms = reported[group], now_ms
             elif (last := steady.facts) is not None:
-                groups[group] = GroupFacts(group, 0, last.keys, last.bytes, last.requests)
+                if now_ms - steady.reported_ms > STALE_MS:
+                    groups[group] = GroupFacts(group, 0, last.keys, last.bytes, last.requests)
             elif now_ms - steady.since_ms > UNREPORTED_MS:
                 groups[group] = GroupFacts(group, 0, keys, size, requests)
         return groups

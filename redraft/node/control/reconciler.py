@@ -63,7 +63,7 @@ HAND_OVER_MS: Final = 1000.0
 
 Such a leader is about to transfer the group, and the controller counts on its successor as the sender.
 """
-RECLAIM_BYTES_PER_MS: Final = 1000
+RECLAIM_BYTES_PER_MS: Final = 4000
 """A new replica waits for its leader's store to shrink no longer than a rewrite takes at this rate."""
 
 log = logging.getLogger("redraft.node")
@@ -191,6 +191,17 @@ class Reconciler:
             for each in raft.configuration.voters
         )
 
+    def _may_await_shrinking(self, replica: Replica) -> bool:
+        """Return whether a move should wait for a smaller store.
+
+        It counts against the controller's limits meanwhile, so it doesn't wait if repairs may be due.
+        """
+        peers = (
+            each.node_id for each in self._topology.current.nodes if each.node_id != replica.raft.node_id
+        )
+        is_calm = self._is_sound(replica.raft)
+        return is_calm and _is_shrinking(replica) and not any(map(self._heartbeat.is_silent, peers))
+
     def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
         """Return whether a membership step may proceed, counting any new learners against the send limit."""
         raft, config = replica.raft, self._context.config
@@ -202,11 +213,7 @@ class Reconciler:
         stays = raft.node_id in record.voters or set(record.voters).isdisjoint(present.voters)
         if not stays and led_ms < HAND_OVER_MS:
             return False
-        if (
-            led_ms < replica.stored_bytes / RECLAIM_BYTES_PER_MS
-            and _is_shrinking(replica)
-            and self._is_sound(raft)
-        ):
+        if led_ms < replica.stored_bytes / RECLAIM_BYTES_PER_MS and self._may_await_shrinking(replica):
             return False
         permits = max(config.controller_sends_per_node, config.controller_restores_at_once)
         return self._fills.take_permit(replica, new, permits)

@@ -4,7 +4,7 @@
     DIR/engine/ENGINE/incoming/GROUP-PEER-STORE_ID/   the files that have arrived
 
 Invariant: a directory that no transfer has claimed is eventually removed, with retries.  Those that
-are found at startup are kept for `KEEP_MS`, so that their transfer can resume.
+are found at startup are kept for a while, so that their transfer can resume.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 
 OUTGOING, INCOMING = "outgoing", "incoming"
 KEEP_MS: Final = 300_000.0
-"""How long a partly received snapshot is kept while its sender is silent, or a copy after a restart."""
+"""How long a partly received snapshot is kept while its sender is silent."""
+COPY_KEEP_MS: Final = 60_000.0
+"""How long a sender keeps its copies after a restart.  No leader waits longer for it."""
 RETRY_MS: Final = 2000.0
 
 log = logging.getLogger("redraft.node")
@@ -61,7 +63,7 @@ class TransferDirectories:
         self._leftovers: list[str] = []
         with suppress(OSError):
             self._leftovers = files.children(path)
-        self._sweep_later(None, KEEP_MS)
+        self._sweep_later(None, min(KEEP_MS, COPY_KEEP_MS) if path.name == OUTGOING else KEEP_MS)
 
     def take_leftover(self, prefix: str) -> str:
         """Return the name of a directory from an earlier start, but only once, or "" if none has the prefix.

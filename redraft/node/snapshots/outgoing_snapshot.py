@@ -42,6 +42,8 @@ QUEUED_BYTES_MAX: Final = 512 * KIB
 """The backlog on a link at which snapshot chunks are held back, so they don't delay entries and replies."""
 SILENCE_MS: Final = 2000.0
 """How long a follower may stay silent before the sender asks again how much of the snapshot it has."""
+IGNORED_MS: Final = 15_000.0
+"""How long a follower that has answered before may ignore offers until its snapshot counts as too old."""
 GARBAGE_FACTOR: Final = 4
 GARBAGE_BYTES: Final = 256 * MIB
 """A store's files are not sent if they exceed `GARBAGE_FACTOR` times the live data by this many bytes.
@@ -167,7 +169,8 @@ class OutgoingSnapshot:
                 return False
             if self._now_ms() - self._silent_since_ms > SILENCE_MS:
                 # After a restart a leader overestimates `index_min`, so an answer counts for more.
-                if not has_answered and source.index < source.index_min:
+                is_ignored = not has_answered and self._now_ms() - self.answered_ms > IGNORED_MS
+                if is_ignored and source.index < source.index_min:
                     raise StartOverError("the receiver needs a newer snapshot")
                 return False
             if reply is not None:

@@ -14,7 +14,7 @@ A snapshot is committed state, so a transfer belongs to its two ends and outlast
 1. Every second, the leader tells the other voters the pin and the sender (`SnapshotNotice`).  They pin their
    logs too, until a leader has not repeated the notice for `NOTICE_MS`.
 2. A node that doesn't lead sends only while the notices name it.  After a restart they make it resume.  It
-   repeats the notice itself as long as the follower answers.
+   repeats the notice itself as long as the follower answers, and withdraws it if the transfer fails.
 3. A leader that inherits a notice waits for that sender.  It starts over if it lacks the log, or if the
    sender stays silent for longer than a restart and a repetition of its work would take.
 
@@ -173,17 +173,28 @@ class SnapshotSender:
         try:
             if not transfer.send():
                 follower.takes_files = False
+                self._withdraw(follower)
                 return
         except StartOverError as error:
             self._count_restart(follower, str(error))
             follower.retry_ms = self._context.now_ms() + (RETRY_MS if follower.retry_ms else 1)
             if source.error:  # The files may be the cause, so use the common format next time.
                 follower.takes_files = False
+            self._withdraw(follower)
             return
         log.info("group %d: node %d has the snapshot of entry %d", *key, source.index)
         follower.notice = SnapshotNotice(peer, source.index)
         replica.raft.snapshot_finished(peer, source.index)
         self._work.stepped(replica)
+
+    def _withdraw(self, follower: _Follower) -> None:
+        """Tell the leader, if that is another node, not to wait for this node's transfer any longer."""
+        leader = follower.replica.raft.leader_id
+        if leader and not follower.replica.leads and self._takes_notices(leader):
+            self._links.send(leader, follower.key[0], SnapshotNotice(follower.peer))
+
+    def _takes_notices(self, node: int) -> bool:
+        return min(self._context.semantics, self._links.semantics(node)) >= DELEGATED_SNAPSHOTS
 
     @property
     def _tail_bytes(self) -> int:
@@ -215,6 +226,7 @@ class SnapshotSender:
             transfer.source.is_suspect = transfer.sent > 0
             self._followers[group, peer].takes_files = False
             self._followers[group, peer].sending.cancel()
+            self._withdraw(self._followers[group, peer])
 
     def on_link_up(self, peer: int) -> None:
         """Repeat offers and notices to a reconnected peer, which may have lost chunks or restarted."""
@@ -296,10 +308,7 @@ class SnapshotSender:
             is_sending = transfer is not None and self._context.now_ms() - transfer.answered_ms < NOTICE_MS
             if (replica.leads or is_sending) and (notice := self._notice_of(follower)).index:
                 for voter in replica.raft.configuration.voters:
-                    if (
-                        voter != peer
-                        and min(self._context.semantics, self._links.semantics(voter)) >= DELEGATED_SNAPSHOTS
-                    ):
+                    if voter != peer and self._takes_notices(voter):
                         self._links.send(voter, group, notice)
 
     def _notice_of(self, follower: _Follower) -> SnapshotNotice:

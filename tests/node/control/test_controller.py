@@ -416,6 +416,8 @@ def test_leaderless_group_counts_with_its_last_size_or_the_mean(has_reported: bo
         add_report(node, msgspec.structs.replace(report, groups=groups), now_ms)
 
     with replaced(ClusterStats, add_report=without_group):
+        cluster.run(3000)
+        assert 2 not in facts_of(cluster).groups
         cluster.run(6000)
         if not has_reported:
             stats.stop_watching()

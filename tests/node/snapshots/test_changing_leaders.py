@@ -135,6 +135,29 @@ def test_leader_replaces_a_sender_that_stays_silent(half_sent: Begin, fault: str
     assert not any(node.snapshots.sender.progress(1) for node in cluster.nodes.values())
 
 
+def test_leader_replaces_a_sender_that_fails_at_once(half_sent: Begin) -> None:
+    cluster = half_sent("rocksdb")
+    hand_over(cluster)
+    write(cluster, 400)
+    cluster.nodes[1].snapshots.sender._transfers[1, NEW].source.error = "the copy is damaged"
+    assert cluster.run(1000, until=lambda: bool(cluster.nodes[2].snapshots.sender.progress(1)))
+    finish(cluster)
+
+
+def test_resumed_transfer_outlasts_a_receiver_that_is_busy(
+    half_sent: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restarted sender's copy looks too old, so only earlier answers show that the receiver takes it."""
+    cluster = half_sent("rocksdb")
+    transfer = cluster.nodes[1].snapshots.sender._transfers[1, NEW]
+    transfer.source.index_min = transfer.source.index + 1
+    with monkeypatch.context() as patch:
+        patch.setattr(outgoing_snapshot.OutgoingSnapshot, "deliver", lambda *_args: None)
+        cluster.run(3 * outgoing_snapshot.SILENCE_MS)
+    finish(cluster)
+    assert restarts(cluster) == 0
+
+
 def test_leader_without_the_log_starts_over_at_once(
     half_sent: Begin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
