@@ -247,6 +247,16 @@ static PyObject *complement(PyObject *self, PyObject *Py_UNUSED(args)) {
     return (PyObject *)made;
 }
 
+static PyObject *ranges(PyObject *self, PyObject *Py_UNUSED(args)) {
+    PyObject *found = allocated(PyList_New(0)), *gaps = complement(self, NULL);
+    for (int first = next_in_set(self, 0), end; first < SLOTS; first = next_in_set(self, end)) {
+        end = next_in_set(gaps, first);
+        append_object(found, allocated(Py_BuildValue("ii", first, end - 1)));
+    }
+    Py_DECREF(gaps);
+    return found;
+}
+
 static PyObject *iterate(PyObject *self) {
     PyObject *slots = allocated(PyList_New(0));
     for (int slot = next_in_set(self, LOWEST); slot < SLOTS; slot = next_in_set(self, slot + 1)) {
@@ -278,6 +288,7 @@ static PyMethodDef set_methods[] = {
     {"update", update, METH_O, NULL},
     {"difference_update", difference_update, METH_O, NULL},
     {"complement", complement, METH_NOARGS, NULL},
+    {"ranges", ranges, METH_NOARGS, NULL},
     {0},
 };
 

@@ -8,7 +8,7 @@ has been written, and a set takes 2 KiB.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import compress
+from itertools import compress, islice
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
@@ -41,7 +41,7 @@ class PythonSlotNumbers:
 
     def occupied_slots(self, first: int, end: int, count_max: int, /) -> list[int]:
         """Return the first `count_max` slots of [first, end) whose number is not 0."""
-        return [slot for slot in self.nonzero() if first <= slot < end][:count_max]
+        return list(islice(filter(self.__getitem__, range(first, end)), count_max))
 
     def locate_key(self, first: int, end: int, nth: int, /) -> tuple[int, int]:
         """Return the slot of the `nth` key of [first, end), and its index there, if the numbers count keys.
@@ -68,6 +68,12 @@ class PythonSlotSet(set[int]):
     def complement(self) -> PythonSlotSet:
         """Return the slots that are not in this set."""
         return PythonSlotSet(slot for slot in range(SLOTS) if slot not in self)
+
+    def ranges(self) -> list[tuple[int, int]]:
+        """Return the first and last slot of each run of consecutive slots, in order."""
+        slots = {slot for slot in self if slot >= 0}
+        firsts, lasts = (sorted(slot for slot in slots if slot + step not in slots) for step in (-1, 1))
+        return list(zip(firsts, lasts, strict=True))
 
 
 if TYPE_CHECKING or NATIVE is not None:

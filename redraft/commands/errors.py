@@ -62,7 +62,8 @@ WRITE_REPLY_DROPPED: Final = (
     b"ERR The command was executed, but the replies of this transaction are too large to include its reply"
 )
 NO_LEADER: Final = b"CLUSTERDOWN The group of this slot has no leader; not executed, safe to retry"
-LEADER_LOADING: Final = b"LOADING The group of this slot is applying its log; not executed, safe to retry"
+LEADER_LOADING: Final = b"CLUSTERDOWN The group of this slot is loading its log; not executed, safe to retry"
+"""The code isn't LOADING, upon which clients repeat a whole pipeline, with the writes to other groups."""
 SLOT_MIGRATING: Final = b"TRYAGAIN The slots of this command are on their way to another group; not executed"
 KEYS_KEPT_CHANGING: Final = (
     b"TRYAGAIN The keys of this command, in several groups, kept changing; not executed"
@@ -82,9 +83,7 @@ ABANDONED: Final = b"ERR The read was canceled, because too many clients have st
 NO_QUORUM: Final = b"TIMEOUT no answer from a quorum in time; outcome unknown"
 PARTLY_EXECUTED: Final = b"TIMEOUT not all groups have executed the command; outcome unknown"
 
-UNAVAILABLE: Final = (b"-CLUSTERDOWN", b"-LOADING")
-"""The error codes of a command that was not executed, because its group didn't serve it in time."""
-NOT_EXECUTED: Final = (*UNAVAILABLE, b"-TRYAGAIN", b"-MISCONF", b"-OOM")
+NOT_EXECUTED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM")
 """The error codes that guarantee that a command was not executed and is safe to retry."""
 
 SERVER_CODES: Final = frozenset((

@@ -294,5 +294,5 @@ REMOTE_WAKING_AHEAD: Final[Peers] = RELEASE_0_6
 """A leader wakes the blocked clients of other nodes too before the push is applied, and tells them so."""
 DELEGATED_SNAPSHOTS: Final[Peers] = RELEASE_0_6
 """A node goes on sending a snapshot after it has lost the leadership, and the voters keep the log for it."""
-LOADING_REPLIES: Final[Peers] = RELEASE_0_6
-"""A request that has waited in vain for its leader to apply the log fails with LOADING."""
+LOCKED_RANGES: Final[Peers] = RELEASE_0_6
+"""A transaction on all keys names the slots that it locks as ranges, not one by one."""

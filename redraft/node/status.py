@@ -16,7 +16,7 @@ import msgspec
 from redraft.base.databases import name_of
 from redraft.node.parts import NodeParts
 from redraft.raft.core import Role
-from redraft.raft.messages import DISK_FULL, LOADING, OVER_MEMORY, SICK
+from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
@@ -151,7 +151,7 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
         "peer_port": member.peer_port,
         "alive": not node.reachability.is_down(node_id),
         "sick": bool(flags & SICK),
-        "loading": bool(flags & LOADING),
+        "loading": node.heartbeat.is_loading(node_id),
         "disk_full": bool(flags & DISK_FULL),
         "over_memory": bool(flags & OVER_MEMORY),
         "rtt_ms": round(rtt, 3),
@@ -207,7 +207,7 @@ def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
         {
             "transaction": name.encode().decode(),
             "prepared": vote.phase is Phase.PREPARED,
-            "slots": len(set(vote.slots)),
+            "slots": len(vote.slot_set),
             "keys": None if vote.keys is None else len(set(vote.keys)),
             "first_keys": [
                 repr(name_of(key)[:SHOWN_KEY_BYTES])[2:-1] for key in (vote.keys or ())[:SHOWN_KEYS_MAX]
@@ -249,7 +249,7 @@ def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
             **{f"memory_budget_{part}": size for part, size in parts.items()},
         },
         "persistence": {
-            "loading": int(bool(node.heartbeat.loading_nodes())),
+            "loading": int(node.health.is_loading),
             "aof_current_size": sum(replica.raft.log.bytes for replica in node.replicas.values()),
             "aof_last_write_status": "err" if node.health.is_full else "ok",
             **node.archiver.info(),

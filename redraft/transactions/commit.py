@@ -38,7 +38,7 @@ from redraft.commands.errors import (
     SLOT_UNSERVED,
     locked_for_group,
 )
-from redraft.commands.gates import EARLY_UNLOCK, PREDICTED_REPLIES
+from redraft.commands.gates import EARLY_UNLOCK, LOCKED_RANGES, PREDICTED_REPLIES
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
@@ -230,6 +230,11 @@ class Commit:
     def _is_voting(self) -> bool:
         return self._phase is CommitPhase.VOTING
 
+    def _encoded(self, branches: Sequence[Branch]) -> bytes:
+        if self._node.semantics < LOCKED_RANGES:
+            branches = [branch.without_ranges() for branch in branches]
+        return encode_branches(branches)
+
     # ---- locks without a vote ----
 
     def lock(self, branches: Branches) -> Replies:
@@ -239,7 +244,7 @@ class Commit:
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
         answers = self._ask_in_order(
-            {group: [b"LOCK", self._word, encode_branches(own)] for group, own in branches.items()}
+            {group: [b"LOCK", self._word, self._encoded(own)] for group, own in branches.items()}
         )
         if refused := other_than(answers, Result.REPLIES):
             self._leased += groups_with(refused, Result.NO, *LOST)
@@ -320,7 +325,7 @@ class Commit:
                 leased_mode if group in leased else mode,
                 groups,
                 *([b"%d" % latest_ms[group]] if latest_ms and group in latest_ms else ()),
-                encode_branches(own),
+                self._encoded(own),
             ]
             for group, own in branches.items()
         }
@@ -372,7 +377,7 @@ class Commit:
         They may not if cache invalidations, or the notice that gives a woken client priority, must precede
         the replies.
         """
-        slots = (slot for own in self._branches.values() for branch in own for slot in branch.slots)
+        slots = (slot for own in self._branches.values() for slot in locks_of(own)[0])
         return not (self._node.change_feed.is_listening or self._node.reservations.has_waiters(slots))
 
     def predict(self) -> Replies | None:
@@ -478,10 +483,10 @@ class Commit:
         self._latch.take(keys)
 
     def _obstacle(self, *, in_order: bool) -> bytes | None:
-        if not all(map(self._node.has_leader, self._branches)):
+        if leaderless := [group for group in self._branches if not self._node.has_leader(group)]:
             if refusal := max(map(self._node.refusal_of, self._branches)):
                 raise AbortError(refusal)
-            return max(map(self._node.unserved_reply, self._branches))
+            return self._node.unserved_reply(leaderless[0])
         if not in_order:
             return None
         for group, own in self._branches.items():

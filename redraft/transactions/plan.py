@@ -27,7 +27,7 @@ from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
 from redraft.replica.state.request_slots import has_patterns, reads_other_slots
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.topology.slots import SLOTS, decode_slots, encode_ranges
+from redraft.topology.slots import SLOTS, encode_ranges
 from redraft.transactions.split_commands import for_slots, merge_replies
 
 TOGETHER_MAX: Final = 64
@@ -108,10 +108,9 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
     branches: dict[int, Branch] = {}
     recipe: Recipe = []
     resp3: dict[int, list[int]] = {}
-    whole: set[int] = set()
     for command in commands:
         if command.row.all_groups:
-            plan = _divide_by_slot(command.row, command.words, slot_map, whole)
+            plan = _divide_by_slot(command.row, command.words, slot_map)
         elif not (plan := plan_requests(command.request, 2, slot_map) or _for_one_group(command, slot_map)):
             return None
         recipe += plan.recipe
@@ -121,8 +120,9 @@ def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Pla
                 branch.slots += part.slots
                 branch.keys += part.keys
                 branch.requests += part.requests
-                if part.whole_slots and part.slots:
+                if part.whole_slots and (part.slots or part.ranges):
                     branch.slots, branch.whole_slots = list(set(branch.slots)), True
+                    branch.ranges = branch.ranges or part.ranges
             if command.proto == 3:
                 resp3.setdefault(group, []).append(len(branch.requests) - 1)
     for group, positions in resp3.items():
@@ -143,11 +143,8 @@ def _for_one_group(command: ClientCommand, slot_map: Sequence[int]) -> Plan | No
     )
 
 
-def _divide_by_slot(row: Command, words: list[bytes], slot_map: Sequence[int], whole: set[int]) -> Plan:
-    """Divide a whole-keyspace command among groups.
-
-    Only the first such command of a transaction lists a group's slots, and records the group in `whole`.
-    """
+def _divide_by_slot(row: Command, words: list[bytes], slot_map: Sequence[int]) -> Plan:
+    """Divide a whole-keyspace command among groups."""
     owned = groups = _OWNED.of(slot_map)
     if row.merge is Merge.BY_CURSOR:
         try:
@@ -158,9 +155,7 @@ def _divide_by_slot(row: Command, words: list[bytes], slot_map: Sequence[int], w
     parts = {}
     for group, ranges in groups.items():
         request = encode_request(words) if row.merge is Merge.BY_CURSOR else for_slots(ranges, words)
-        slots = [] if group in whole else list(decode_slots(encode_ranges(ranges)))
-        parts[group] = Branch(slots, [], [request], whole_slots=True)
-    whole.update(groups)
+        parts[group] = Branch([], [], [request], whole_slots=True, ranges=encode_ranges(ranges))
     return Plan(parts, [partial(_merge, row.name, groups)])
 
 

@@ -158,7 +158,7 @@ def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
     return not _SEEING_ELEMENTS.isdisjoint(plan.names) and any(
         command.row.name in _SEEING_ELEMENTS and has_waiters(slots_of_keys(command.keys))
         for branch in plan.by_group.values()
-        if has_waiters(branch.slots)
+        if has_waiters(locks_of([branch])[0])
         for command in map(ClientCommand, branch.requests, repeat(2))
     )
 

@@ -58,6 +58,7 @@ def test_sets_equal_their_twin(seed: int) -> None:
             getattr(twin, step)(slots)
         assert (list(ours), len(ours)) == (sorted(twin), len(twin))
         assert ours == SlotSet(twin)
+        assert ours.ranges() == twin.ranges()
         assert ours != ours.complement()
 
 

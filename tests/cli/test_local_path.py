@@ -35,10 +35,11 @@ def test_every_parameter_refuses_a_url():
     [
         each.name
         for each in dataclasses.fields(Settings)
-        if "Path" in each.type and each.name != "archive_dir"
+        if "Path" in each.type and each.name not in {"archive_dir", "restore_from"}
     ],
 )
 def test_every_setting_refuses_a_url(name):
+    """The exceptions may name a bucket."""
     with pytest.raises(ConfigError, match="A URL"):
         load_config({name: "s3://bucket/monday"})
 

@@ -42,7 +42,7 @@ The other nodes report only their own replicas.
 """
 _OTHER_ERRORS: Final = re.compile(
     r"^errorstat_(?!(ERR|WRONGTYPE|OOM|TIMEOUT|CLUSTERDOWN|TRYAGAIN|MOVED|BUSY|NOAUTH|NOPERM|WRONGPASS|NOSCRIPT"
-    r"|EXECABORT|MISCONF|LOADING):count=\d+\r).*\n",
+    r"|EXECABORT|MISCONF):count=\d+\r).*\n",
     re.MULTILINE,
 )
 """Matches INFO's counters for nonstandard error codes, which scripts choose and may fill with user data."""

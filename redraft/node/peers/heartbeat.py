@@ -296,10 +296,14 @@ class Heartbeat:
         sick = {peer for peer, state in self._liveness.peers.items() if state.flags & SICK}
         return sick | {self._context.node_id} if self._health.sickness else sick
 
+    def is_loading(self, node: int) -> bool:
+        """Return whether a node leads a group but still applies its log.  A silent node's flag is stale."""
+        is_own = node == self._context.node_id
+        return bool(self.flags_of(node) & LOADING) and (is_own or not self.is_silent(node))
+
     def loading_nodes(self) -> set[int]:
-        """Return the nodes, possibly including this one, that lead a group but still apply its log."""
-        nodes = (self._context.node_id, *self._liveness.peers)
-        return {node for node in nodes if self.flags_of(node) & LOADING}
+        """Return the nodes that are loading, which may include this one."""
+        return set(filter(self.is_loading, (self._context.node_id, *self._liveness.peers)))
 
     def is_silent(self, peer: int) -> bool:
         """Return whether a peer has no link, or has for a while neither answered nor reported being busy."""

@@ -14,7 +14,7 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
-from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS, LOADING_REPLIES
+from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.holds import QueueHolds
@@ -29,7 +29,6 @@ from redraft.node.requests.write_path import WritePath
 from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead
 from redraft.raft.core import LEADER
-from redraft.raft.messages import LOADING
 from redraft.replica.proposals import CLUSTERDOWN, STILL_LOADING, Proposals
 from redraft.replica.read_index import ReadBatch, ReadIndexQueue
 from redraft.replica.replica import Replica
@@ -273,9 +272,8 @@ class GroupGateway(GroupQueues):
 
     def unserved_reply(self) -> bytes:
         """Return the error for a request that was not executed, because the leader didn't serve in time."""
-        services, leader = self._services, self._work.leaders.leader_of(self.group_id)
-        is_loading = leader and services.heartbeat.flags_of(leader) & LOADING
-        return STILL_LOADING if is_loading and services.context.semantics >= LOADING_REPLIES else CLUSTERDOWN
+        leader = self._work.leaders.leader_of(self.group_id)
+        return STILL_LOADING if leader and self._services.heartbeat.is_loading(leader) else CLUSTERDOWN
 
     def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:
         """Stop the forwarded reads that have just timed out or lost their clients, or defer them."""

@@ -59,7 +59,7 @@ All groups reach the same outcome because of these rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from itertools import chain, groupby
 from operator import attrgetter, itemgetter
 from typing import Final
@@ -82,7 +82,16 @@ from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
 from redraft.replica.state import receipts
 from redraft.replica.state.shared_locks import SharedLocks
-from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote, locks_of
+from redraft.storage.keyspace.group_votes import (
+    Branch,
+    GroupVotes,
+    Locks,
+    Phase,
+    TransactionId,
+    Vote,
+    locks_of,
+    stored_slots,
+)
 from redraft.topology.slots import decode_slots
 
 NAME: Final = b"TRANSACTION"
@@ -131,7 +140,7 @@ def encode_branches(branches: Sequence[Branch]) -> bytes:
     return msgspec.msgpack.encode(branches)
 
 
-def locks_of_step(words: Sequence[bytes]) -> tuple[list[int], list[bytes] | None]:
+def locks_of_step(words: Sequence[bytes]) -> Locks:
     """Return the slots and keys that a transaction step may lock.  None means all keys in those slots."""
     return locks_of(_decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ())
 
@@ -252,10 +261,10 @@ def _prepare(
     if vote is not None and vote.phase is Phase.LOCKED and mode == WRITES:
         (slots, keys), clock_ms = locks_of(branches), vote.clock_ms
         # The vote must lock at least one slot, or the group could be merged away and the vote lost.
-        slots = slots or vote.slots[:1]
+        slots = slots or (vote.slots[:1] if isinstance(vote.slots, list) else [min(vote.slot_set)])
         _end(ctx, transaction_id)
     elif vote is not None and vote.phase is Phase.LOCKED:
-        slots, keys, clock_ms = vote.slots, vote.keys, vote.clock_ms
+        (slots, keys), clock_ms = vote.locks, vote.clock_ms
         if keys is not None and (more := sorted(set(locks_of(branches)[1] or ()).difference(keys))):
             more_slots = list(map(key_slot, more))
             if not _may_lock(ctx, transaction_id, more_slots, more):
@@ -264,7 +273,7 @@ def _prepare(
                 return RESERVED
             if objection := _check(ctx, branches):
                 return objection
-            slots, keys = slots + more_slots, keys + more
+            slots, keys = [*slots, *more_slots], keys + more
     elif vote is not None or mode in {LOCKED, WRITES}:
         return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
     else:
@@ -289,7 +298,7 @@ def _prepare(
         if objection := _check(ctx, taken):
             return objection
         admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))))
-    vote = Vote(Phase.PREPARED, slots, keys, groups, branches, left_out, clock_ms)
+    vote = Vote(Phase.PREPARED, stored_slots(slots), keys, groups, branches, left_out, clock_ms)
     if ctx.semantics >= PREDICTED_REPLIES:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
         ctx.keyspace.transactions.new_votes[transaction_id.origin] = vote
@@ -304,7 +313,7 @@ def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], e
     slots, keys = locks_of(branches)
     if objection := _refusal(ctx, transaction_id, branches, (slots, keys)) or _check(ctx, branches):
         return objection
-    lease = Vote(Phase.LOCKED, slots, keys, clock_ms=ctx.now_ms)
+    lease = Vote(Phase.LOCKED, stored_slots(slots), keys, clock_ms=ctx.now_ms)
     reply = _execute_branches(ctx, runs_of(branches), lease, execute)
     _keep_locked(ctx, transaction_id, lease)
     return reply
@@ -361,7 +370,7 @@ def _abort(ctx: Context, transaction_id: TransactionId) -> bytes:
 
 
 def _may_lock(
-    ctx: Context, transaction_id: TransactionId, slots: list[int], keys: list[bytes] | None
+    ctx: Context, transaction_id: TransactionId, slots: Collection[int], keys: list[bytes] | None
 ) -> bool:
     keyspace = ctx.keyspace
     return not (
@@ -379,7 +388,7 @@ def _refusal(
     ctx: Context,
     transaction_id: TransactionId,
     branches: list[Branch],
-    locks: tuple[list[int], list[bytes] | None],
+    locks: Locks,
     shared: SharedLocks | None = None,
 ) -> bytes | None:
     """Return REFUSED or RESERVED if the branches can't lock their keys now, or None if they can."""

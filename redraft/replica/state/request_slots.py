@@ -14,9 +14,7 @@ that look like keys, and whichever group receives it replies with the error.
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterator, Sequence
-from functools import lru_cache
 
-from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import CommandError
@@ -26,7 +24,8 @@ from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
 from redraft.replica.state import group_transactions, write_sets
-from redraft.topology.slots import SLOTS, decode_ranges, slots_in
+from redraft.storage.keyspace.group_votes import slot_set_of
+from redraft.topology.slots import SLOTS
 
 _CLUSTER, _EXEC, _REDRAFT, _SCAN = (COMMAND_IDS[name] for name in (b"cluster", b"exec", b"redraft", b"scan"))
 _PUSHES = frozenset(at for at, row in enumerate(COMMANDS) if row.only_adds and row.denied_on_oom)
@@ -66,16 +65,10 @@ def slots_of_request(number: int, slot: int, words: Sequence[bytes]) -> Collecti
         return (int(words[2]),) if words[2].isdigit() and int(words[2]) < SLOTS else ()
     if number == _REDRAFT and len(words) > 3:
         if words[1].lower() == b"slots":
-            return _slot_set_of(words[2])
+            return slot_set_of(words[2])
         if words[1] in {b"UPLOAD", b"UPLOADED"}:
             return (int(words[2]),)
     return ()
-
-
-@lru_cache(maxsize=64)
-def _slot_set_of(ranges: bytes) -> SlotSet:
-    """Decode the slots of REDRAFT SLOTS, which are the same in each request until slots migrate."""
-    return SlotSet(slots_in(decode_ranges(ranges)))
 
 
 def keys_of_request(number: int, words: Sequence[bytes]) -> Collection[bytes] | None:

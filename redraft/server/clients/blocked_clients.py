@@ -33,14 +33,7 @@ from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request, error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingCommand
-from redraft.commands.errors import (
-    KEYS_KEPT_LOCKED,
-    NO_SUCH_KEY,
-    SLOT_UNSERVED,
-    UNAVAILABLE,
-    UNBLOCKED,
-    WRONG_TYPE,
-)
+from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, WRONG_TYPE
 from redraft.commands.gates import KEY_RESERVATIONS, STORED_READS
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
@@ -349,7 +342,9 @@ class BlockedClient(LightTask):
 
     def _is_final(self, reply: bytes) -> bool:
         """Record the outcome of a try, and return whether its reply should go to the client."""
-        if reply.startswith((REFUSED, b"-TRYAGAIN")) or (reply.startswith(UNAVAILABLE) and self.has_waited):
+        if reply.startswith((REFUSED, b"-TRYAGAIN")) or (
+            reply.startswith(b"-CLUSTERDOWN") and self.has_waited
+        ):
             self._refused(reply)
             return False
         self._refusals, self._refused_ms = 0, inf

@@ -46,8 +46,7 @@ KEY_RANGES: Final[KeyRanges] = {
     for name, row in ROWS.items()
 }
 _REJECTED: Final = re.compile(
-    rb"-(?:ERR wrong number of|NOPERM|NOAUTH|OOM|MOVED|CROSSSLOT|BUSY|CLUSTERDOWN|LOADING|TRYAGAIN|READONLY"
-    rb"|MISCONF) "
+    rb"-(?:ERR wrong number of|NOPERM|NOAUTH|OOM|MOVED|CROSSSLOT|BUSY|CLUSTERDOWN|TRYAGAIN|READONLY|MISCONF) "
 )
 _NESTED_ERROR: Final = re.compile(rb"\n-[^\d]")
 _CODE: Final = re.compile(rb"-(\w{1,32}) ")

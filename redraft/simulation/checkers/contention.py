@@ -32,9 +32,9 @@ class Contention:
             for name, vote in keyspace.transactions.votes.items():
                 if vote.phase not in LOCKING:
                     continue
-                if not slots.isdisjoint(vote.slots):
+                if not slots.isdisjoint(vote.slot_set):
                     kind = "locks_on_one_tag" if keys.isdisjoint(vote.keys or ()) else "shared_lock"
                     self.counts[kind] += (kind, group, name) not in self._counted
                     self._counted.add((kind, group, name))
                 keys.update(vote.keys or ())
-                slots.update(vote.slots)
+                slots.update(vote.slot_set)

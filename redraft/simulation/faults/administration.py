@@ -230,7 +230,7 @@ class Administration:
     def _on_reply(self, pending: _PendingCommand, attempt: int, reply: bytes) -> None:
         if pending.decided or pending.attempt != attempt:
             return
-        if reply.startswith((b"-CLUSTERDOWN", b"-LOADING", b"-TRYAGAIN", b"-MISCONF", b"-TIMEOUT", b"-OOM")):
+        if reply.startswith((b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-TIMEOUT", b"-OOM")):
             delay_us = self._rng.choice(RETRY_MS) * MS
             self._cluster.events.after(delay_us, partial(self._send_again, pending, attempt))
             return

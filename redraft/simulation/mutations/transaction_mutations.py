@@ -25,7 +25,7 @@ from redraft.server.node_commands import backup
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace import group_votes
-from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Locks, Phase, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
 from redraft.transactions import attempt, reads
@@ -146,7 +146,7 @@ def snapshot_without_changed_keys() -> Iterator[None]:
 
 @mutation("a transaction with FLUSHALL or DBSIZE locks all keys")
 def whole_keyspace_unlocked() -> Iterator[None]:
-    def locks_of(branches: Iterable[Branch]) -> tuple[list[int], list[bytes]]:
+    def locks_of(branches: Iterable[Branch]) -> Locks:
         slots, keys = group_votes.locks_of(branches)
         return slots, keys or []
 

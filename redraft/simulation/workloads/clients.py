@@ -28,7 +28,7 @@ from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Kind, Operation, Outcome
 from redraft.topology.cluster_map import Group
 
-REFUSALS = (b"-CLUSTERDOWN", b"-LOADING", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
+REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
 """The errors that guarantee that a command was not executed."""
 TRACED_BYTES = 200
 PADDING_BYTES = (0, 0, 0, 1000, 5000)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import islice
 from typing import Any
 
 from sortedcontainers import SortedList
@@ -51,14 +52,12 @@ class PythonTable:
     def slot_size(self, slot: int) -> int:
         return len(self._rows(slot, KEYS))
 
-    def _key_counts(self) -> PythonSlotNumbers:
-        return PythonSlotNumbers({slot: self.slot_size(slot) for slot in self._maps})
-
     def occupied_slots(self, first: int, end: int, count_max: int) -> list[int]:
-        return self._key_counts().occupied_slots(first, end, count_max)
+        return list(islice(filter(self.slot_size, range(first, end)), count_max))
 
     def locate_key(self, first: int, end: int, nth: int) -> tuple[int, int]:
-        return self._key_counts().locate_key(first, end, nth)
+        counts = PythonSlotNumbers({slot: self.slot_size(slot) for slot in self._maps})
+        return counts.locate_key(first, end, nth)
 
     def lookup(self, slot: int, number: int, name: bytes, default: bytes | None) -> bytes | None:
         rows, at = self._rows(slot, number), self.rank(slot, number, name)

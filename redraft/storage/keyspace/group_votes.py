@@ -8,14 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import IntEnum
 from functools import cached_property, lru_cache
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import astuple
 
 from redraft.accel.by_slot import SlotSet
 from redraft.base.apply_format import CLAIM_MS, Format, Local
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.long_reply import Reply
+from redraft.topology.slots import decode_ranges, encode_ranges, slots_in
 
 PART_BYTES: Final[Local] = 1024 * 1024
 """The approximate size of each snapshot block of transaction votes."""
@@ -33,6 +35,8 @@ class Phase(IntEnum):
     """The group holds the transaction's locks, but has not voted yet."""
 
 
+Locks = tuple[list[int] | SlotSet, list[bytes] | None]
+"""Locked slots and keys.  The keys are None if whole slots are locked."""
 LOCKING: Final = (Phase.PREPARED, Phase.LOCKED)
 """The phases in which a transaction holds locks."""
 
@@ -52,28 +56,52 @@ class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """The (key, index) pairs of WATCH.  No log entry after that index may have changed the key."""
     absent: tuple[bytes, ...] = ()
     """The keys that must not exist for the transaction to commit."""
+    ranges: bytes = b""
+    """More slots of a branch with `whole_slots`, as encoded ranges.  They need the gate `LOCKED_RANGES`."""
+
+    def without_ranges(self) -> Branch:
+        """Return the same branch with all its slots listed."""
+        slots = [*self.slots, *slot_set_of(self.ranges)]
+        return msgspec.structs.replace(self, slots=slots, ranges=b"") if self.ranges else self
 
 
-def locks_of(branches: Iterable[Branch]) -> tuple[list[int], list[bytes] | None]:
-    """Return the slots and keys that branches lock, possibly with duplicates.
+@lru_cache(maxsize=64)
+def slot_set_of(ranges: bytes) -> SlotSet:
+    """Decode ranges, which are the same in each request until slots migrate.  The result is shared."""
+    return SlotSet(slots_in(decode_ranges(ranges)))
 
-    The keys are None if whole slots are locked.
-    """
+
+def locks_of(branches: Iterable[Branch]) -> Locks:
+    """Return the slots and keys that branches lock, possibly with duplicates."""
     slots: list[int] = []
+    ranges: list[bytes] = []
     keys: list[bytes] = []
     whole_slots = False
     for branch in branches:
         slots += branch.slots
         keys += branch.keys
-        whole_slots |= branch.whole_slots
-    return slots, None if whole_slots else keys
+        if branch.whole_slots:
+            whole_slots = True
+            ranges += filter(None, [branch.ranges])
+    if not ranges:
+        return slots, None if whole_slots else keys
+    slot_set = SlotSet(slots)
+    for each in ranges:
+        slot_set.update(slot_set_of(each))
+    return slot_set, None
+
+
+def stored_slots(slots: list[int] | SlotSet) -> list[int] | bytes:
+    """Return the form in which a vote keeps the slots of `locks_of`."""
+    return slots if isinstance(slots, list) else encode_ranges(slots.ranges())
 
 
 class Vote(msgspec.Struct, array_like=True, dict=True):
     """A group's record of a cross-group transaction, with its phase, locks and commands."""
 
     phase: Phase
-    slots: list[int] = []
+    slots: list[int] | bytes = []
+    """The locked slots, or their encoded ranges if a branch had ranges.  Read them through `slot_set`."""
     keys: list[bytes] | None = []
     """The keys that stay locked until COMMIT or ABORT, or None for all keys of `slots`."""
     groups: list[int] = []
@@ -87,10 +115,15 @@ class Vote(msgspec.Struct, array_like=True, dict=True):
     terms: tuple[int, int, EntrySettings] | None = None
     """The semantics version, clock offset and settings that COMMIT uses.  Yes votes have them since 0.4."""
 
+    @property
+    def locks(self) -> Locks:
+        """The slots and keys as `locks_of` gave them."""
+        return self.slots if isinstance(self.slots, list) else self.slot_set, self.keys
+
     @cached_property
     def slot_set(self) -> SlotSet:
         """The `slots` as a bitmap, with which locking thousands of slots costs as little as locking one."""
-        return SlotSet(self.slots)
+        return slot_set_of(self.slots) if isinstance(self.slots, bytes) else SlotSet(self.slots)
 
 
 class Claim(msgspec.Struct, array_like=True):
@@ -193,12 +226,12 @@ class GroupVotes:
         """Return the yes votes that lock any of `keys`, or any key of `slots` if `keys` is None."""
         if not self.locks(slots, keys):
             return []
-        wanted_slots, wanted_keys = frozenset(slots), frozenset(keys or ())
+        wanted_slots, wanted_keys = SlotSet(slots), frozenset(keys or ())
         return [
             vote
             for vote in self.votes.values()
             if vote.phase is Phase.PREPARED
-            and not wanted_slots.isdisjoint(vote.slots)
+            and not wanted_slots.isdisjoint(vote.slot_set)
             and (keys is None or vote.keys is None or not wanted_keys.isdisjoint(vote.keys))
         ]
 
@@ -234,7 +267,7 @@ class GroupVotes:
     def _unlock(self, vote: Vote) -> None:
         self.releases += 1
         self.locked.difference_update(vote.slot_set)
-        for slot in self._shared.keys() & vote.slots if self._shared else ():
+        for slot in list(filter(vote.slot_set.__contains__, self._shared)):
             self.locked.update((slot,))
             if others := self._shared.pop(slot) - 1:
                 self._shared[slot] = others
@@ -294,8 +327,8 @@ class GroupVotes:
 
     def concern(self, slots: Iterable[int]) -> bool:
         """Return whether a stored vote involves any of `slots`, so that their group must not be removed."""
-        kept = {slot for vote in self.votes.values() for slot in vote.slots}
-        return not kept.isdisjoint(slots)
+        wanted = SlotSet(slots)
+        return not all(wanted.isdisjoint(vote.slot_set) for vote in self.votes.values())
 
     def end_origin(self, origin: int, incarnation: int) -> None:
         """Forget the refused transactions of a node's earlier incarnations, which can no longer prepare."""
@@ -316,8 +349,7 @@ class GroupVotes:
         votes: list[tuple[TransactionId, object]] = []
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
-            # Omit `terms` if it is None, so that the vote's bytes and digest match those of older releases.
-            votes.append((transaction_id, vote if vote.terms else msgspec.structs.astuple(vote)[:-1]))
+            votes.append((transaction_id, _stored_fields(vote)))
             size += len(msgspec.msgpack.encode(vote))
             if size > PART_BYTES:
                 yield msgspec.msgpack.encode((votes, [], self.commits))
@@ -330,6 +362,13 @@ class GroupVotes:
         for transaction_id, vote in votes:
             self.set(TransactionId(*transaction_id), vote)
         self.claims |= {TransactionId(*transaction_id): claim for transaction_id, claim in claims}
+
+
+def _stored_fields(vote: Vote) -> tuple[object, ...]:
+    """Return a vote without its unused new fields, so that its digest is the same in older releases."""
+    branches: list[Any] = [each if each.ranges else astuple(each)[:-1] for each in vote.branches]
+    fields = astuple(msgspec.structs.replace(vote, branches=branches))
+    return fields if vote.terms else fields[:-1]
 
 
 _Stored = tuple[list[tuple[tuple[int, int, int], Vote]], list[tuple[tuple[int, int, int], Claim]], int]

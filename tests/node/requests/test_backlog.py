@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from redraft.accel.native import NATIVE
+from redraft.commands.errors import LEADER_LOADING
 from redraft.node.requests.prefetcher import JOBS_MAX
 from redraft.node.requests.replica_prefetch import AHEAD_JOBS_MAX, SLICE_ENTRIES
 from redraft.replica.replica import Replica
@@ -117,16 +118,16 @@ def readiness(site: ServedCluster, number: int) -> tuple[bool, str, bool, bool]:
 
 @pytest.mark.slow
 def test_cluster_is_loading_until_its_leaders_have_applied_their_logs() -> None:
-    """Every node says so, and requests that were not executed fail with LOADING."""
+    """Every node says so, and so do the errors of requests that were not executed."""
     with ServedCluster(leader_wait_ms=300) as site:
         assert site.client().call("SET", "b", "1") == "OK"
         replicas = restart_without_applying(site, [1, 2, 3])
         leader = site.cluster.leader(1)
         for number in site.cluster.nodes:
-            assert readiness(site, number) == (False, "1", False, False)
+            assert readiness(site, number) == (False, str(int(number == leader)), False, False)
             for words in (["GET", "b"], ["DBSIZE"], ["FLUSHALL"]):
-                assert str(site.client(number).call(*words)).startswith("LOADING "), words
-        assert str(site.client(leader).call("SET", "b", "2")).startswith("LOADING ")
+                assert str(site.client(number).call(*words)) == LEADER_LOADING.decode(), words
+        assert str(site.client(leader).call("SET", "b", "2")) == LEADER_LOADING.decode()
         assert site.client(leader).call("SET", "a", "2") == "OK"
         for number, replica in enumerate(replicas, 1):
             replica.applier.keyspace.engine.write_stalled = False
@@ -135,6 +136,19 @@ def test_cluster_is_loading_until_its_leaders_have_applied_their_logs() -> None:
         for number in site.cluster.nodes:
             assert readiness(site, number) == (True, "0", True, True)
             assert site.client(number).call("GET", "b") == "1"
+
+
+@pytest.mark.slow
+def test_silent_node_no_longer_counts_as_loading(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stopped process keeps its links, and with them its last flags."""
+    with ServedCluster() as site:
+        assert site.client().call("SET", "b", "1") == "OK"
+        restart_without_applying(site, [1, 2, 3])
+        leader = site.cluster.leader(1)
+        heartbeat = site.cluster.nodes[leader % 3 + 1].heartbeat
+        assert heartbeat.loading_nodes() == {leader}
+        monkeypatch.setattr(type(heartbeat), "is_silent", lambda _heartbeat, peer: peer == leader)
+        assert not heartbeat.loading_nodes()
 
 
 def test_follower_that_applies_its_log_again_forwards_reads() -> None:

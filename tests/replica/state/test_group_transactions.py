@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from redraft.accel.scan import key_slot
@@ -136,14 +137,23 @@ def test_no_is_not_kept_for_a_process_that_has_ended(group: Group) -> None:
     assert list(group.ctx.keyspace.transactions.votes) == [TWO]
 
 
-def test_whole_slots_are_locked_by_commands_on_the_whole_keyspace(group: Group) -> None:
+@pytest.mark.parametrize("as_ranges", [True, False])
+def test_whole_slots_are_locked_by_commands_on_the_whole_keyspace(group: Group, as_ranges: bool) -> None:
     """Nobody can execute anything on them, and no other transaction may have locked a key."""
-    flush = Branch(list(range(SLOTS)), [], [for_slots([(0, SLOTS - 1)], [b"FLUSHALL"])], whole_slots=True)
+    ranges = [(0, SLOTS - 1)]
+    flush = Branch([], [], [for_slots(ranges, [b"FLUSHALL"])], whole_slots=True, ranges=encode_ranges(ranges))
+    flush = flush if as_ranges else flush.without_ranges()
     group.apply("SET", "b", "1")
     assert group.prepare(ONE, "SET a 1") == YES
     assert group.vote(TWO, ALL, flush) == REFUSED
     group.step(b"ABORT", ONE)
     assert group.vote(TWO, ALL, flush) == YES
+    stored = group.ctx.keyspace.transactions.encode()
+    (copy := GroupVotes()).load(stored)
+    assert len(copy.locked) == SLOTS
+    assert copy.encode() == stored
+    (fields,) = msgspec.msgpack.decode(stored)[0][-1][1][4]
+    assert len(stored) < 200 if as_ranges else len(fields) == 7  # Release 0.5 has seven fields.
     assert group.read("GET", "b") == REFUSED
     assert group.prepare(TransactionId(3, 1, 1), "SET a 1") == REFUSED
     group.step(b"COMMIT", TWO)

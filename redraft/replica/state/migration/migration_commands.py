@@ -301,10 +301,10 @@ def _over(ctx: Context, below: int, _args: list[bytes]) -> bytes:
 def _drop(ctx: Context, _number: int, args: list[bytes]) -> bytes:
     keyspace, slots = ctx.keyspace, _recovered_slots(ctx, args)
     for transaction_id, vote in list(keyspace.transactions.votes.items()):
-        if vote.phase is not Phase.COMMITTED and not slots.isdisjoint(vote.slots):
+        if vote.phase is not Phase.COMMITTED and not slots.isdisjoint(vote.slot_set):
             # Committing this transaction would write to a slot that another group owns.
             keyspace.transactions.remove(transaction_id)
-            keyspace.keys_unlocked(vote.slots)
+            keyspace.keys_unlocked(vote.slot_set)
     ownership = _ownership(keyspace)
     keyspace.drop_slots(sorted(slots))
     ownership.owned = sorted(set(ownership.owned) - slots)
