@@ -183,13 +183,16 @@ PyObject *as_slot_set(PyObject *slots) {
     return is_slot_set(slots) ? Py_NewRef(slots) : PyObject_CallFunctionObjArgs(set_type, slots, NULL);
 }
 
-int next_in_set(PyObject *set, int slot) {
+static inline int next_bit(PyObject *set, int slot, uint64_t inverted) {
     for (int bit = slot - LOWEST; bit < BITS; bit += 64 - bit % 64) {
-        uint64_t rest = ((slot_set *)set)->words[bit / 64] >> bit % 64;
+        uint64_t rest = (((slot_set *)set)->words[bit / 64] ^ inverted) >> bit % 64;
         if (rest) return bit + __builtin_ctzll(rest) + LOWEST;
     }
     return SLOTS;
 }
+
+int next_in_set(PyObject *set, int slot) { return next_bit(set, slot, 0); }
+int next_outside_set(PyObject *set, int slot) { return Py_MIN(next_bit(set, slot, UINT64_MAX), SLOTS); }
 
 static PyObject *isdisjoint(PyObject *self, PyObject *slots) {
     if (is_slot_set(slots)) {
@@ -248,12 +251,11 @@ static PyObject *complement(PyObject *self, PyObject *Py_UNUSED(args)) {
 }
 
 static PyObject *ranges(PyObject *self, PyObject *Py_UNUSED(args)) {
-    PyObject *found = allocated(PyList_New(0)), *gaps = complement(self, NULL);
+    PyObject *found = allocated(PyList_New(0));
     for (int first = next_in_set(self, 0), end; first < SLOTS; first = next_in_set(self, end)) {
-        end = next_in_set(gaps, first);
+        end = next_outside_set(self, first);
         append_object(found, allocated(Py_BuildValue("ii", first, end - 1)));
     }
-    Py_DECREF(gaps);
     return found;
 }
 

@@ -50,6 +50,8 @@ PyObject *locate_key(size_of_slot *size_of, const void *owner, PyObject *const *
 
 /* Return the first member of a SlotSet from `slot` on, or SLOTS if there is none. */
 int next_in_set(PyObject *set, int slot);
+/* Return the first slot from `slot` on that is not in a SlotSet, or SLOTS if there is none. */
+int next_outside_set(PyObject *set, int slot);
 /* Return a new reference to a SlotSet with the slots of any iterable, or NULL on an exception. */
 PyObject *as_slot_set(PyObject *slots);
 

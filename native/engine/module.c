@@ -514,7 +514,10 @@ METHOD(pause_expiry, 2) {
     bool paused = PyObject_IsTrue(args[1]);
     PyObject *slots = as_slot_set(args[0]);
     if (!slots) return NULL;
-    for (int slot = next_in_set(slots, 0); slot < SLOTS; slot = next_in_set(slots, slot + 1)) table_pause_expiry(t, slot, paused);
+    for (int first = next_in_set(slots, 0), end; first < SLOTS; first = next_in_set(slots, end)) {
+        end = next_outside_set(slots, first);
+        table_pause_expiry(t, first, end, paused);
+    }
     Py_DECREF(slots);
     Py_RETURN_NONE;
 }

@@ -62,10 +62,19 @@ static void update_deadline(table *t, int slot, const item *old, item *it) {
     update_first_deadline(t, slot, before);
 }
 
-void table_pause_expiry(table *t, int slot, bool paused) {
-    uint64_t before = first_deadline(t, slot);
-    if (paused != is_paused(t, slot)) open_page(t, slot)->paused[in_page(slot)] = paused;
-    update_first_deadline(t, slot, before);
+void table_pause_expiry(table *t, int first, int end, bool paused) {
+    for (int slot = first; slot < end;) {
+        int page_end = Py_MIN(end, slot - (int)in_page(slot) + PAGE_SLOTS);
+        if (paused || page_of(t, slot) != &NO_TREES) {
+            for (table_page *page = open_page(t, slot); slot < page_end; slot++) {
+                bool has_deadlines = page->deadlines[in_page(slot)];
+                uint64_t before = has_deadlines ? first_deadline(t, slot) : NEVER;
+                page->paused[in_page(slot)] = paused;
+                if (has_deadlines) update_first_deadline(t, slot, before);
+            }
+        }
+        slot = page_end;
+    }
 }
 
 const item *table_first_expiring(const table *t, int *slot) {

@@ -83,7 +83,8 @@ void table_share_slot(table *to, const table *from, int slot);
 /* Empty a table, moving its trees to `pile` to be freed later. */
 void table_discard(table *t, garbage *pile);
 
-void table_pause_expiry(table *t, int slot, bool paused);
+/* Pause or resume expiry in the slots [first, end). */
+void table_pause_expiry(table *t, int first, int end, bool paused);
 /* Return the key that expires first and set its slot; NULL if there is none. */
 const item *table_first_expiring(const table *t, int *slot);
 
