@@ -154,7 +154,7 @@ class Server:
             for _ in self._scan():
                 pass
 
-    def _scan(self, deleted: int = 0) -> Iterator[list[int]]:
+    def _scan(self, deleted: int = 0, *, is_counted: bool = True) -> Iterator[list[int]]:
         """Yield the numbers of the keys in each page of a SCAN, and check how many are missing."""
         seen, cursor = bytearray(self._data.keys), None
         with self.client() as client:
@@ -164,7 +164,8 @@ class Server:
                 for number in found:
                     seen[number] += 1
                 yield found
-        expect("The keys that SCAN returned once", seen.count(1), len(seen) - deleted)
+        if is_counted:
+            expect("The keys that SCAN returned once", seen.count(1), len(seen) - deleted)
 
     def compare(self) -> None:
         data = self._data
@@ -183,11 +184,12 @@ class Server:
             expect("The stream's digest", users, sum(hash(b"%d/home" % each) for each in data.members))
 
     def delete_half(self, *, is_counted: bool, is_resumed: bool = False) -> None:
-        """Delete the older half of the keys as SCAN finds them.  Only redraft counts the rest exactly."""
+        """Delete the older half of the keys as SCAN finds them.  Only redraft scans and counts exactly."""
         count = self._data.keys // 2
         with self.client() as client:
             deleted = self._data.all_keys - client.dbsize() if is_resumed else 0
-        older = ([number for number in page if number < count] for page in self._scan(deleted))
+        pages = self._scan(deleted, is_counted=is_counted)
+        older = ([number for number in page if number < count] for page in pages)
         with self.step("delete half", count - deleted), self.client() as client:
             send_all(self._port, map(self._data.deletions, older))
             if is_counted:
