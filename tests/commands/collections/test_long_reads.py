@@ -224,6 +224,7 @@ def test_dump_of_a_long_hash_keeps_the_expiry_times_of_its_fields(group: Group) 
         ("ZRANGE zset 0 -1", "ZREMRANGEBYSCORE zset 10 25"),
         ("ZINTERCARD 2 zset zset", "ZREMRANGEBYRANK zset 10 25"),
         ("LRANGE list 0 -1", "LTRIM list 0 10"),
+        ("XRANGE stream - +", "XTRIM stream MAXLEN 3"),
     ],
 )
 def test_read_starts_again_after_a_removal_in_slices(
@@ -234,6 +235,8 @@ def test_read_starts_again_after_a_removal_in_slices(
     members = [b"%d" % number for number in range(30)]
     group.write(b"RPUSH", b"list", *members)
     group.write(b"ZADD", b"zset", *(part for each in members for part in (each, each)))
+    for each in members:
+        group.write(b"XADD", b"stream", b"*", each, each)
     reply = group.read(tuple(read.encode().split()), long=True)
     assert type(reply) is LongRead
     group.write(*write.encode().split())
