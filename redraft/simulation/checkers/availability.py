@@ -4,7 +4,8 @@
 - A leader that is killed, stopped, hung, partitioned or busy for longer than its keepalives last is replaced
   within REPLACED_MS, counted while a quorum of other nodes isn't busy.
 - A partitioned leader steps down, even if it is repeatedly busy.
-- All replicas execute a long entry concurrently rather than in sequence, if flow control allows.
+- All replicas execute a long entry concurrently rather than in sequence, if flow control allows and
+  the leader has not just seen the same command (`redraft.replica.slow_entries`).
 - No leader transfers its group to a busy node.
 
 The checker inspects the nodes every WATCH_MS and at each election.
@@ -20,9 +21,11 @@ from redraft.raft.core import Role
 from redraft.raft.messages import Pong, RequestVote
 from redraft.raft.progress import ProgressState
 from redraft.replica.replica import Replica
+from redraft.replica.slow_entries import SUSPECTED_EVERY_MS
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.timed_applier import LONG_WRITE
 from redraft.simulation.world.violations import Checker
 
 WATCH_MS = 20
@@ -44,6 +47,8 @@ class _LongEntry(NamedTuple):
     first: int
     behind: frozenset[int]
     """The followers to which the leader couldn't yet send the entry because of flow control."""
+    is_repeated: bool
+    """Whether the leader has just applied the same command, and so expects this one to be fast."""
 
 
 @dataclass
@@ -75,6 +80,10 @@ class Availability:
         self._objections: dict[tuple[int, int, int], str] = {}
         """Maps (group, term, candidate) to why the campaign was unjustified, or "" if it was justified."""
         self._entries: dict[tuple[int, int], _LongEntry] = {}
+        self._applied: dict[int, int] = {}
+        """Maps each group to the last entry that a leader has applied."""
+        self._long_write_us: dict[tuple[int, int], int] = {}
+        """Maps (node, group) to the last turn in which the node, as leader, has applied a `LONG_WRITE`."""
         cluster.on_tick.append(self._ticked)
         cluster.on_turn.append(self._turned)
         cluster.on_message.append(self._sent)
@@ -294,6 +303,7 @@ class Availability:
                 del self._leaders[group]
                 self._check_resignation(process, group)
         for group, replica in process.node.leaders.led.items():
+            self._note_long_writes(process, group, replica)
             target = replica.raft.transferring_to
             if not target:
                 continue
@@ -308,10 +318,22 @@ class Availability:
                 f"node {process.number} hands group {group} to node {target}, which is busy",
             )
 
+    def _note_long_writes(self, process: Process, group: int, replica: Replica) -> None:
+        """Look at the entries of a leader's turn, including those whose commands were not executed."""
+        log, applied = replica.raft.log, replica.applier.applied_index
+        first = max(self._applied.get(group, 0) + 1, log.first_index)
+        self._applied[group] = applied
+        if first <= applied and any(
+            LONG_WRITE in each.data for each in log.slice(first, applied + 1, 1 << 60)
+        ):
+            self._long_write_us[process.number, group] = self._cluster.events.now_us
+
     def _begins(self, process: Process, group: int, index: int) -> None:
         """Check that an idle replica starts a long entry at about the same time as the first replica."""
         now_us = process.main_thread.now_us
-        begun = _LongEntry(now_us, process.number, _held_back(process.node.replicas.get(group), index))
+        quiet_us = self._cluster.events.now_us - self._long_write_us.get((process.number, group), NEVER_US)
+        behind = _held_back(process.node.replicas.get(group), index)
+        begun = _LongEntry(now_us, process.number, behind, is_repeated=quiet_us < SUSPECTED_EVERY_MS * MS)
         first = self._entries.setdefault((group, index), begun)
         late_us = now_us - first.began_us
         node = self._nodes.get(process.number)
@@ -325,7 +347,7 @@ class Availability:
             and first.began_us - self._since_us(process.number, first.first) > START_SKEW_MS_MAX * MS
         )
         Checker.AVAILABILITY.require(
-            not was_free or late_us <= START_SKEW_MS_MAX * MS,
+            not was_free or first.is_repeated or late_us <= START_SKEW_MS_MAX * MS,
             f"node {process.number} executes entry {index} of group {group} {late_us // MS} ms after node"
             f" {first.first}, and was free",
         )

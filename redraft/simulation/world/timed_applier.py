@@ -15,6 +15,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.request_batch import RequestBatch
 from redraft.storage.keyspace.keyspace import Keyspace
 
+LONG_WRITE = b"SUNIONSTORE"
 _DURATION = re.compile(rb"\bwork(\d+)")
 
 
@@ -22,7 +23,7 @@ def long_command(duration_ms: int, neighbour: bytes, *, write: bool) -> list[byt
     """Return a command that takes about `duration_ms`, on a key in the same slot as `neighbour`."""
     tag = neighbour.partition(b"{")[2].partition(b"}")[0] or neighbour
     key = b"work%d{%s}" % (duration_ms, tag)
-    return [b"SUNIONSTORE", key, key] if write else [b"SMEMBERS", key]
+    return [LONG_WRITE, key, key] if write else [b"SMEMBERS", key]
 
 
 class TimedApplier(Applier):
