@@ -91,7 +91,9 @@ def test_expiring_fields_move_in_live_and_out_again(
         write(node, rng)
         expire_fields(node)
         replicas.assert_same(back, node)
-        assert back.call("HLEN", "hash:0") == len(node.call("HKEYS", "hash:0"))
+        live = len(node.call("HKEYS", "hash:0"))
+        # A replica counts expired fields until the cluster has removed them in the background.
+        wait_until(lambda: back.call("HLEN", "hash:0") == live, timeout_s=20, what="the removal")
         replicas.stop_following(back, cluster.nodes[0])
         send(source, "FLUSHALL")
         for database in (0, 1):
