@@ -51,6 +51,7 @@ SUBCOMMANDS = {
     "standby": ("data.standby:standby", "Keep a standby cluster up to date, and promote it."),
     "status": ("admin.status:status", "Show the machines, nodes and groups of a cluster."),
     "top": ("admin.top:top", "Watch a cluster live."),
+    "upgrade": ("admin.upgrade:upgrade", "Hold or finish the switch to a new release."),
     "verify": ("data.verify:verify", "Check that a running cluster loses no writes while you break things."),
     "version": ("version:version", "Show the versions of redraft and its environment."),
 }

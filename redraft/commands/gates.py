@@ -218,6 +218,8 @@ GATHERED_FOUNDING: Final[Peers] = RELEASE_0_4
 """A cluster can be founded with nearly all slots in one group."""
 SEARCH_INDEXES: Final[Peers] = RELEASE_0_4
 """The topology group stores search indexes, which FLUSHALL and FLUSHDB drop."""
+UPGRADE_ORDERS: Final[Peers] = RELEASE_0_4
+"""The topology group can store an order to hold or finish an upgrade, although only 0.6 acts on it."""
 STANDBY_CLUSTERS: Final[Peers] = RELEASE_0_4
 """A cluster can be the standby of another."""
 BACKUP_VERIFICATIONS: Final[Peers] = RELEASE_0_4

@@ -74,6 +74,7 @@ class NodeApi:
         self.backups = node.snapshots.backups
         self.controller = node.controller
         self.crash_loops = node.crash_loops
+        self.semantics_upgrade = node.semantics_upgrade
         self.replicas = node.replicas
         self.awake_replicas = node.context.awake.replicas
         """The replicas that periodic work visits, which include all with an unfinished transaction."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from redraft import __version__
 from redraft.base.databases import name_of
 from redraft.node.parts import NodeParts
 from redraft.raft.core import Role
@@ -49,7 +50,9 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         "node": context.node_id,
         "hex_id": cluster.member(context.node_id).hex_id,
         "cluster_id": cluster.cluster_id,
+        "version": __version__,
         "semantics": context.semantics,
+        "upgrade": node.semantics_upgrade.describe(),
         "replication": context.role.info(node.heartbeat.wall_ms()),
         "epoch": cluster.epoch,
         "incarnation": context.incarnation,
@@ -135,6 +138,14 @@ def _members_status(node: NodeParts) -> dict[str, Any]:
     return status
 
 
+def release_of(node: NodeParts, node_id: int) -> str:
+    """Return the version of redraft that a member runs, or "" if there is no link to it."""
+    if node_id == node.context.node_id:
+        return __version__
+    link = node.links.by_peer.get(node_id)
+    return link.release if link is not None else ""
+
+
 def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, leads: int) -> dict[str, Any]:
     node_id = member.node_id
     own = node_id == node.context.node_id
@@ -145,6 +156,7 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
         "id": node_id,
         "hex_id": member.hex_id,
         "address": member.address,
+        "release": release_of(node, node_id),
         "locality": record.locality if record is not None else "",
         "primary_port": member.primary_port,
         "replica_port": member.replica_port,

@@ -28,6 +28,7 @@ class NodeRow(msgspec.Struct):
     draining: bool = False
     tls_port: int = 0
     locality: str = ""
+    release: str = ""
     sick: bool = False
     loading: bool = False
     disk_full: bool = False
@@ -148,6 +149,8 @@ class Report(msgspec.Struct):
     """A number greater than the ID of every migration that the node knows of."""
     operations: list[Operation] = []
     semantics: int = 0
+    upgrade: str = ""
+    """While the cluster has not switched to the node's release, what operators should know and can do."""
     set_aside: list[SetAsideRow] = []
     refusals: list[RefusalRow] = []
     home_group: int = 0

@@ -37,6 +37,13 @@ def drawn(report: Report) -> str:
     return screen.getvalue()
 
 
+def test_advice_on_the_layout_is_left_out_in_an_outage() -> None:
+    report = Report(nodes=[NodeRow(2, alive=True)], groups=[group("leader", 1)], why_together="Spread them.")
+    assert "Spread them." in drawn(report)
+    report.groups[0].leader = 0
+    assert "Spread them." not in drawn(report)
+
+
 def test_merged_reports_have_the_leaders_view() -> None:
     """Of the leader with the highest term, whichever node was asked first."""
     first = Report(node=1, groups=[group("follower", 4)])

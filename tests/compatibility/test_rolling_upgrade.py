@@ -174,6 +174,30 @@ def test_scripts_count_once_through_an_upgrade(
         cluster.check_digests()
 
 
+def test_upgrade_is_held_rolled_back_and_finished(code_of: Callable[[str], Path], tmp_path: Path) -> None:
+    """The commands work at a node of either release, and the hold outlasts the rollback."""
+    release.build(code_of("0.5"))
+    with MixedCluster(tmp_path, code_of("0.5")) as cluster:
+        first, _, last = cluster.nodes
+
+        def said(*words: str) -> str:
+            done = cluster.admin(last, *words)
+            return done.stdout + done.stderr
+
+        assert "Upgrade one node first" in said("upgrade", "hold")
+        cluster.switch(first, today=True)
+        assert "waits for nodes 2 and 3" in said("status")
+        assert "can't finish yet" in said("upgrade", "finish")
+        assert "on hold" in said("upgrade", "hold")
+        for today, nodes in ((True, cluster.nodes[1:]), (False, cluster.nodes), (True, cluster.nodes)):
+            for node in nodes:
+                node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "0"
+                cluster.switch(node, today=today)
+        assert "on hold" in said("status")
+        assert "has switched" in said("upgrade", "finish")
+        split_after_the_switch(cluster, "hash", 1, 4)
+
+
 def test_scan_misses_nothing_through_an_upgrade(code_of: Callable[[str], Path], tmp_path: Path) -> None:
     """One cursor passes between nodes of both releases, and is small enough for a double after the switch."""
     release.build(code_of("0.5"))

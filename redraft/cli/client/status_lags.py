@@ -19,7 +19,10 @@ SETTLE_S: Final = 0.5
 
 
 async def with_lags(report: Report, address: Address, timeout_s: float) -> Report:
-    """Merge a node's status report with the other nodes' reports, and fill in each follower's lag."""
+    """Merge a node's status report with the other nodes' reports, and fill in each follower's lag.
+
+    During an upgrade, the node's overview also supplies the time that is left to roll back.
+    """
     earlier = report = await merge_with_others(report)
     if any(any(lags_of(group, group).values()) for group in report.groups):
         await trio.sleep(SETTLE_S)
@@ -28,10 +31,12 @@ async def with_lags(report: Report, address: Address, timeout_s: float) -> Repor
     for group in report.groups:
         if group.role == "leader":
             group.lags = lags_of(group, before.get(group.id, group))
-    if any(group.leader and group.lags is None for group in report.groups):
+    if report.upgrade or any(group.leader and group.lags is None for group in report.groups):
         with suppress(NoAnswerError, msgspec.MsgspecError):
             reply = await fetch(address, timeout_s, "REDRAFT", "OVERVIEW")
-            _add_relayed_lags(report, msgspec.json.decode(reply, type=Overview))
+            overview = msgspec.json.decode(reply, type=Overview)
+            _add_relayed_lags(report, overview)
+            report.upgrade = overview.upgrade or report.upgrade
     return report
 
 

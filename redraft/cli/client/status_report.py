@@ -92,7 +92,9 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
 
     Each group is taken from its leader's report, and each migration from that of the source group's leader.
     The transfers, the long-running operations, the refusals and the reads of all nodes are included.
+    Upgraded nodes supply what a first node of an older release doesn't report.
     """
+    releases = {report.node: report.version for report in others}
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}
     for report in others:
@@ -106,6 +108,11 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
         groups[group.id] = msgspec.structs.replace(groups[group.id], snapshot_sending=sending)
     return msgspec.structs.replace(
         first,
+        nodes=[
+            msgspec.structs.replace(row, release=row.release or releases.get(row.id, ""))
+            for row in first.nodes
+        ],
+        upgrade=first.upgrade if first.version else max((each.upgrade for each in others), default=""),
         groups=[groups[number] for number in sorted(groups)],
         migrations=list(migrations.values()),
         operations=[each for report in (first, *others) for each in report.operations],

@@ -62,6 +62,8 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         head.append(f"\nSome groups can't serve until their logs are applied on {nodes_text}.", "bold red")
     if report.broken_links:
         head.append(f"\n{describe_broken_links(report.broken_links)}", "bold red")
+    if report.upgrade:
+        head.append(f"\n{report.upgrade}", "yellow")
     refusing = defaultdict(list)
     for each in report.refusals:
         refusing[each.text].append(each.node)
@@ -73,7 +75,7 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(groups_table(report))
     else:
         _print_many_groups(report, console)
-    if report.why_together:
+    if report.why_together and alive == len(report.nodes) and led == len(report.groups):
         console.print(Text(), Text(report.why_together), sep="\n")
     if report.set_aside:
         console.print(Text(), set_aside_table(report), sep="\n")
@@ -183,16 +185,18 @@ def _short(numbers: list[int], what: str) -> str:
 def nodes_table(report: Report, rows: list[NodeRow] | None = None) -> Table:
     """Return a table of the given nodes, by default all.
 
-    The "other ports" column lists the primary, replica and peer ports.
+    The "other ports" column lists the primary, replica and peer ports.  Releases appear during an upgrade.
     """
     has_localities = any(row.locality for row in report.nodes)
     has_machines = any(row.machine for row in report.nodes)
+    has_releases = bool(report.upgrade) or len({row.release for row in report.nodes} - {""}) > 1
     where = ("machine", "process") if has_machines else ("address",)
     table = _table(
         "node",
         *where,
         *["locality"] * has_localities,
         "state",
+        *["release"] * has_releases,
         "leads groups",
         "other ports",
         "round trip",
@@ -209,6 +213,7 @@ def nodes_table(report: Report, rows: list[NodeRow] | None = None) -> Table:
             *([str(row.process)] if has_machines else []),
             *([Text(row.locality or "-")] if has_localities else []),
             _state(row),
+            *([Text(row.release or "-")] if has_releases else []),
             _short(leads[row.id], "groups"),
             f"{row.primary_port} {row.replica_port} {row.peer_port}"
             + (f", TLS {row.tls_port}" if row.tls_port else ""),

@@ -190,6 +190,8 @@ _REDRAFT = (
             audit=WITH_ARGUMENTS),
     _manage("redraft|drop-group", 3, _ADMIN, summary="Drops a group that has no slots",
             usage="group-id", no_multi=True, audit=WITH_ARGUMENTS),
+    _manage("redraft|upgrade", 3, _ADMIN, usage="HOLD|FINISH", no_multi=True, audit=WITH_ARGUMENTS,
+            summary="Postpones the switch to a new release's behavior, or makes it now"),
     _manage("redraft|defrag", -2, _ADMIN, usage="[STATUS]",
             summary="Starts shrinking this node's LMDB files and returns the progress as JSON",
             audit=Audit(applies=lambda words: len(words) == 2)),

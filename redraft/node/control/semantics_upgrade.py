@@ -5,15 +5,24 @@ That group's leader therefore makes the switch by proposing a single entry.  Nod
 before then, so the switch waits for `upgrade_delay_ms`.  A new cluster has no earlier release to return to,
 and switches at once.
 
-A standby's follower of an older release can't execute newer entries, so each sign of one restarts the delay.
+A `standby follow` of an older release can't execute newer entries, so each sign of one restarts the delay.
+
+An operator's order replaces the delay: HOLD makes it endless, and FINISH makes it zero.  The order is stored
+in the topology group, so it outlasts restarts and rollbacks.  It names the version that it is about, and has
+no effect on later upgrades.  The leader switches only when it has applied its whole log, so it never
+overlooks a HOLD that precedes the switch.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from math import inf
 from typing import Final
 
+from redraft import __version__
+from redraft.base.plurals import listed
+from redraft.base.units import format_duration
 from redraft.commands import semantics
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.peers.heartbeat import Heartbeat
@@ -21,12 +30,30 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.replica.replica import Replica
-from redraft.replica.stored_scripts import OLD_FOLLOWER, record_of, versioned
+from redraft.replica.stored_scripts import OLD_FOLLOWER, UPGRADE_ORDER, record_of, versioned
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 
 LEARNING_MS: Final = 3000.0
 """The longest time that a new node makes clients wait while it learns the cluster's semantics version."""
+HOLD: Final = b"HOLD"
+FINISH: Final = b"FINISH"
+
+_COMMANDS: Final = "`redraft upgrade hold` keeps the way back open; `redraft upgrade finish` switches now."
+_HELD: Final = (
+    "The upgrade to {release} is on hold, so you can roll back. Once all nodes run it, "
+    "`redraft upgrade finish` switches for good."
+)
+_WAITING: Final = (
+    "The upgrade to {release} waits for {nodes} to run it, and you can roll back. "
+    "`redraft upgrade hold` keeps the cluster from switching for good afterward."
+)
+_COUNTING: Final = (
+    "You can roll back the upgrade for {left}; then the cluster switches for good. " + _COMMANDS
+)
+_DUE: Final = (
+    "All nodes run {release}, and the cluster switches for good after upgrade_delay_ms. " + _COMMANDS
+)
 
 log = logging.getLogger("redraft.node")
 
@@ -56,6 +83,7 @@ class SemanticsUpgrade:
         self._known_since_ms: float | None = None
         self._follower_notes = 0
         self._has_named_follower = False
+        self._logged_stage = ""
         self.newest = semantics.NEWEST
         """The newest semantics version that this node supports.  The simulator lowers it for old nodes."""
 
@@ -76,8 +104,12 @@ class SemanticsUpgrade:
     def switch_if_known(self) -> None:
         """Propose a newer semantics version once all members have supported it for `upgrade_delay_ms`.
 
-        Does nothing unless this node leads the topology group.
+        Every node logs the stages of an upgrade, but only the topology group's leader switches.
         """
+        if (stage := self._stage()) != self._logged_stage:
+            self._logged_stage = stage
+            if stage:
+                log.info("%s", self.describe())
         replica, now_ms = self._replicas.get(TOPOLOGY_GROUP), self._context.now_ms()
         version = self._known_by_all() if replica is not None and replica.can_propose else 0
         if replica is None or version <= replica.applier.semantics:
@@ -94,18 +126,65 @@ class SemanticsUpgrade:
                 )
             self._known_since_ms, self._has_named_follower = now_ms, True
         self._follower_notes = notes
-        delay_ms = (
-            0 if self._is_new_cluster or self._lacks_first_users else self._context.config.upgrade_delay_ms
-        )
-        if now_ms - self._known_since_ms < delay_ms or replica.inflight_entries or self._topology.is_behind:
+        if (
+            self._left_ms()
+            or replica.applier.applied_index < replica.raft.last_index
+            or self._topology.is_behind
+        ):
             return
         log.info("the cluster switches to semantics version %d", version)
         replica.propose_expiry(self._heartbeat.group_clock_ms(replica), version)
         self._work.stepped(replica)
 
+    def describe(self) -> str:
+        """Tell operators how far an upgrade is and what they can do, or return "" if there is none.
+
+        Only the topology group's leader knows the time that is left.
+        """
+        stage = self._stage()
+        return stage.format(
+            release=__version__,
+            nodes=listed("node", self.awaited_nodes()) if stage == _WAITING else "",
+            left=format_duration(self._left_ms() / 1000) if stage == _COUNTING else "",
+        )
+
+    def awaited_nodes(self) -> list[int]:
+        """Return the members that are unreachable or run an older release."""
+        return [peer for peer in self._peers() if self._links.semantics(peer) < self.newest]
+
+    def order_for(self, action: bytes) -> bytes:
+        """Return the stored form of an order about the upgrade to this release."""
+        return b"%b %d" % (action, self.newest)
+
+    def _is_ordered(self, action: bytes) -> bool:
+        replica = self._replicas.get(TOPOLOGY_GROUP)
+        record = record_of(replica.applier.keyspace, UPGRADE_ORDER) if replica is not None else None
+        return versioned(record)[1] == self.order_for(action)
+
+    def _stage(self) -> str:
+        """Return the template of the sentence that describes the upgrade, or "" if there is none."""
+        if self._context.semantics >= self.newest or self._is_new_cluster or self.is_learning:
+            return ""
+        if self._is_ordered(HOLD):
+            return _HELD
+        if self._known_since_ms is not None:
+            return _COUNTING
+        return _WAITING if self.awaited_nodes() else _DUE
+
+    def _left_ms(self) -> float:
+        assert self._known_since_ms is not None
+        if self._is_ordered(HOLD):
+            return inf
+        if self._is_new_cluster or self._lacks_first_users or self._is_ordered(FINISH):
+            return 0
+        return max(0, self._known_since_ms + self._context.config.upgrade_delay_ms - self._context.now_ms())
+
+    def _peers(self) -> list[int]:
+        return [
+            node.node_id for node in self._topology.current.nodes if node.node_id != self._context.node_id
+        ]
+
     def _known_by_all(self) -> int:
         """Return the newest semantics version that all members support, or 0 if any is unreachable."""
-        own = self._context.node_id
-        peers = [node.node_id for node in self._topology.current.nodes if node.node_id != own]
-        known = min([self.newest, *map(self._links.semantics, peers)])
+        known = min([self.newest, *map(self._links.semantics, self._peers())])
         return max((version for version in semantics.RELEASED if version <= known), default=0)

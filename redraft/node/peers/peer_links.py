@@ -20,6 +20,11 @@ class PeerLink(Protocol):
     link_id: int
 
     @property
+    def release(self) -> str:
+        """The version of redraft that the peer runs."""
+        ...
+
+    @property
     def semantics(self) -> int:
         """The newest semantics version that the peer knows (`redraft.commands.semantics`)."""
         ...

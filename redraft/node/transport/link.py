@@ -53,7 +53,8 @@ _link_ids = itertools.count(1)
 class Link:
     """One end of a connection to a peer, driven by a reactor.
 
-    `node_id`, `incarnation`, `semantics` and `timing` are the peer's.  `link_id` is unique in this process.
+    `node_id`, `incarnation`, `release`, `semantics` and `timing` are the peer's.  `link_id` is unique in this
+    process.
     """
 
     __slots__ = (
@@ -76,6 +77,7 @@ class Link:
         "incarnation",
         "link_id",
         "node_id",
+        "release",
         "semantics",
         "timing",
         "tls",
@@ -94,6 +96,7 @@ class Link:
         queue_bytes_max: int,
         on_backlog: Callable[[Link], None] = lambda _link: None,
         timing: Timing = UNKNOWN_TIMING,
+        release: str = "",
     ) -> None:
         """Take ownership of `connection`.  `on_message` receives the peer's node ID, a group and a message.
 
@@ -101,6 +104,7 @@ class Link:
         """
         self._on_backlog = on_backlog
         self.node_id = node_id
+        self.release = release
         self.semantics = semantics
         self.timing = timing
         self.incarnation = incarnation

@@ -502,6 +502,7 @@ class Peers:
                 connection,
                 node_id=member.node_id,
                 incarnation=peer.incarnation,
+                release=peer.software,
                 semantics=peer.semantics,
                 timing=peer.timing,
                 reactor=self._reactor,

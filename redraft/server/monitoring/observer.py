@@ -118,6 +118,7 @@ class Observer:
             reads_per_s=activity.rates(lambda each: each.counts.reads),
             migrations=msgspec.convert(node.operations.migrations(), list[MigrationView]),
             operations=node.operations.current(),
+            upgrade=node.semantics_upgrade.describe(),
             controller=self._controller(),
             decisions=[
                 DecisionView(

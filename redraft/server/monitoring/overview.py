@@ -19,6 +19,7 @@ from redraft.base.address import TlsPorts
 from redraft.base.plurals import counted
 from redraft.base.units import format_duration
 from redraft.node.node import Node
+from redraft.node.status import release_of
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
 from redraft.server.monitoring.activity import load_of, total_load
 from redraft.server.monitoring.vitals import (
@@ -103,6 +104,7 @@ def overview_of(
         operations=[each for peer in sorted(current) for each in current[peer].operations],
         why_together=node.controller.why_together(),
         is_standby=node.context.role.is_standby,
+        upgrade=_upgrade(node, current),
     )
 
 
@@ -114,6 +116,12 @@ def reachable_leader(node: Node, group: int) -> int:
     if route is None and node.leaders.leads(group):
         return node.context.node_id
     return route.leader if route else 0
+
+
+def _upgrade(node: Node, current: Mapping[int, Vitals]) -> str:
+    """Describe an upgrade, if possible in the words of the topology group's leader, which keeps the time."""
+    own, leader = node.semantics_upgrade.describe(), current.get(reachable_leader(node, TOPOLOGY_GROUP))
+    return leader.upgrade if own and leader is not None and leader.upgrade else own
 
 
 def _problems(node: Node, leaderless: int, down: set[int], current: Mapping[int, Vitals]) -> Iterator[str]:
@@ -157,6 +165,7 @@ def _nodes(
             address=record.address,
             tls_port=tls_ports[peer].port if peer in tls_ports else 0,
             locality=record.locality,
+            release=release_of(node, peer),
             state="down" if peer in down else _state(node, record),
             leads=leads[peer],
             replicas=replicas[peer],

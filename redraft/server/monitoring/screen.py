@@ -88,11 +88,12 @@ class Screen(Struct):
 def screen_of(view: Overview) -> Screen:
     under_way = [each for each in (_migrations(view), _operations(view)) if each.rows]
     role = "This cluster is a standby, and refuses writes." if view.is_standby else ""
+    advice = "" if view.problems else view.why_together
     return Screen(
         Cell(view.health, _TONES.get(view.health, "warn")),
         f"cluster {view.cluster_id[:12]}, seen from node {view.node}",
         view.problems,
-        [each for each in (role, view.why_together) if each],
+        [each for each in (view.upgrade, role, advice) if each],
         _totals(view),
         _charts(view),
         [
@@ -108,7 +109,8 @@ def screen_of(view: Overview) -> Screen:
 
 
 def _totals(view: Overview) -> dict[str, Cell]:
-    up, led = sum(each.state != "down" for each in view.nodes), view.group_count - view.leaderless_count
+    up = sum(each.state not in {"down", "sick"} for each in view.nodes)
+    led = view.group_count - view.leaderless_count
     figures = [each.figures for each in view.nodes if each.figures]
     errors = sum(each.errors_per_s for each in figures)
     return {
@@ -236,6 +238,7 @@ def _nodes(view: Overview) -> Section:
         Column("address", "word", 1),
         Column("machine", "word", 1),
         Column("process", detail=6),
+        Column("release", "word", 1),
         Column("locality", "word", 6),
         Column("leads", detail=2),
         Column("cpu"),
@@ -258,7 +261,11 @@ def _nodes(view: Overview) -> Section:
     dead = {nodes[0].machine for nodes in _by_machine(view) if all(each.state == "down" for each in nodes)}
     shown, note = _most_telling(view.nodes, lambda each: (1, 0) if each.machine in dead else _rank([each]))
     notes = [note, f"no data from {who}: busy or running an older release" if mute else ""]
-    return _section("Nodes", "; ".join(filter(None, notes)), columns, map(_node_row, shown))
+    has_releases = view.upgrade or len({each.release for each in view.nodes} - {""}) > 1
+    rows = (
+        _node_row(each) | ({"release": each.release or UNKNOWN} if has_releases else {}) for each in shown
+    )
+    return _section("Nodes", "; ".join(filter(None, notes)), columns, rows)
 
 
 def _node_row(node: NodeView) -> dict[str, Cell | str]:

@@ -117,6 +117,7 @@ class Vitals(Struct):
     controller: ControllerView | None
     decisions: list[DecisionView]
     operations: list[Operation] = []
+    upgrade: str = ""
 
 
 class NodeView(Struct):
@@ -134,6 +135,7 @@ class NodeView(Struct):
     machine: str | UnsetType = UNSET
     """The address of the node's machine.  This and `process` are set only if a machine has several nodes."""
     process: int | UnsetType = UNSET
+    release: str = ""
 
 
 class GroupView(Struct):
@@ -182,3 +184,4 @@ class Overview(Struct):
     operations: list[Operation] = []
     why_together: str = ""
     is_standby: bool = False
+    upgrade: str = ""

@@ -31,6 +31,7 @@ from redraft.server.node_commands import (
     scripting,
     search,
     standby,
+    upgrade,
 )
 from redraft.server.node_commands.info import cluster_probes, memory, sections
 from redraft.server.node_commands.info.server_version import module_list
@@ -51,7 +52,7 @@ SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     | keyspace.SUBCOMMANDS
     | admin.SUBCOMMANDS
     | backup.SUBCOMMANDS
-    | {b"standby": standby.standby},
+    | {b"standby": standby.standby, b"upgrade": upgrade.upgrade},
     b"script": scripting.SCRIPT,
     b"slowlog": diagnostics.COMMAND_LOG,
 }

@@ -158,10 +158,15 @@ def _histories_before_switch(node: NodeApi, groups: list[int]) -> dict[int, Hist
     if node.semantics >= TIMELINES:
         return None
     histories = {group: History(index) for group, index in _read_indexes(node, groups).items()}
+    apply_topology_log(node)
+    return histories if node.semantics < TIMELINES else None
+
+
+def apply_topology_log(node: NodeApi) -> None:
+    """Wait until this node has applied all acknowledged entries of the topology group."""
     index = _read_indexes(node, [TOPOLOGY_GROUP])[TOPOLOGY_GROUP]
     if not wait_until(lambda: node.applied_index(TOPOLOGY_GROUP) >= index, node.config.request_timeout_ms):
         raise CommandError("TRYAGAIN This node has not caught up with the topology")
-    return histories if node.semantics < TIMELINES else None
 
 
 def _note_old_follower(node: NodeApi, delay_ms: int) -> None:

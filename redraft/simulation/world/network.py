@@ -124,6 +124,7 @@ class Link:
         "there",
     )
     queued_bytes = 0
+    release = "simulated"
 
     @property
     def semantics(self) -> int:

@@ -15,6 +15,7 @@ from redraft.base.limits import UNSYNCED_BYTES_MAX
 from redraft.cli.client.status_view import print_report
 from redraft.server.monitoring.checks import Checks
 from redraft.server.monitoring.overview import overview_of
+from redraft.server.monitoring.screen import screen_of
 from redraft.tools.status import Report
 from redraft.topology.state import ChangeSettings
 from tests.rules import checks, cluster_rules
@@ -64,6 +65,7 @@ def test_one_verdict_moves_leaders_and_clients_and_is_shown(site):
     assert str(replica_client.call("GET", "b")).startswith("MOVED")
     assert site.client(1).call("INCR", "b") == 2
     assert "2/3 up" in status(site)
+    assert screen_of(overview_of(site.cluster.nodes[2], {}, {})).totals["nodes up"].text == "2/3"
     assert "sick" in status(site)
     assert "sick: its disk doesn't finish a write" in verdict(site, 1, Check.NODE)
 

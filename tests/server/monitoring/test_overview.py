@@ -70,6 +70,14 @@ def test_overview_tells_of_dead_and_silent_nodes(site):
     assert "Node 2 has not answered for 3s" in drawn(view)
 
 
+def test_advice_on_the_layout_is_left_out_in_an_outage(site, monkeypatch):
+    monkeypatch.setattr(site.cluster.nodes[1].controller, "why_together", lambda: "Spread the slots.")
+    assert "Spread the slots." in drawn(site.overview())
+    site.cluster.crash(3)
+    site.run(2000)
+    assert "Spread the slots." not in drawn(site.overview())
+
+
 def test_overview_and_metrics_tell_of_disks_and_clocks(site, monkeypatch):
     monkeypatch.setattr(overview, "GROUPS_SHOWN_MAX", 1)
     site.cluster.disks[1].stuck = True

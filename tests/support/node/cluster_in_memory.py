@@ -213,6 +213,7 @@ class Link:
     """One direction of a connection."""
 
     queued_bytes = 0
+    release = "9.9.9"
     semantics = NEWEST
 
     def __init__(self, session: int, incarnation: int = 1, timing=UNKNOWN_TIMING) -> None:

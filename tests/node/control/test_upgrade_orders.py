@@ -1,0 +1,136 @@
+"""Operators see how far an upgrade is, and can hold or finish the switch at any node."""
+
+import io
+import json
+import logging
+
+import msgspec
+import pytest
+from rich.console import Console
+
+from redraft import __version__
+from redraft.base.address import Address
+from redraft.cli.client.status_report import merge_reports
+from redraft.cli.client.status_view import print_report
+from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_5
+from redraft.server.monitoring.screen import screen_of
+from redraft.tools.status import NodeRow, Report
+from redraft.topology.state import TOPOLOGY_GROUP
+from tests.support.node.cluster_in_memory import Link
+from tests.support.server.watched_cluster import WatchedCluster
+
+DELAY_MS = 4000
+
+
+@pytest.fixture
+def site(monkeypatch, request):
+    """A cluster of an earlier release, in which each node sees only old peers."""
+    monkeypatch.setattr(Link, "semantics", getattr(request, "param", RELEASE_0_5))
+    with WatchedCluster(groups=1, upgrade_delay_ms=DELAY_MS) as site:
+        for node in site.cluster.nodes.values():
+            node.semantics_upgrade._is_new_cluster = False
+        yield site
+
+
+@pytest.fixture
+def upgrade_all(monkeypatch):
+    return lambda: monkeypatch.setattr(Link, "semantics", NEWEST)
+
+
+def versions(site):
+    return {node.context.semantics for node in site.cluster.nodes.values()}
+
+
+def follower(site):
+    return next(each for each in site.cluster.nodes if each != site.cluster.leader(TOPOLOGY_GROUP))
+
+
+def order(site, action):
+    return str(site.client(follower(site)).call("REDRAFT", "UPGRADE", action))
+
+
+def printed(report):
+    out = io.StringIO()
+    print_report(report, Address("127.0.0.1", 7001), Console(file=out, width=300))
+    return out.getvalue()
+
+
+def status(site, number):
+    return printed(msgspec.convert(json.loads(site.client(number).call("REDRAFT", "STATUS")), Report))
+
+
+def test_each_stage_is_shown_and_logged(site, upgrade_all, caplog):
+    caplog.set_level(logging.INFO, "redraft")
+    site.run(100)
+    assert f"The upgrade to {__version__} waits for nodes 2 and 3" in status(site, 1)
+    assert status(site, 1).count(Link.release) == 2
+    upgrade_all()
+    site.run(1500)
+    view = site.overview(follower(site))
+    screen = screen_of(view)
+    assert "You can roll back the upgrade for 2s" in screen.notes[0]
+    assert "`redraft upgrade hold`" in screen.notes[0]
+    assert "release" in [column.title for column in screen.sections[0].columns]
+    assert sorted(each.release for each in view.nodes) == [__version__, Link.release, Link.release]
+    assert caplog.text.count("to run it, and you can roll back") == 3
+    assert caplog.text.count("You can roll back the upgrade for") == 1
+    site.run(DELAY_MS)
+    assert versions(site) == {NEWEST}
+    assert "upgrade" not in status(site, 1)
+    assert not site.overview().upgrade
+
+
+def test_hold_outlasts_restarts_until_the_finish(site, upgrade_all):
+    assert order(site, "hold") == "OK"
+    upgrade_all()
+    for number in list(site.cluster.nodes):
+        site.restart(number)
+    site.run(2 * DELAY_MS)
+    assert versions(site) == {RELEASE_0_5}
+    assert all("is on hold" in status(site, number) for number in site.cluster.nodes)
+    assert order(site, "finish") == "OK"
+    site.run(200)
+    assert versions(site) == {NEWEST}
+    assert order(site, "finish") == "OK"
+    assert "nothing to hold" in order(site, "hold")
+
+
+def test_finish_is_refused_while_a_node_is_old(site, upgrade_all):
+    """Nor is it remembered, or the last node's upgrade would end the rollback window without warning."""
+    assert "can't finish yet: start nodes" in order(site, "finish")
+    upgrade_all()
+    site.run(DELAY_MS // 2)
+    assert versions(site) == {RELEASE_0_5}
+
+
+@pytest.mark.parametrize("early_ms", [-20, 0, 10, 20, 200])
+def test_hold_succeeds_only_if_it_precedes_the_switch(site, upgrade_all, early_ms):
+    upgrade_all()
+    site.run(DELAY_MS - early_ms)
+    is_held = order(site, "hold") == "OK"
+    site.run(DELAY_MS)
+    assert versions(site) == {RELEASE_0_5 if is_held else NEWEST}
+    assert is_held or early_ms < 200
+
+
+def test_order_about_another_release_has_no_effect(site, upgrade_all):
+    upgrade = site.cluster.nodes[follower(site)].semantics_upgrade
+    upgrade.newest = NEWEST + 1
+    assert order(site, "hold") == "OK"
+    upgrade.newest = NEWEST
+    upgrade_all()
+    site.run(2 * DELAY_MS)
+    assert versions(site) == {NEWEST}
+
+
+@pytest.mark.parametrize("site", [RELEASE_0_3], indirect=True)
+def test_old_cluster_that_cannot_store_an_order_names_the_setting(site):
+    assert "upgrade-delay-ms" in order(site, "hold")
+    assert "syntax" in order(site, "later")
+
+
+def test_status_of_an_old_node_gets_the_upgrade_from_the_others():
+    old = Report(node=1, nodes=[NodeRow(1), NodeRow(2)])
+    text = printed(merge_reports(old, [Report(node=2, version="7.1.0", upgrade="It waits for node 1.")]))
+    assert "It waits for node 1." in text
+    assert "7.1.0" in text
