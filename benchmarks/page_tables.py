@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from statistics import geometric_mean, median
 from typing import Any, Final
 
-from benchmarks.paired import DEFAULT, PEER
+from benchmarks.paired import DEFAULT, LOCAL, PEER
 from benchmarks.placement import LEADER, OWN
 from benchmarks.results import short_rate
 
@@ -19,8 +19,10 @@ Table = list[list[str]]
 """The first row has the headings."""
 
 WORKLOADS, PROGRAMS, LOOPBACK = "Everyday workloads", "Real programs", "Without network delays"
+SCALING: Final = "More nodes"
 REPLICATED: Final = f"{PEER}, 2 replicas"
 SYSTEMS: Final = {
+    LOCAL: "Local reads",
     "--groups 3": "Three groups",
     REPLICATED: "Replicated Valkey",
     "redis-server": "Redis",
@@ -34,6 +36,7 @@ BASIC_WORKLOADS: Final = {
     "SET, one client": "SET, one client",
     "GET, one client": "GET, one client",
 }
+SUMMARIZED_LOADS: Final = {"SET": "SET", "GET": "GET", "script on one tag": "Scripts"}
 SHOWN_COMMANDS: Final = "GET SET HSET LPUSH ZADD XREAD JSON.SET PFCOUNT SCAN BLPOP RANDOMKEY"
 SICKNESSES: Final = {
     "syncs": "Syncs hang",
@@ -92,6 +95,20 @@ def placement(*documents: Document) -> list[Table]:
     runs = [by_case(each, "clients_at") for each in documents]
     rows = ([name, *(cell(run[name]) for run in runs)] for name in runs[0])
     return [[["Program", "Three nodes", "With two processes each", "Five nodes that all lead"], *rows]]
+
+
+def growth(rows: dict[str, Document]) -> str:
+    """Return the rate of the largest cluster as a multiple of that of the smallest."""
+    first, *_, last = rows.values()
+    return f"{last['rps'] / first['rps']:.1f}"
+
+
+def scaling(document: Document) -> Table:
+    cases = by_case(document, "size")
+    table = [["Load", *next(iter(cases.values())), "Growth"]]
+    for case, rows in cases.items():
+        table.append([case, *(short_rate(row["rps"]) for row in rows.values()), growth(rows)])
+    return table
 
 
 def sick_nodes(document: Document) -> list[Table]:
@@ -165,6 +182,7 @@ BY_HEADING: Final[dict[str, Callable[..., list[Table]]]] = {
     PROGRAMS: lambda programs: [ratios(programs, "Library")],
     "Clients at every node": placement,
     "Sick nodes": sick_nodes,
+    SCALING: lambda spread, chosen: [scaling(spread), scaling(chosen)],
     LOOPBACK: lambda workloads, programs: [ratios(workloads), ratios(programs, "Library")],
     "Redis and etcd": lambda compared: [ratios(compared)],
     "The cost of each command": commands,
@@ -189,13 +207,30 @@ def method(documents: Sequence[Document]) -> Table:
 
 
 def summary(documents: dict[str, list[Document]]) -> Table:
-    """Return the README's table, from the documents below each heading."""
-    workloads = documents[WORKLOADS][0], documents[LOOPBACK][0]
-    programs = documents[PROGRAMS][0], documents[LOOPBACK][1]
-    table = [["Throughput, relative to Valkey", "In three zones", "Without delays"]]
+    """Return the README's first table, from the documents below each heading."""
+
+    def columns(in_zones: Document, on_loopback: Document) -> list[tuple[Document, str]]:
+        return [(in_zones, DEFAULT), (in_zones, LOCAL), (on_loopback, DEFAULT)]
+
+    workloads = columns(documents[WORKLOADS][0], documents[LOOPBACK][0])
+    programs = columns(documents[PROGRAMS][0], documents[LOOPBACK][1])
+    table = [["Throughput, relative to Valkey", "In three zones", "With local reads", "Without delays"]]
     for case, title in BASIC_WORKLOADS.items():
-        table.append([title, *(f"{by_case(each)[case][DEFAULT]['ratio']:.2f}" for each in workloads)])
-    for name, pair in (("everyday workloads", workloads), ("libraries such as Celery", programs)):
-        title = f"{len(by_case(pair[0]))} {name}, geometric mean"
-        table.append([title, *(f"{mean_ratio(each, DEFAULT):.2f}" for each in pair)])
+        table.append([title, *(f"{by_case(each)[case][system]['ratio']:.2f}" for each, system in workloads)])
+    for name, cells in (("everyday workloads", workloads), ("libraries such as Celery", programs)):
+        title = f"{len(by_case(cells[0][0]))} {name}, geometric mean"
+        table.append([title, *(f"{mean_ratio(*each):.2f}" for each in cells)])
+    return table
+
+
+def scaling_summary(spread: Document, chosen: Document) -> Table:
+    """Return the README's second table."""
+    table = [["Throughput of 12 nodes, relative to 3", *SUMMARIZED_LOADS.values()]]
+    for title, document, clients in (
+        ("Plain clients, default layout", chosen, "Plain"),
+        ("Plain clients, slots spread", spread, "Plain"),
+        ("Cluster clients, slots spread", spread, "Cluster"),
+    ):
+        cases = by_case(document, "size")
+        table.append([title, *(growth(cases[f"{clients} clients: {each}"]) for each in SUMMARIZED_LOADS)])
     return table

@@ -42,6 +42,7 @@ from tests.support.cluster.wait import wait_until
 PEER: Final = "Valkey"
 DEFAULT: Final = "redraft"
 DURABLE: Final = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
+LOCAL: Final = "local reads"
 LOCAL_READS: Final = ("--read-mode", "local")
 WAIT_FOR_MAJORITY: Final = "WAITAOF 1 1 0"
 CLONE_NEWNET: Final = 0x40000000  # This is from <sched.h>.
@@ -377,7 +378,7 @@ def side_by_side(plan: Plan, *more: Contender, zones: Zones = LOOPBACK) -> Itera
                 DefaultCluster(plan.parent, zones, " ".join([*flags, "before"]), flags, plan.before)
             )
     if plan.local_reads:
-        systems.append(DefaultCluster(plan.parent, zones, "local reads", LOCAL_READS))
+        systems.append(DefaultCluster(plan.parent, zones, LOCAL, LOCAL_READS))
     resources.raise_open_files()
     with ExitStack() as stack:
         started = [stack.enter_context(system) for system in (*systems, *more)]

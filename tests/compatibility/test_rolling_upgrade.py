@@ -13,7 +13,7 @@ from tests.compatibility import release
 from tests.compatibility.mixed_cluster import INSTALLED, SENT, MixedCluster
 from tests.support import contents
 from tests.support.cluster.digests import wait_for_equal_counts
-from tests.support.cluster.harness import Node
+from tests.support.cluster.harness import Cluster, Node
 from tests.support.cluster.parameters import SEED, report
 from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
@@ -196,6 +196,31 @@ def test_upgrade_is_held_rolled_back_and_finished(code_of: Callable[[str], Path]
         assert "on hold" in said("status")
         assert "has switched" in said("upgrade", "finish")
         split_after_the_switch(cluster, "hash", 1, 4)
+
+
+def test_way_back_after_the_switch_is_a_restore(code_of: Callable[[str], Path], tmp_path: Path) -> None:
+    """Today's `restore` writes a backup and an archive of today's semantics into the last release."""
+    release.build(code_of("0.5"))
+    archive, backup = str(tmp_path / "archive"), str(tmp_path / "backup")
+    with Cluster(tmp_path / "new", settings={"REDRAFT_ARCHIVE_DIR": archive}) as new:
+        new.admin(new.nodes[0], "backup", backup + "-empty").check_returncode()
+        with new.client(0, protocol=2) as client:
+            contents.write(client, "0.5")
+            written = contents.read(contents.raw(client))
+        new.admin(new.nodes[0], "backup", backup).check_returncode()
+        for node in new.nodes:
+            new.terminate(node)
+    for name, words in (
+        ("one", [backup]),
+        ("two", [backup + "-empty", "--archive", archive, "--to", "latest"]),
+    ):
+        with MixedCluster(tmp_path / name, code_of("0.5")) as old:
+            restored = old.admin(old.nodes[0], "restore", *words)
+            assert restored.returncode == 0, restored.stderr
+            with old.client(0, protocol=2) as client:
+                found = contents.read(contents.raw(client), written)
+                contents.check_index(client, "0.5")
+        assert contents.as_dumped(found) == contents.as_dumped(written)
 
 
 def test_scan_misses_nothing_through_an_upgrade(code_of: Callable[[str], Path], tmp_path: Path) -> None:

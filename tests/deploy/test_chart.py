@@ -129,6 +129,18 @@ def test_chart_passes_the_linter(release):
     assert "0 chart(s) failed" in helm("lint", "--strict", CHART, values=VALUES[release])
 
 
+@pytest.mark.parametrize("is_upgrade", [False, True])
+def test_notes_of_an_upgrade_say_how_to_hold_it(tmp_path, is_upgrade):
+    """They name the pod that is upgraded first.  Without a cluster, helm shows notes only in a manifest."""
+    chart = shutil.copytree(CHART, tmp_path / "redraft")
+    (chart / "templates/notes.yaml").write_text(
+        'notes: {{ include "redraft/templates/NOTES.txt" . | quote }}'
+    )
+    text = helm("template", "db", chart, "--show-only=templates/notes.yaml", f"--is-upgrade={is_upgrade}")
+    for action in ("hold", "finish"):
+        assert (f"exec db-redraft-2 -- redraft upgrade {action}" in text) is is_upgrade
+
+
 def test_chart_has_the_version_of_the_package():
     chart = yaml.safe_load((CHART / "Chart.yaml").read_bytes())
     assert chart["version"] == chart["appVersion"] == redraft.__version__
