@@ -127,9 +127,10 @@ class DiskExpiryQueue(ExpiryQueue):
         record = self._store.table.get(slot, key)
         return record is not None and due_of(record) == deadline_ms
 
-    def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
+    def resume(self, slots: Collection[int]) -> None:
+        super().resume(slots)
         fewer, more = sorted((self._bounds, slots), key=len)
-        for slot in () if is_paused else filter(more.__contains__, fewer):
+        for slot in filter(more.__contains__, fewer):
             heappush(self._heads, self._bounds[slot])
 
     def drop_slots(self, slots: Iterable[int]) -> None:

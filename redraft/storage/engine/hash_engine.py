@@ -182,8 +182,13 @@ class TableExpiryQueue(ExpiryQueue):
     def first(self, _until_ms: int | None = None, /) -> tuple[int, int, bytes] | None:
         return self._table.first_expiring()
 
-    def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
-        self._table.pause_expiry(slots, is_paused)
+    def pause(self, slots: Collection[int]) -> None:
+        self._paused.update(slots)
+        self._table.pause_expiry(slots, True)
+
+    def resume(self, slots: Collection[int]) -> None:
+        self._paused.difference_update(slots)
+        self._table.pause_expiry(slots, False)
 
 
 class TableMemberMap(MemberMap):

@@ -277,17 +277,12 @@ class ExpiryQueue:
     def pause(self, slots: Collection[int]) -> None:
         """Pause expiry in `slots`, in addition to the slots already paused."""
         self._paused.update(slots)
-        self._on_paused(slots, True)
 
     def resume(self, slots: Collection[int]) -> None:
         self._paused.difference_update(slots)
-        self._on_paused(slots, False)
 
     def drop_slots(self, slots: Iterable[int]) -> None:
         """Remove all deadlines of slots that are about to be deleted (`Engine.delete_slots`)."""
-
-    def _on_paused(self, slots: Collection[int], is_paused: bool, /) -> None:
-        """Let a subclass react when expiry is paused or resumed in `slots`."""
 
 
 class ReadView(Protocol):
