@@ -247,9 +247,9 @@ LAYOUT = Section(
 )
 
 GROUP_KEEPS_SLOT_AND_PRIMARY = Rule(
-    "Each group keeps at least one slot, and keeps its primary while it shares a leader.",
+    "Each group keeps at least one slot, and keeps its master while it shares a leader.",
     without_it="Cluster clients see fewer primaries. `redis-benchmark --cluster` does not start, or exits "
-    "when a primary reappears.",
+    "when a master reappears.",
     mutations=("gathering-takes-the-last-slot", "shared-leader-is-the-primary"),
 )
 LEADERS_AVOID_BROKEN_LINKS = Rule(
@@ -258,7 +258,7 @@ LEADERS_AVOID_BROKEN_LINKS = Rule(
     mutations=("leader-stays-behind-broken-link",),
 )
 CLIENTS_AVOID_BROKEN_LINKS = Rule(
-    "No node sends cluster clients to a primary or a replica that can't reach the group's leader.",
+    "No node sends cluster clients to a master or a replica that can't reach the group's leader.",
     without_it="Cluster clients get `CLUSTERDOWN` although every group has a leader and a majority.",
     mutations=("cut-off-primary-keeps-its-clients",),
 )

@@ -342,7 +342,7 @@ CLUSTER_CLIENTS = Section("Cluster clients")
 ONE_ROLE_PER_ADDRESS = Rule(
     "Each address has one role. The primary port serves the slots that the node leads. The replica port "
     "always acts as a replica.",
-    without_it="A node leads some slots and follows others. A cluster client treats it as a single primary, "
+    without_it="A node leads some slots and follows others. A cluster client treats it as a single master, "
     "and sends `FLUSHALL` to only one of three nodes.",
 )
 CLUSTER_MODE_PER_PORT = Rule(

@@ -41,7 +41,7 @@ def _node(address: Address, timeout_s: float) -> Endpoint:
         with context.scope(cleanup=False):  # The caller may be another thread.
             return given_context()
 
-    # A follower checks the cluster's role instead of its ID, because it may fill an empty replacement.
+    # A replicator checks the cluster's role instead of its ID, because it may fill an empty replacement.
     return _renewable(replace(node_endpoint(address, timeout_s), cluster=None), path, load_tls)
 
 

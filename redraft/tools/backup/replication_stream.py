@@ -226,7 +226,7 @@ class LogReader:
     def _stamp(self, *words: str | int) -> Any:
         """Use the newest form that the node knows, or the cluster would postpone its upgrade for us.
 
-        Nodes of release 0.6 recognize a current follower by KNOWS, and those of 0.5 by FROM.
+        Nodes of release 0.6 recognize a current replicator by KNOWS, and those of 0.5 by FROM.
         """
         for form in (("KNOWS", NEWEST, *words), words or ("FROM",)):
             if time.monotonic() >= self._rejected_until.get(form[0], 0.0):

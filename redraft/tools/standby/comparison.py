@@ -1,8 +1,8 @@
 """Compares a standby with its source at one instant, while both keep running.
 
-Each cluster is backed up, and keeps its logs from there on.  The follower then names a cut of each cluster at
+Each cluster is backed up, and keeps its logs from there on.  The replicator names a cut of each cluster at
 which both must be equal, and the backups are advanced to those cuts.  All data comes from the clusters
-themselves, so a mistake of the follower can't hide a difference.
+themselves, so a mistake of the replicator can't hide a difference.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def compare(source: Endpoint, standby: Endpoint, directory: Path, reporter: Repo
                     reporter.say(difference)
         if count:
             doubt = (
-                "" if cuts else " No follower has named a common instant, so the standby may just be behind."
+                "" if cuts else " No replicator named a common instant, so the standby may just be behind."
             )
             raise TransferError(f"Found {counted(count, 'difference')}.{doubt}")
         return f"The standby equals its source as of {show_time(wanted.state.floor_ms)}."
@@ -86,13 +86,13 @@ class _Copy:
 
 
 def _ask_for_cuts(standby: Endpoint, wanted: _Copy, found: _Copy) -> Cuts | None:
-    """Return cuts that follow both copies, or None if no follower answers in time."""
+    """Return cuts that follow both copies, or None if no replicator answers in time."""
     deadline = time.monotonic() + standby.timeout_s
     with Client(standby) as client:
         tell(client, "ATTACH", owner := role_of(client).owner)
         client.endpoint = replace(standby, greeting=("REDRAFT", "STANDBY", "ATTACH", owner))
         key = StandbyKey(client)
-        # Only a follower of release 0.5 or later names its working copy, and understands the request.
+        # Only a replicator of release 0.5 or later names its working copy, and understands the request.
         while (position := key.read()).copy and time.monotonic() < deadline:
             if (cuts := position.cuts) and wanted.precedes(cuts.source) and found.precedes(cuts.standby):
                 return cuts

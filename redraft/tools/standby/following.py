@@ -3,18 +3,18 @@
 These rules hold whichever process or node stops, and whenever the link breaks:
 
 1. Readers see each atomic unit of the stream whole, in order and exactly once, or else they get -LOADING.
-2. The follower announces an *instant*, and no write still to come is older.  The standby expires keys by that
-   instant, so it never drops a key whose TTL the source has extended.
+2. The replicator announces an *instant*, and no write still to come is older.  The standby expires keys by
+   that instant, so it never drops a key whose TTL the source has extended.
 3. The stored position includes a log index only after its writes and metadata changes are known to have
    succeeded.  If replies were lost, their keys are compared first.
-4. A follower continues from its checkpoint and the stored position.  In any doubt, a new backup is compared
+4. A replicator continues from its checkpoint and the stored position.  In any doubt, a new backup is compared
    with the standby, which meanwhile stays readable and can be promoted, unless a command has failed.  Only
    the differences are written, in one transaction if they fit.
 5. Anything larger is staged in a durable file, and then written in the LOADING state.  That needs nothing
-   more from the source, and a restarted follower or a promotion finishes it.
+   more from the source, and a restarted replicator or a promotion finishes it.
 6. A cluster's data is replaced only if it is a standby of this same history of this same source, or if the
    operator asks for it.
-7. After a promotion or a takeover, a follower makes no further changes.
+7. After a promotion or a takeover, a replicator makes no further changes.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ PAUSE_S_MAX: Final = 60.0
 OUTAGE_REPORT_INTERVAL_S: Final = 30.0
 """The minimum interval between messages about an outage."""
 FAILURES_PER_PROBE: Final = 20
-"""After this many failures to reach the source, the follower asks who now answers at the given address."""
+"""After this many failures to reach the source, the replicator asks who now answers at the given address."""
 
 
 def follow(
@@ -86,18 +86,18 @@ def follow(
     check_consent(role, role.source, confirmation)
     with work_directory(path, standby) as directory:
         while True:
-            follower = _Follower(source, standby, directory, reporter)
+            replicator = _Replicator(source, standby, directory, reporter)
             try:
-                follower.run(role, flush=flush, confirmation=confirmation)
+                replicator.run(role, flush=flush, confirmation=confirmation)
             except ChangedClusterError as change:
-                role = follower.role_to_continue_with(role)
+                role = replicator.role_to_continue_with(role)
                 reporter.say(f"{change} Starting again.")
             # The operator's consent was for the data that the cluster had at the start.
             flush, confirmation = False, None
             time.sleep(STAMP_S)
 
 
-class _Follower:
+class _Replicator:
     """One period of ownership of a standby."""
 
     def __init__(
@@ -122,7 +122,7 @@ class _Follower:
                 raise
 
     def role_to_continue_with(self, before: Role) -> Role:
-        """Find out what has become of the standby.  Raise if it was promoted or has another follower."""
+        """Find out what has become of the standby.  Raise if it was promoted or has another replicator."""
         nodes = [self._client.endpoint, *self._client.spares]
         role = self._role_at([replace(each, greeting=()) for each in nodes])
         if role.cluster_id != before.cluster_id:
@@ -132,7 +132,7 @@ class _Follower:
         if role.cluster_id != before.cluster_id:
             raise TransferError(f"The {self._standby} now belongs to another cluster. Nothing was changed.")
         if role.owner:
-            raise DisplacedError("Another follower has taken over, or the standby's disks were rolled back.")
+            raise DisplacedError("Another replicator took over, or the standby's disks were rolled back.")
         if self._sources is not None and self._writer.position.copy:
             with closing(self._sources):
                 release_pins(self._sources, self._writer.position.copy)
@@ -172,7 +172,7 @@ class _Follower:
     def _finish_earlier_load(self, role: Role) -> None:
         """Finish the load of a previous process, before waiting for a source that may be lost.
 
-        Another directory's load may have a running follower, which a mistyped command must not displace.
+        Another directory's load may have a running replicator, which a mistyped command must not displace.
         """
         backup = self._directory.backup
         if role.loading and (self._directory.load.exists() or (backup / MANIFEST).exists()):

@@ -1,4 +1,4 @@
-"""The follower's connection, which outlasts outages, full clusters and renewed credentials."""
+"""The replicator's connection, which outlasts outages, full clusters and renewed credentials."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class PatientClient(Client):
         if any(text in str(reply) for text in _FULL):
             raise UnavailableError(f"The {self.endpoint} is full: {reply}")
         if str(reply).startswith("NOTOWNER"):
-            raise ChangedClusterError(f"The {self.endpoint} no longer knows this follower.")
+            raise ChangedClusterError(f"The {self.endpoint} no longer knows this replicator.")
         if str(reply).startswith("WRONGPASS") and self._is_proven and (path := self.endpoint.password_file):
             time.sleep(LOGIN_PAUSE_S)
             raise UnavailableError(f"The {self.endpoint} refuses the password in {path}.")

@@ -13,7 +13,7 @@ from redraft.tools.standby.role import ChangedClusterError
 from redraft.tools.transfer.target import Phase, Position, PositionKey
 
 REQUEST_FIELD: Final = "request"
-"""The field of the position key with which a comparison asks the follower for `Cuts`."""
+"""The field of the position key with which a comparison asks the replicator for `Cuts`."""
 
 
 class Load(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ class StandbyPosition(Position, frozen=True):
     """Says exactly which writes of which history a standby has."""
 
     copy: str = ""
-    """The ID of the working copy to which `taken` refers, or "" if no follower can continue from here."""
+    """The ID of the working copy to which `taken` refers, or "" if no replicator can continue from here."""
     taken: dict[int, int] = {}
     """The value of `MergedLogs.taken` after the last unit that the standby has applied."""
     checked: dict[int, int] | None = None

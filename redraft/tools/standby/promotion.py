@@ -83,7 +83,7 @@ def _retire(
 
 
 def _await_last_writes(source: Client, standby: Client, new: Role, cut: dict[int, int]) -> dict[int, int]:
-    """Return a cut of a retired source that the standby has.  Only the stored `cut` needs no follower."""
+    """Return a cut of a retired source that the standby has.  Only the stored `cut` needs no replicator."""
     if not new.instant_ms:
         raise TransferError("The standby has no complete copy. Let `redraft standby follow` finish loading.")
     if _has_reached(position := StandbyKey(standby).read(), cut):
@@ -116,8 +116,8 @@ def promote_alone(standby: Client, *, force: bool) -> str:
     if role.follows and (role.loading or not role.instant_ms) and not force:
         raise TransferError(
             "The cluster does not have a complete copy of its source. Let `redraft standby follow` finish "
-            "loading, run this command as the follower's user on its machine, or add --force to promote the "
-            "cluster with the keys that it has."
+            "loading, run this command as the replicator's user on its machine, or add --force to promote "
+            "the cluster with the keys that it has."
         )
     if role.loading:  # Half-loaded data has no instant, which a repeated command must know too.
         tell(standby, "AT", role.owner, 0)
@@ -129,7 +129,7 @@ def promote_alone(standby: Client, *, force: bool) -> str:
 
 
 def _finish_load(standby: Client, role: Role) -> None:
-    """Finish a load whose file is on this machine, or wait a while for the follower that is finishing it."""
+    """Finish a load whose file is on this machine, or wait briefly for the replicator to finish it."""
     deadline = time.monotonic() + standby.endpoint.timeout_s
     with Client(standby.endpoint) as client, ExitStack() as stack:
         tell(client, "ATTACH", role.owner)
@@ -166,7 +166,7 @@ def _roles(source: Client, standby: Client) -> tuple[Role, Role]:
 
 
 def _catches_up(source: Client, standby: Client, timeout_s: float) -> dict[int, int]:
-    """Wait until a follower has applied all that the source has logged.  Return that cut, or {} if not."""
+    """Wait until a replicator has applied all that the source has logged.  Return that cut, or {} if not."""
     deadline, cut = time.monotonic() + timeout_s, dict[int, int]()
     before = cut
     while time.monotonic() < deadline:

@@ -34,13 +34,13 @@ class DismissedError(RedraftError):
 
 
 class DisplacedError(RedraftError):
-    """The standby has a new follower.  The exit code lets a service manager avoid a contest between both."""
+    """The standby has a new replicator.  The exit code keeps a service manager from restarting the old one."""
 
     exit_code = 3
 
 
 class ChangedClusterError(RedraftError):
-    """A cluster is not as the follower left it, so the follower must find out whether it may go on."""
+    """A cluster is not as the replicator left it, so the replicator must find out whether it may go on."""
 
 
 class Role(msgspec.Struct, frozen=True):

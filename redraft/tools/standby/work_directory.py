@@ -1,4 +1,4 @@
-"""The follower's files, which only one process uses at a time.
+"""The replicator's files, which only one process uses at a time.
 
 backup/          A backup of the source, until it is unpacked.
 keys/            The stores of the working copy.  They are discarded at every start.
@@ -32,7 +32,7 @@ from redraft.tools.backup.state import BackupState, SavedGroups
 from redraft.tools.client import Endpoint
 
 DEFAULT_DIRECTORIES_MAX: Final = 16
-"""The number of names that are tried for a default directory, which another user or follower may have."""
+"""The number of names that are tried for a default directory, which another user or replicator may have."""
 _DIGEST_BYTES: Final = 32
 
 
@@ -50,7 +50,7 @@ class Checkpoint(msgspec.Struct):
 
 
 class WorkDirectory:
-    """Names the follower's files, and saves its checkpoints.  The methods raise OSError."""
+    """Names the replicator's files, and saves its checkpoints.  The methods raise OSError."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -88,7 +88,7 @@ class WorkDirectory:
                 shutil.rmtree(folder)
 
     def remove(self) -> None:
-        """Delete all of the follower's files."""
+        """Delete all of the replicator's files."""
         self.discard_checkpoint()
         self.load.unlink(missing_ok=True)
         for folder in (self.backup, self.keys):

@@ -30,7 +30,7 @@ from redraft.tools.transfer.replicated_commands import has_failed
 
 
 class Writer:
-    """The only writer of a standby, from `take_over` until a promotion or another follower's takeover."""
+    """The only writer of a standby, from `take_over` until a promotion or another replicator's takeover."""
 
     def __init__(self, client: Client) -> None:
         self.owner = secrets.token_hex(8)
