@@ -34,7 +34,7 @@ class DismissedError(RedraftError):
 
 
 class DisplacedError(RedraftError):
-    """The standby has a new replicator.  The exit code keeps a service manager from restarting the old one."""
+    """The standby has a new replicator.  The exit code keeps a service manager from starting a contest."""
 
     exit_code = 3
 
