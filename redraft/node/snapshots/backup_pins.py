@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 PIN_MS: Final = 600_000
 BACKUPS_MAX: Final = 16
-"""The number of names under which a node keeps pins.  A standby's follower uses two."""
+"""The number of names under which a node keeps pins.  A standby's replicator uses two."""
 READ_BYTES: Final = 512 * KIB
 """The most snapshot or log data that one request of a backup returns."""
 PACED_BYTES_MIN: Final = KIB
