@@ -107,7 +107,8 @@ def scaling(document: Document) -> Table:
     cases = by_case(document, "size")
     table = [["Load", *next(iter(cases.values())), "Growth"]]
     for case, rows in cases.items():
-        table.append([case, *(short_rate(row["rps"]) for row in rows.values()), growth(rows)])
+        title = case.replace("Plain", "Standard")  # This is the manual's word.
+        table.append([title, *(short_rate(row["rps"]) for row in rows.values()), growth(rows)])
     return table
 
 
@@ -227,8 +228,8 @@ def scaling_summary(spread: Document, chosen: Document) -> Table:
     """Return the README's second table."""
     table = [["Throughput of 12 nodes, relative to 3", *SUMMARIZED_LOADS.values()]]
     for title, document, clients in (
-        ("Plain clients, default layout", chosen, "Plain"),
-        ("Plain clients, slots spread", spread, "Plain"),
+        ("Standard clients, default layout", chosen, "Plain"),
+        ("Standard clients, slots spread", spread, "Plain"),
         ("Cluster clients, slots spread", spread, "Cluster"),
     ):
         cases = by_case(document, "size")

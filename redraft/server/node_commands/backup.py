@@ -184,7 +184,7 @@ def _news(connection: Session, args: list[bytes]) -> Value:
     The child process of a replication stream also gets the messages published so far.  With STAMP, each group
     first logs an entry, whose timestamp tells a standby that no earlier write can follow.  With FROM, the
     given positions must lie in the groups' histories, and each index is followed by its timeline.  KNOWS
-    names the newest semantics version that the follower can execute.  Followers before 0.6 omit it.
+    names the newest semantics version that the replicator can execute.  Those before 0.6 omit it.
     """
     words, known = args[2:], semantics.RELEASE_0_5
     if stamps := bool(words) and words[0].upper() == b"STAMP":
