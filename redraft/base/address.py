@@ -24,7 +24,7 @@ ALL_ADDRESSES: Final = "*"
 _ANNOUNCED: Final = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]\s]+))(?::(\d+)(?::(\d+):(\d+))?)?")
 
 
-def join_host_port(host: str, port: int) -> str:
+def join_host_port(host: str, port: object) -> str:
     """Return `HOST:PORT`, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from redraft.base.address import Address, parse_address, parse_addresses, parse_announced
-from redraft.base.configuration.config_loader import load_config, unknown_variables
+from redraft.base.configuration.config_loader import load_config, read_settings, unknown_variables
 from redraft.base.configuration.setting_types import parse_size, show_size
 from redraft.base.configuration.settings import SETTINGS, Settings
 from redraft.base.errors import ConfigError
@@ -213,3 +213,45 @@ def test_sizes_are_parsed_as_in_redis(text: str, count: int) -> None:
     """kb is 1024, k is 1000; a formatted size is parsed as the same number."""
     assert parse_size(text) == count
     assert parse_size(show_size(count)) == count
+
+
+@pytest.mark.parametrize(
+    ("text", "given", "listen"),
+    [
+        ("port = 7000", {}, "127.0.0.1:7000"),
+        ("port = 0", {}, "127.0.0.1:0"),
+        ('bind = "::1"', {}, "[::1]:6379"),
+        ('bind = ["localhost"]\nport = "7000"', {}, "localhost:7000"),
+        ('listen = "127.0.0.2:1"\nport = 7000', {}, "127.0.0.2:7000"),
+        ("container = true\nport = 7000", {}, "0.0.0.0:7000"),
+        ("port = 7000", {"environ": {"REDRAFT_LISTEN": "127.0.0.2:1"}}, "127.0.0.2:1"),
+        ("port = 7000", {"bind": "*"}, "*:7000"),
+        ('bind = "127.0.0.2"\nport = 7000', {"port": 7001}, "127.0.0.2:7001"),
+        ("", {"flags": {"listen": "127.0.0.2:1"}, "bind": "[::1]"}, "[::1]:1"),
+    ],
+)
+def test_bind_and_port_replace_parts_of_listen(tmp_path: Path, text: str, given: dict, listen: str) -> None:
+    """Variables and flags still override the file, and the saved flags lead to the same address."""
+    file = tmp_path / "redraft.toml"
+    file.write_text(text)
+    settings = read_settings(file=file, **given)
+    assert str(settings["listen"]) == listen
+    again = read_settings(dict(settings["flags"]), file=file, environ=given.get("environ"))
+    assert again["listen"] == settings["listen"]
+
+
+@pytest.mark.parametrize(
+    ("text", "sentence"),
+    [
+        ('bind = "127.0.0.1 -::1"', "bind takes one host"),
+        ('bind = ["127.0.0.1", "::1"]', "bind takes one host"),
+        ('bind = "127.0.0.1:7000"', "without a port"),
+        ("port = 70000", "has no valid port"),
+        ("port = true", "has no valid port"),
+    ],
+)
+def test_wrong_bind_or_port_is_refused(tmp_path: Path, text: str, sentence: str) -> None:
+    file = tmp_path / "redraft.toml"
+    file.write_text(text)
+    with pytest.raises(ConfigError, match=sentence):
+        load_config(file=file)

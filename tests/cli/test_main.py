@@ -77,10 +77,11 @@ def test_main_refuses_a_port_in_use_for_a_server(
     ("arguments", "sentence"),
     [
         (["server", "--listen", "0.0.0.0:7000", "--advertise", "10.0.0.1:7000"], "loopback addresses only"),
+        (["server", "--bind", "10.0.0.1", "-p", "7000"], "not on 10.0.0.1"),
         (["server", "--engine", "paper"], "choose one of hash"),
         (["server", "--config", "/nowhere.toml"], "/nowhere.toml can't be read"),
         (["local", "--nodes", "0"], "--nodes must be"),
-        (["local", "--port", "60000"], "leaves no room"),
+        (["local", "-p", "60000"], "leaves no room"),
         (["status", "--at", "nowhere"], "is not an address"),
         (["ping", "--at", "no.such.host.invalid:1"], "can't be resolved"),
     ],

@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import codecs
 import difflib
+import re
 import tomllib
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from redraft.base.address import Address
+from redraft.base.address import Address, join_host_port, parse_address
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.redis_conf import redis_conf_settings
 from redraft.base.configuration.redis_conf_syntax import Directive, directives_in, is_redis_conf
+from redraft.base.configuration.setting_types import as_text
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.container import service_variables
 from redraft.base.errors import ConfigError
@@ -30,6 +32,8 @@ OTHER_VARIABLES = frozenset(
 )
 DEFAULT_LISTEN: Address = SETTING_BY_NAME["listen"].default
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - a published port does not reach a container's loopback address
+LISTEN_PARTS = ("bind", "port")
+"""Redis's names for the host and the port of `listen`.  They are flags and TOML keys, but not settings."""
 
 
 def load_config(
@@ -47,11 +51,12 @@ def read_settings(
     *,
     file: Path | None = None,
     environ: Mapping[str, str] | None = None,
+    bind: str | None = None,
     port: int | None = None,
 ) -> dict[str, Any]:
     """Return the keyword arguments for a `Config`, without yet checking how the settings combine.
 
-    `port` overrides the port of `listen`.
+    `bind` and `port` override the host and the port of `listen`.
     """
     environ = environ or {}
     if file is None and environ.get("REDRAFT_CONFIG"):
@@ -62,6 +67,7 @@ def read_settings(
     is_contained = SETTING_BY_NAME["container"].read(values.get("container", False))
     host = ALL_INTERFACES if is_contained else DEFAULT_LISTEN.host
     in_file, notes, user_lines = _read_file(file, host) if file is not None else ({}, (), ())
+    parts_in_file = [in_file.pop(name, None) for name in LISTEN_PARTS]
     read = {name: SETTING_BY_NAME[name].read(value) for name, value in (in_file | values).items()}
     if read.get("archive_dir") and read.get("archive_recipients") == ():
         # An empty text is what a failed lookup of the key leaves, whereas TOML's [] is written on purpose.
@@ -74,8 +80,10 @@ def read_settings(
     default_listen = DEFAULT_LISTEN._replace(host=ALL_INTERFACES) if read.get("container") else DEFAULT_LISTEN
     read["listen_given"] = "listen" in read
     read.setdefault("listen", default_listen)
-    if port is not None:
-        given["listen"] = read["listen"] = read["listen"]._replace(port=port)
+    if "listen" not in values:
+        read["listen"] = _with_parts(read["listen"], *parts_in_file)
+    if bind is not None or port is not None:
+        given["listen"] = read["listen"] = _with_parts(read["listen"], bind, port)
     if read.get("container"):
         read |= _container_addresses(read)
     for name in ("cluster_secret", "cluster_other_secret"):
@@ -90,6 +98,15 @@ def read_settings(
         notes=notes,
         user_lines=user_lines,
     )
+
+
+def _with_parts(listen: Address, bind: object, port: object) -> Address:
+    """Replace the host and the port of an address, unless they are None.  May raise ConfigError."""
+    host = listen.host if bind is None else as_text(bind)
+    if re.search(r"[\s,]|^[^:]*:\d+$", host):
+        raise ConfigError(f'bind takes one host without a port, or * for all addresses, not "{host}".')
+    where = join_host_port(host.strip("[]"), listen.port if port is None else port)
+    return parse_address(where, any_port=True)._replace(given_peer_port=listen.given_peer_port)
 
 
 def in_container(environ: Mapping[str, str]) -> bool:
@@ -182,7 +199,7 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
 
 
 def settings_in_file(path: Path) -> dict[str, object]:
-    """Return a TOML file's values, keyed by setting name.  May raise ConfigError."""
+    """Return a TOML file's values, keyed by setting name or by LISTEN_PARTS.  May raise ConfigError."""
     return _toml_settings(path, read_text(path, "The configuration file"))
 
 
@@ -194,7 +211,7 @@ def _toml_settings(path: Path, text: str) -> dict[str, object]:
     values: dict[str, object] = {}
     for key, value in table.items():
         name = key.replace("-", "_").lower()
-        if name not in SETTING_BY_NAME:
+        if name not in SETTING_BY_NAME and name not in LISTEN_PARTS:
             close = difflib.get_close_matches(name, SETTING_BY_NAME, n=1)
             hint = (
                 f"did you mean {close[0]}?"

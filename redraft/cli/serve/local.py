@@ -14,7 +14,7 @@ import click
 import trio
 from rich.console import Console
 
-from redraft.base.configuration.config_loader import settings_in_file
+from redraft.base.configuration.config_loader import LISTEN_PARTS, settings_in_file
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
 from redraft.cli.client.local_path import LocalPath
@@ -45,6 +45,7 @@ DOUBLE_SIGNAL_S = 0.5
     help="The initial number of Raft groups.  [default: 3]",
 )
 @click.option(
+    "-p",
     "--port",
     type=int,
     metavar="PORT",
@@ -110,7 +111,7 @@ def _extra_settings(config_file: Path | None) -> dict[str, object]:
             "use requirepass_file or REDRAFT_REQUIREPASS."
         )
     for name in values:
-        if name in OWN_SETTINGS or name in PORT_SETTINGS or SETTING_BY_NAME[name].secret:
+        if name in (*OWN_SETTINGS, *PORT_SETTINGS, *LISTEN_PARTS) or SETTING_BY_NAME[name].secret:
             raise ConfigError(
                 f"{config_file} sets {name}, which `redraft local` sets itself: remove it from the file."
             )

@@ -60,7 +60,9 @@ log = logging.getLogger("redraft.server")
     metavar="FILE",
     help="A TOML file or a redis.conf. REDRAFT_* variables and flags override it.",
 )
+@click.option("--bind", metavar="HOST", help="Replaces the host of --listen.")
 @click.option(
+    "-p",
     "--port",
     type=click.IntRange(0, PORT_MAX),
     metavar="PORT",
@@ -72,6 +74,7 @@ log = logging.getLogger("redraft.server")
 def server(
     file: Path | None,
     config_file: Path | None,
+    bind: str | None,
     port: int | None,
     stop_with_stdin: bool,
     process: int | None,
@@ -92,7 +95,7 @@ def server(
         raise click.UsageError("Specify only one configuration file: FILE or --config.")
     if process is not None:
         return _run_supervised(Supervision(process))
-    config, flags, serving = _configure(flags, file or config_file, port)
+    config, flags, serving = _configure(flags, file or config_file, bind, port)
     load = partial(load_config, flags, file=file or config_file, environ=os.environ)
     limit_arenas(on_disk=config.engine != "hash")
     start_logging(config)
@@ -123,13 +126,13 @@ def server(
 
 
 def _configure(
-    flags: dict[str, str | None], file: Path | None, port: int | None
+    flags: dict[str, str | None], file: Path | None, bind: str | None, port: int | None
 ) -> tuple[Config, dict[str, str | None], _Serving]:
     """Return the configuration, flags that reproduce its ports, and a callback for when they are open.
 
     Automatically chosen ports stay reserved until the command ends.
     """
-    settings = read_settings(flags, file=file, environ=os.environ, port=port)
+    settings = read_settings(flags, file=file, environ=os.environ, bind=bind, port=port)
     listen = settings["listen"]
     if listen.port:
         return Config(**settings), flags | {"listen": str(listen)}, lambda: None
