@@ -1,7 +1,8 @@
 """Parses and formats node addresses as users write them.
 
 `HOST:PORT[@PEERPORT]` identifies a node by its client port, as in CLUSTER NODES.  The peer port, on which
-nodes connect to each other, defaults to the client port + 10000.
+nodes connect to each other, defaults to the client port + 10000.  The URL `redis://HOST[:PORT]`
+means the same as `HOST:PORT`.
 
 `HOST[:PORT[:PRIMARY:REPLICA]]` is the address that a node announces to clients if they can't use the one that
 it listens on, for example behind NAT or in a container.
@@ -22,6 +23,7 @@ from redraft.base.limits import PEER_PORT_OFFSET, PORT_MAX
 ALL_ADDRESSES: Final = "*"
 """A node with this host listens on all IPv4 and IPv6 addresses."""
 _ANNOUNCED: Final = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]\s]+))(?::(\d+)(?::(\d+):(\d+))?)?")
+_URL: Final = re.compile(r"(?:redis|valkey)://(\[[^\[\]@]+\]|[^:/@?]+)(:\d+)?(?:/0?)?")
 
 
 def join_host_port(host: str, port: object) -> str:
@@ -70,10 +72,12 @@ class Address(NamedTuple):
 
 
 def parse_address(text: str, *, any_port: bool = False) -> Address:
-    """Parse `HOST:PORT[@PEERPORT]` or raise ConfigError.
+    """Parse `HOST:PORT[@PEERPORT]` or `redis://HOST[:PORT]`, or raise ConfigError.
 
     An IPv6 host needs brackets, and port 0 is allowed only with `any_port`.
     """
+    if "://" in text:
+        text = _without_scheme(text.strip())
     where, _, bus = text.strip().partition("@")
     host, colon, port = where.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
@@ -83,6 +87,21 @@ def parse_address(text: str, *, any_port: bool = False) -> Address:
     if not colon or not host:
         raise ConfigError(f'"{text}" is not an address: write HOST:PORT, as in 127.0.0.1:6379.')
     return Address(host, 0 if any_port and port == "0" else _port(text, port), _port(text, bus) if bus else 0)
+
+
+def _without_scheme(url: str) -> str:
+    """Return a URL's `HOST:PORT`, or raise ConfigError.  Errors omit the URL, which may hold a password."""
+    if found := _URL.fullmatch(url):
+        return found[1] + (found[2] or ":6379")
+    if url.startswith(("rediss:", "valkeys:")):
+        raise ConfigError(
+            "An address can't ask for TLS: write HOST:PORT, and add --tls to a command that connects to a "
+            "TLS port. Nodes name each other by their plain ports, and use TLS if tls_cluster is set."
+        )
+    raise ConfigError(
+        "This URL is not an address: write HOST:PORT or redis://HOST:PORT, without a login or a database. "
+        "Commands log in with --user and --askpass, and nodes with the cluster secret."
+    )
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:

@@ -255,3 +255,37 @@ def test_wrong_bind_or_port_is_refused(tmp_path: Path, text: str, sentence: str)
     file.write_text(text)
     with pytest.raises(ConfigError, match=sentence):
         load_config(file=file)
+
+
+@pytest.mark.parametrize(
+    ("url", "address"),
+    [
+        ("redis://db.example:7000", Address("db.example", 7000)),
+        (" redis://10.0.0.1/ ", Address("10.0.0.1", 6379)),
+        ("valkey://[::1]:7000/0", Address("::1", 7000)),
+    ],
+)
+def test_url_is_an_address(url: str, address: Address) -> None:
+    assert parse_address(url) == address
+    assert parse_addresses(f"{url},{url}") == (address, address)
+    assert read_settings({"join": url})["join"] == address
+
+
+@pytest.mark.parametrize(
+    ("url", "advice"),
+    [
+        ("rediss://db:7000", "add --tls"),
+        ("rediss://:hunter2@db:7000", "add --tls"),
+        ("redis://:hunter2@db:7000", "--askpass"),
+        ("redis://hunter2@db", "--askpass"),
+        ("redis://db?password=hunter2", "--askpass"),
+        ("redis://db:7000/3", "without a login or a database"),
+        ("http://db:7000", "write HOST:PORT"),
+        ("redis://db:70000", "has no valid port"),
+    ],
+)
+def test_url_with_more_than_an_address_is_refused(url: str, advice: str) -> None:
+    """Nothing in a URL is ignored, and the error never shows its password."""
+    with pytest.raises(ConfigError, match=advice) as caught:
+        parse_address(url)
+    assert "hunter2" not in str(caught.value)
