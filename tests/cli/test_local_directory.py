@@ -151,3 +151,25 @@ def test_local_uses_a_variable_or_says_that_it_does_not(tmp_path: Path, monkeypa
     assert capsys.readouterr().err == "Ignoring REDRAFT_PEER_PORT: `redraft local` chooses this setting.\n"
     third = load_config(file=tmp_path / "d" / "node-3.toml", environ=node_environment())
     assert (third.engine, third.groups, third.tls_port) == ("btree", 2, first + 5)
+
+
+def test_local_gives_the_flags_of_settings_to_every_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A flag overrides both the variable and the file, as it does for `redraft server`."""
+    monkeypatch.setattr(trio, "run", lambda _run: 0)
+    monkeypatch.setenv("REDRAFT_MAXMEMORY", "1gb")
+    file = tmp_path / "all.toml"
+    file.write_text('maxmemory = "2gb"\nmaxclients = 77\n')
+    where = ["--dir", str(tmp_path / "data"), "-p", str(free_client_port(3, LOCALHOST))]
+    assert run(["local", *where, "--config", str(file), "--maxmemory", "100mb"]) == 0
+    for number in (1, 2, 3):
+        config = load_config(file=tmp_path / f"data/node-{number}.toml", environ=node_environment())
+        assert (config.maxmemory, config.maxclients) == (100 * 2**20, 77)
+
+
+def test_local_names_the_port_in_its_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "all.toml"
+    file.write_text("port = 7000\n")
+    assert run(["local", "--dir", str(tmp_path / "data"), "--config", str(file)]) == 1
+    assert "sets port, which `redraft local` sets itself" in capsys.readouterr().err

@@ -84,7 +84,7 @@ class SectionedCommand(click.Command):
 class SettingOption(click.Option):
     """The command-line flag for a setting.  The `Setting` parses the value, rather than click."""
 
-    def __init__(self, setting: Setting, section: str) -> None:
+    def __init__(self, setting: Setting, section: str = "", *, hidden: bool = False) -> None:
         shown = setting.show(setting.default)
         # Convert the setting's Markdown description to plain text.
         text = re.sub(r"\[([^]]+)\]\([^)]+\)", r"\1", setting.doc).replace("`", "")
@@ -92,6 +92,7 @@ class SettingOption(click.Option):
             [setting.flag],
             metavar="|".join(setting.choices) or setting.kind.placeholder,
             help=text + (f"  [default: {shown}]" if shown not in ("", "0") else ""),
+            hidden=hidden,
         )
         self.section = section
 

@@ -5,8 +5,9 @@
 
 from __future__ import annotations
 
+import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 
@@ -15,9 +16,10 @@ import trio
 from rich.console import Console
 
 from redraft.base.configuration.config_loader import LISTEN_PARTS, settings_in_file
-from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError
 from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.options import SettingOption
 from redraft.cli.client.status_changes import StatusChanges
 from redraft.cli.serve.child_process import NODE_COMMAND, describe_exit
 from redraft.cli.serve.lifetimes import background_tasks
@@ -33,9 +35,19 @@ SETTLE_S = 5.0  # Status changes aren't reported for this long after startup, wh
 STOP_S = 20.0
 # Signals this close together count as one, because a terminal and a supervisor may both forward one Ctrl-C.
 DOUBLE_SIGNAL_S = 0.5
+_CHOSEN = OWN_SETTINGS + PORT_SETTINGS + LISTEN_PARTS
+"""The settings that neither a flag nor the configuration file may give."""
+_OWN_FLAGS = ("groups", "http_port", "dir", "engine")
+"""The settings for which `redraft local` declares its own flags."""
 
 
-@click.command()
+@click.command(
+    params=[
+        SettingOption(each, hidden=True)
+        for each in SETTINGS
+        if not each.secret and each.name not in _OWN_FLAGS
+    ]
+)
 @click.option("--nodes", type=int, metavar="N", help="The number of nodes.  [default: 3]")
 @click.option(
     "--groups",
@@ -80,20 +92,28 @@ DOUBLE_SIGNAL_S = 0.5
     envvar="REDRAFT_CONFIG",
     help="A TOML file with other settings for all nodes.",
 )
-def local(path: Path, config_file: Path | None, http_port: int | None, **flags: int | str | None) -> int:
+def local(
+    path: Path,
+    config_file: Path | None,
+    nodes: int | None,
+    groups: int | None,
+    port: int | None,
+    engine: str | None,
+    **flags: int | str | None,
+) -> int:
     """Run a whole cluster on this machine, in the foreground. Stop it with Ctrl-C.
 
-    If you start it again with the same directory, it keeps its data. To change other settings, use
-    --config or REDRAFT_* variables (docs/reference/configuration.md).
+    If you start it again with the same directory, it keeps its data. To change other settings, use the
+    flags of `redraft server`, such as --maxmemory 100mb, or --config or REDRAFT_* variables
+    (docs/reference/configuration.md).
     """
-    extra = _extra_settings(config_file)
+    extra = _settings_in(config_file) | _settings_from(flags)
     for variable in ignored_variables():
         click.echo(f"Ignoring {variable}: `redraft local` chooses this setting.", err=True)
-    if http_port is not None:
-        extra["http_port"] = http_port
-    if flags["engine"] is not None:
-        flags["engine"] = SETTING_BY_NAME["engine"].read(flags["engine"])
-    with closing(LocalDirectory(path, flags)) as directory:
+    if engine is not None:
+        engine = SETTING_BY_NAME["engine"].read(engine)
+    shape = {"nodes": nodes, "groups": groups, "port": port, "engine": engine}
+    with closing(LocalDirectory(path, shape)) as directory:
         configs = directory.configs(extra)
         check_ports(configs, "choose another one with --port")
         directory.save(extra)
@@ -101,7 +121,20 @@ def local(path: Path, config_file: Path | None, http_port: int | None, **flags: 
         return trio.run(cluster.run)
 
 
-def _extra_settings(config_file: Path | None) -> dict[str, object]:
+def _settings_from(flags: Mapping[str, object]) -> dict[str, object]:
+    """Return the settings that flags give, and unset their variables, which would override a node's file."""
+    values = {name: value for name, value in flags.items() if value is not None}
+    for name in values:
+        setting = SETTING_BY_NAME[name]
+        if name in _CHOSEN:
+            raise ConfigError(
+                f"`redraft local` sets {setting.flag} itself: remove the flag, or use `redraft server`."
+            )
+        os.environ.pop(setting.variable, None)
+    return values
+
+
+def _settings_in(config_file: Path | None) -> dict[str, object]:
     if config_file is None:
         return {}
     values = settings_in_file(config_file)
@@ -111,7 +144,7 @@ def _extra_settings(config_file: Path | None) -> dict[str, object]:
             "use requirepass_file or REDRAFT_REQUIREPASS."
         )
     for name in values:
-        if name in (*OWN_SETTINGS, *PORT_SETTINGS, *LISTEN_PARTS) or SETTING_BY_NAME[name].secret:
+        if name in _CHOSEN or SETTING_BY_NAME[name].secret:
             raise ConfigError(
                 f"{config_file} sets {name}, which `redraft local` sets itself: remove it from the file."
             )

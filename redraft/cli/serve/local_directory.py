@@ -35,7 +35,7 @@ SHAPE_FILE = "local.json"
 LOCK_FILE = "local.lock"
 FORMAT = 1
 OWN_SETTINGS = ("listen", "advertise", "cluster", "cluster_secret_file", "dir", "engine", "groups")
-"""The settings that `redraft local` chooses.  Other settings come from --config and the environment."""
+"""The settings that `redraft local` chooses.  Other settings come from flags, --config and variables."""
 PORT_SETTINGS = (
     "processes",
     "primary_port",
@@ -62,6 +62,10 @@ class ClusterShape:
     def __post_init__(self) -> None:
         if not 1 <= self.nodes <= NODES_MAX:
             raise ConfigError(f"--nodes must be from 1 to {NODES_MAX}, not {self.nodes}.")
+        if self.port < 1:
+            raise ConfigError(
+                f"--port must be a port such as 7000, not {self.port}: only `redraft server` can choose one."
+            )
         for name in ("groups", "engine"):
             SETTING_BY_NAME[name].check(getattr(self, name))
 
@@ -157,9 +161,7 @@ def _own_listeners(number: int, extra: Mapping[str, object]) -> dict[str, object
     own: dict[str, object] = {}
     for name in LISTENERS:
         setting = SETTING_BY_NAME[name]
-        given = extra.get(name)
-        if name != "http_port":  # The --http-port flag has already read its variable, and takes priority.
-            given = os.environ.get(setting.variable, given)
+        given = os.environ.get(setting.variable, extra.get(name))
         if given and (value := setting.read(given)):
             own[name] = value + number - 1 if isinstance(value, int) else str(value) * (number == 1)
     return own
