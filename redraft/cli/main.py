@@ -56,13 +56,22 @@ SUBCOMMANDS = {
 }
 """Maps each subcommand's name to its import path below `redraft.cli` and its line in `redraft --help`."""
 COMMON_COMMANDS = ("local", "server", "status", "top", "ping", "node", "slots", "backup", "restore", "import")
+_USE_AT = "Instead of redis-cli's -h, -p and -u, commands that connect to a node take --at HOST:PORT."
+_USE_ASKPASS = "Other users could read a password here: use --askpass, --password-file or REDRAFT_PASSWORD."
+_FLAG_HINTS = {
+    "-p": _USE_AT,
+    "--port": _USE_AT,
+    "--host": _USE_AT,
+    "-u": _USE_AT,
+    "-a": _USE_ASKPASS,
+    "--pass": _USE_ASKPASS,
+    "--bind": "Only `redraft server` takes --bind. `redraft local` listens on 127.0.0.1.",
+}
+"""Maps flags of Redis's programs to the advice for a command that lacks them."""
 
 
 class _LazyGroup(click.Group):
     """A click group that imports a subcommand only to run it, because importing them all takes a second."""
-
-    def list_commands(self, _ctx: click.Context) -> list[str]:
-        return sorted(SUBCOMMANDS)
 
     def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
         return _import_command(name) if name in SUBCOMMANDS else None
@@ -80,7 +89,9 @@ def _import_command(name: str) -> click.Command:
 
 
 @click.group(
-    cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110}
+    cls=_LazyGroup,
+    commands=[click.Command(name) for name in SUBCOMMANDS],  # Click lists and suggests the names of these.
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
 )
 @click.version_option(__version__, message="redraft %(version)s")
 def commands() -> None:
@@ -138,6 +149,8 @@ def run(arguments: list[str]) -> int:
     except click.exceptions.Abort:
         return INTERRUPTED
     except click.ClickException as error:
+        if isinstance(error, click.NoSuchOption) and (hint := _FLAG_HINTS.get(error.option_name)):
+            error = click.UsageError(f"{error.message} {hint}", error.ctx)
         error.message = PRIVATE_KEY.sub("[private key]", error.message)  # type: ignore[misc]  # for `show`
         error.show()
         return error.exit_code

@@ -122,6 +122,29 @@ def test_main_exits_with_two_for_wrong_usage(capsys: pytest.CaptureFixture[str])
     assert "No such option" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("stauts", "Did you mean 'status'?"),
+        ("node lst", "Did you mean 'list'?"),
+        ("backup verfy monday", "Did you mean 'verify'?"),
+        ("status -p 7000", "--at HOST:PORT"),
+        ("ping -h 127.0.0.1 -p 7000", "--at HOST:PORT"),
+        ("node list --port=7000", "--at HOST:PORT"),
+        ("verify -u redis://127.0.0.1", "--at HOST:PORT"),
+        ("top -a hunter2", "--askpass"),
+        ("local --bind 127.0.0.2", "Only `redraft server` takes --bind."),
+    ],
+)
+def test_main_says_what_to_type_instead(capsys: pytest.CaptureFixture[str], line: str, hint: str) -> None:
+    """A mistyped subcommand and a flag of Redis's programs each get one hint."""
+    assert run(line.split()) == 2
+    said = capsys.readouterr().err
+    assert hint in said
+    assert "Did you mean" not in said.replace(hint, "")
+    assert "hunter2" not in said
+
+
 def test_main_shows_versions(capsys: pytest.CaptureFixture[str]) -> None:
     """`redraft version` and `--version` agree."""
     assert run(["version"]) == 0

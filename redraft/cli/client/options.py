@@ -29,8 +29,8 @@ _address_option = click.option(
     show_default=True,
     callback=_choose_address,
     metavar="HOST:PORT",
-    help="The client address of any node of the cluster. In a container, the default is the container's "
-    "node.",
+    help="The client address of any node of the cluster, in place of redis-cli's -h and -p. In a "
+    "container, the default is the container's node.",
 )
 
 

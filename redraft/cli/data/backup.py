@@ -76,7 +76,7 @@ class _WithDefault(click.Group):
         if args and self._saves_to_list(ctx, args):
             click.echo("Saving a backup to ./list. To list backups, name their directory.", err=True)
             args = ["save", *args]
-        elif args and args[0] not in (*self.commands, *ctx.help_option_names):
+        elif args and args[0] not in (*self.commands, *ctx.help_option_names) and not _has_command(args):
             args = ["save", *args]
         return super().parse_args(ctx, args)
 
@@ -89,6 +89,11 @@ class _WithDefault(click.Group):
         except click.UsageError:
             return False
         return not others
+
+
+def _has_command(args: list[str]) -> bool:
+    """Return whether two arguments come before any option.  `save` takes one, so the first is a command."""
+    return len(args) > 1 and not any(each.startswith("-") for each in args[:2])
 
 
 @click.group(cls=_WithDefault)
