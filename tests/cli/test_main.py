@@ -17,6 +17,7 @@ from redraft import __version__
 from redraft.base.configuration.settings import COMMON_SETTINGS, SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError, RemovedError, reason_of
 from redraft.cli.main import COMMON_COMMANDS, SUBCOMMANDS, run
+from redraft.node.startup import data_directory
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.ports import LOCALHOST, free_client_port
 
@@ -268,3 +269,25 @@ def test_root_does_not_write_into_the_directory_of_another_user(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     assert "run this command with `sudo -u " in complaint(capsys, command, "--dir", str(tmp_path))
     assert os.listdir(tmp_path) == ["identity"]
+
+
+@pytest.mark.parametrize("unreadable", ["", "identity"])
+@pytest.mark.parametrize("command", ["server", "local", "recover", "rebuild"])
+def test_files_of_root_come_with_the_command_that_repairs_them(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    command: str,
+    unreadable: str,
+) -> None:
+    """Root has either created the directory, or replaced files in it.  The test's user stands in for root."""
+    top = tmp_path / "my data"
+    node = top / "node-1" if command == "local" else top
+    node.mkdir(parents=True)
+    (node / "identity").touch()
+    monkeypatch.setattr(data_directory, "ROOT_UID", os.geteuid())
+    monkeypatch.setattr(os, "geteuid", lambda: 54321)
+    monkeypatch.setattr(os, "access", lambda path, _mode: path != node / unreadable)
+    sentence = complaint(capsys, command, "--dir", str(top))
+    assert sentence.startswith(f"{node / unreadable} belongs to root")
+    assert f"`sudo chown -R 54321 '{top}'`" in sentence

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from redraft.base.errors import DirectoryError
-from redraft.node.startup.data_directory import IDENTITY, DataDirectory, check_owner
+from redraft.node.startup.data_directory import IDENTITY, DataDirectory, check_owner, check_readable
 from redraft.node.startup.machine_directory import MachineDirectory, process_directories
 
 
@@ -17,6 +17,7 @@ def open_processes(path: Path, advice: str) -> Iterator[list[DataDirectory]]:
 
     Raises DirectoryError.
     """
+    check_readable(path, path)
     paths = [each for each in process_directories(path).values() if (each / IDENTITY).exists()]
     if not paths:
         raise DirectoryError(f"There is no node in {path}: {advice}.")

@@ -29,6 +29,7 @@ from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.files import replace_file, take_lock
 from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN
 from redraft.base.system_memory import system_memory
+from redraft.node.startup.data_directory import check_readable
 
 HOST = "127.0.0.1"
 SHAPE_FILE = "local.json"
@@ -84,8 +85,9 @@ class LocalDirectory:
         A flag is None if it wasn't given.  Only the lock is written.  Raises DirectoryError or ConfigError.
         """
         given = {name: value for name, value in flags.items() if value is not None}
-        contents = _contents(path)
         self.path = path
+        check_readable(self.data_of(1), path)
+        contents = _contents(path)
         self._secret = path / "secret"
         self._lock = _lock(path)
         try:

@@ -37,7 +37,7 @@ from redraft.cli.serve.supervision import FAILED, REMOVED, RETIRED, SIGNALLED, S
 from redraft.cli.serve.supervisor import supervise
 from redraft.cli.serve.wiring import serve
 from redraft.node.allocator import limit_arenas
-from redraft.node.startup.data_directory import address_of, other_owner
+from redraft.node.startup.data_directory import address_of, check_readable, other_owner
 from redraft.node.startup.machine_directory import check_alone
 from redraft.node.transport.security import Security
 from redraft.server.ports import open_files
@@ -102,7 +102,8 @@ def server(
     for note in config.notes:
         log.warning("%s", note)
     try:
-        if (config.dir / SHAPE_FILE).exists():
+        check_readable(config.dir, config.dir)
+        if os.path.exists(config.dir / SHAPE_FILE):
             raise DirectoryError(
                 f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
             )

@@ -102,6 +102,7 @@ BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 MOUNT_POINT: Final = "lost+found"
 """The folder in the root of a new file system, which is ignored when checking for an empty directory."""
 IDENTITY_BYTES_MAX: Final = 1024 * 1024
+ROOT_UID: Final = 0
 
 log = logging.getLogger("redraft.node")
 
@@ -127,6 +128,21 @@ def check_owner(path: Path) -> None:
             f"{path} belongs to the user {owner}, who could not use the files that root writes: "
             f"run this command with `sudo -u {shlex.quote(owner)}`."
         )
+
+
+def check_readable(path: Path, top: Path) -> None:
+    """Raise DirectoryError if root has left a data directory that this user can't read.
+
+    Every start replaces the identity file, so its owner is the last user who ran the node.  `top` is the
+    directory that holds everything that such a start has written.
+    """
+    for each in (path, path / IDENTITY):
+        if os.path.exists(each) and not os.access(each, os.R_OK) and each.stat().st_uid == ROOT_UID:
+            raise DirectoryError(
+                f"{each} belongs to root, and this user can't read it. If redraft was started as root there, "
+                f"run `sudo chown -R {os.geteuid()} {shlex.quote(str(top.resolve()))}`. Otherwise choose "
+                "another directory with --dir."
+            )
 
 
 class MemberRecord(msgspec.Struct, frozen=True):
