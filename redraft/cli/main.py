@@ -20,6 +20,7 @@ import click
 from redraft import __version__
 from redraft.base.container import service_variables
 from redraft.base.errors import PRIVATE_KEY, reason_of
+from redraft.cli.program import program, runnable
 
 INTERRUPTED = 130  # This is the exit code that shells use for Ctrl-C.
 
@@ -145,13 +146,13 @@ def _preload(name: str) -> None:
 
 def run(arguments: list[str]) -> int:
     try:
-        code = commands.main(arguments, prog_name="redraft", standalone_mode=False)
+        code = commands.main(arguments, prog_name=program(), standalone_mode=False)
     except click.exceptions.Abort:
         return INTERRUPTED
     except click.ClickException as error:
         if isinstance(error, click.NoSuchOption) and (hint := _FLAG_HINTS.get(error.option_name)):
             error = click.UsageError(f"{error.message} {hint}", error.ctx)
-        error.message = PRIVATE_KEY.sub("[private key]", error.message)  # type: ignore[misc]  # for `show`
+        error.message = _shown(error.message)  # type: ignore[misc]  # for `show`
         error.show()
         return error.exit_code
     except KeyboardInterrupt:
@@ -160,9 +161,13 @@ def run(arguments: list[str]) -> int:
         reason = reason_of(error)
         if reason is None:
             raise
-        _complain(PRIVATE_KEY.sub("[private key]", str(reason)), sys.stderr)
+        _complain(_shown(str(reason)), sys.stderr)
         return reason.exit_code
     return code if isinstance(code, int) else 0
+
+
+def _shown(message: str) -> str:
+    return runnable(PRIVATE_KEY.sub("[private key]", message))
 
 
 def _complain(sentence: str, stream: TextIO) -> None:

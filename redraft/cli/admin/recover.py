@@ -12,6 +12,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.cli.admin.stopped_processes import open_processes
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.status_view import format_numbers
+from redraft.cli.program import runnable
 from redraft.node.hosting.engine_conversion import find_checkpoints
 from redraft.node.hosting.quorum_recovery import (
     Survivor,
@@ -155,6 +156,6 @@ def _confirm(who: str, missing: tuple[int, ...], lost: str, *, lose_groups: bool
             f"This node has missed the migration of slots {lost}, and has no complete copy of their keys: "
             "recover another node, or use --lose-groups to continue with these slots empty."
         )
-    click.secho(WARNING.format(who=who), fg="red", err=True)
+    click.secho(runnable(WARNING.format(who=who)), fg="red", err=True)
     if not yes:
         click.confirm(f"Make {who} the cluster?", abort=True, err=True)

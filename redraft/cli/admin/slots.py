@@ -24,6 +24,7 @@ from redraft.cli.client.topology_change import (
     submit_for_slots,
     wait_for_migration,
 )
+from redraft.cli.program import runnable
 from redraft.server.monitoring.vitals import Overview
 from redraft.tools.status import MigrationRow, Report
 
@@ -108,7 +109,7 @@ def spread(address: Address, timeout_s: float, wait: bool, stall_s: float) -> No
     )
     if len(groups) < sum(not row.draining for row in report.nodes):
         click.echo("--groups, controller-groups-max or leader-locality keeps the other nodes from leading")
-    click.echo("they stay spread until you run `redraft slots adapt`")
+    click.echo(runnable("they stay spread until you run `redraft slots adapt`"))
 
 
 @slots.command()

@@ -33,6 +33,7 @@ from redraft.cli.client.options import timeout_option
 from redraft.cli.client.own_node import choose_node
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.tls_options import has_tls_options, tls_options
+from redraft.cli.program import runnable
 from redraft.tools.client import Endpoint, RefusedError
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.verify.page import render
@@ -232,7 +233,7 @@ def _follow(run: Run, duration_s: int, rate: int, signals: list[int]) -> Result:
             if len(signals) > earlier:
                 run.give_up()
             if len(signals) > earlier + 1:
-                _say(f"INCONCLUSIVE: Interrupted. The keys are left behind. {run.how_to_remove()}")
+                _say(runnable(f"INCONCLUSIVE: Interrupted. The keys are left behind. {run.how_to_remove()}"))
                 os._exit(Verdict.INCONCLUSIVE.value)  # A normal exit would wait for the worker thread.
         return future.result()
 
@@ -269,7 +270,7 @@ def _conclude(result: Result, path: Path | None, as_json: bool) -> int:
         _say(json.dumps(result.summary(), indent=2))
     else:
         first, *lines = result.lines()
-        _say("\n".join([click.style(first, fg=_COLOURS[result.verdict], bold=True), *lines]))
+        _say(runnable("\n".join([click.style(first, fg=_COLOURS[result.verdict], bold=True), *lines])))
     if note:
         _say(note, err=as_json)
     return result.verdict.value

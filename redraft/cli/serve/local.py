@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 from collections.abc import Mapping, Sequence
 from contextlib import closing
@@ -201,7 +202,8 @@ class LocalCluster:
         if last_line:
             self._view.print(f"          {last_line}")
         if self._up:
-            self._view.print(f"          Start it again with: redraft server --config {node.settings}")
+            settings = shlex.quote(str(node.settings))
+            self._view.print(f"          Start it again with: redraft server --config {settings}")
         else:
             self._has_failed = True
             self._stop_nodes()

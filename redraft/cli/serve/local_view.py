@@ -21,6 +21,7 @@ from redraft import __version__
 from redraft.accel.native import PURE_REASON
 from redraft.base.plurals import counted, plural
 from redraft.cli.client.status_view import format_numbers
+from redraft.cli.program import program, runnable
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.cli.serve.local_node import LocalNode
 
@@ -80,12 +81,13 @@ class LocalView:
         self._finish_table()
         shape = self._directory.shape
         port = shape.port
+        name = program()
         at = "" if port == 6379 else f" --at 127.0.0.1:{port}"
         rows = [
             (f"redis-cli -p {port}", "connect; every node serves the whole cluster"),
             (f"redis.Redis(port={port})", "the same from Python; any Redis client works"),
-            (f"redraft status{at}", "show nodes, groups, leaders, lag"),
-            (f"redraft top{at}", "watch it live" + ("" if self._url else "; --http-port adds a web page")),
+            (f"{name} status{at}", "show nodes, groups, leaders, lag"),
+            (f"{name} top{at}", "watch it live" + ("" if self._url else "; --http-port adds a web page")),
         ]
         if self._url:
             rows.append((self._url, "the same in a browser; /metrics for Prometheus"))
@@ -93,11 +95,12 @@ class LocalView:
             rows.append((f"kill -9 {self._nodes[1].pid}", "crash node 2; no acknowledged write is lost"))
         rows.append(("Ctrl-C", "stop; the same command restarts it"))
         if not self._console.is_terminal:
-            self._line(Text(f"The cluster is up: redis-cli -p {port}, redraft status{at}"))
+            self._line(Text(f"The cluster is up: redis-cli -p {port}, {name} status{at}"))
             if self._url:
                 self._line(Text(f"Web page: {self._url}  metrics: {self._url}metrics"))
             return
         grid = Table.grid(padding=(0, 3))
+        grid.add_column(no_wrap=True)  # A wrapped command can't be copied.
         for command, meaning in rows:
             grid.add_row(Text(command, style="bold cyan"), Text(meaning))
         self._console.print(
@@ -107,11 +110,11 @@ class LocalView:
     def event(self, sentence: str, style: str = "") -> None:
         """Print a message with a timestamp."""
         moment = datetime.now().astimezone().strftime("%H:%M:%S")
-        self._line(Text.assemble((f"{moment}  ", "dim"), (sentence, style)))
+        self._line(Text.assemble((f"{moment}  ", "dim"), (runnable(sentence), style)))
 
     def print(self, sentence: str) -> None:
         """Print a message without a timestamp."""
-        self._line(Text(sentence))
+        self._line(Text(runnable(sentence)))
 
     def _line(self, text: Text) -> None:
         self._finish_table()
