@@ -1,7 +1,8 @@
 """A fake `redraft server`: answers REDRAFT STATUS on its port, and stops or fails on demand.
 
 Run as `python fake_node.py BEHAVIOUR... --config FILE --stop-with-stdin`.  A BEHAVIOUR is `N:WORD` for
-node N: `dies` (a sentence, then exit code 1), `deaf` (SIGTERM is ignored), `late` (never ready).
+node N: `dies` (a sentence, then exit code 1), `deaf` (SIGTERM is ignored), `late` (never ready),
+`outvoted` (never ready, and reports a member that joined later and is down).
 """
 
 from __future__ import annotations
@@ -29,6 +30,10 @@ def status() -> bytes:
         {"id": at, "hex_id": f"{at:040x}", "address": name, "alive": True}
         for at, name in enumerate(CLUSTER, 1)
     ]
+    if BEHAVIOUR == "outvoted":
+        nodes[0]["alive"] = False
+        nodes.append({"id": 4, "address": "127.0.0.1:7004", "alive": False})
+        nodes.append({"id": 5, "address": "127.0.0.1:7005", "alive": True})
     groups = [
         {
             "id": group,
@@ -49,7 +54,7 @@ def status() -> bytes:
     report = {
         "node": NUMBER,
         "cluster_id": "c" * 40,
-        "ready": BEHAVIOUR != "late",
+        "ready": BEHAVIOUR not in ("late", "outvoted"),
         "nodes": nodes,
         "groups": groups,
         "uptime_s": 75.5,

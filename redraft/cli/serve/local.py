@@ -215,12 +215,27 @@ class LocalCluster:
         if patience.cancelled_caught:
             logs = ", ".join(str(node.log) for node in self.nodes if not node.ready)
             self._view.event(f"Startup is taking longer than usual; see {logs}", "yellow")
+            self._report_absent_members()
             await self._until_ready()
         if self._stopping:
             return
         self._up = True
         self._view.banner()
         await self._report_changes()
+
+    def _report_absent_members(self) -> None:
+        """Name the nodes that joined the cluster later and are down, because groups may need their votes."""
+        own = {node.address.client for node in self.nodes}
+        members = [row for node in self.nodes if node.report for row in node.report.nodes]
+        absent = {row.id: row.address for row in members if not row.alive and row.address not in own}
+        if absent:
+            names = ", ".join(f"node {number} at {address}" for number, address in absent.items())
+            self._view.event(
+                f"The cluster is waiting for members that joined it later: {names}. Leave this running, and "
+                "start each with the `redraft server` command that added it. If their data is gone, create a "
+                "new cluster with another --dir.",
+                "yellow",
+            )
 
     async def _until_ready(self) -> None:
         while not self._stopping:
