@@ -47,7 +47,7 @@ def test_dockerfile_builds_with_what_setup_reads() -> None:
     """The files the build backend reads are copied before the install."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     copied = DOCKERFILE[: DOCKERFILE.index("python wheel ")]
-    for name in ("pyproject.toml", "setup.py", "native", project["readme"], *project["license-files"]):
+    for name in ("pyproject.toml", "setup.py", "native", *project["license-files"]):
         assert name in copied
 
 
@@ -104,6 +104,14 @@ def test_pyproject_and_package_agree() -> None:
     assert project["scripts"] == {"redraft": "redraft.cli.main:main"}
     assert project["license"] == "Apache-2.0"
     assert "Apache License" in (ROOT / "LICENSE").read_text(encoding="utf-8")
+
+
+def test_description_needs_no_other_file() -> None:
+    """A package index shows the description alone, so a link or an image would be broken there."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    description = project["readme"]["text"]
+    assert not re.search(r"\][(\[:]|\b(src|href)=", description)
+    assert "$ redraft local" in description
 
 
 def test_ci_runs_the_commands_of_the_readme() -> None:
