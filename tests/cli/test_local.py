@@ -188,15 +188,14 @@ async def test_local_names_the_joined_nodes_that_it_waits_for(
     directory: LocalDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It names each once, and leaves out its own nodes and those that are running."""
-    patience = trio.CancelScope()
-    monkeypatch.setattr(trio, "move_on_after", lambda _seconds: patience)
+    monkeypatch.setattr(local, "SLOW_START_S", 0.0)
     async with running(directory, "2:outvoted", "3:outvoted") as one:
-        for number in (2, 3):
-            await one.screen.shows(f"{directory.shape.addresses[number - 1].client}  electing leaders")
-        patience.cancel()
         await one.screen.shows("start each with the `redraft server` command that added it")
+        for address in directory.shape.addresses[1:]:
+            await one.screen.shows(f"{address.client}  electing leaders")
+        await one.screen.shows(f"{directory.shape.addresses[0].client}  ready")
         interrupt()
-    assert "joined it later: node 4 at 127.0.0.1:7004. " in one.text
+    assert one.text.count("joined it later: node 4 at 127.0.0.1:7004. ") == 1
 
 
 @pytest.mark.slow

@@ -36,6 +36,11 @@ SETTLE_S = 5.0  # Status changes aren't reported for this long after startup, wh
 STOP_S = 20.0
 # Signals this close together count as one, because a terminal and a supervisor may both forward one Ctrl-C.
 DOUBLE_SIGNAL_S = 0.5
+ABSENT_MEMBERS = (
+    "The cluster is waiting for members that joined it later: {names}. Leave this running, and start each "
+    "with the `redraft server` command that added it. If their data is gone, create a new cluster with "
+    "another --dir."
+)
 _CHOSEN = OWN_SETTINGS + PORT_SETTINGS + LISTEN_PARTS
 """The settings that neither a flag nor the configuration file may give."""
 _OWN_FLAGS = ("groups", "http_port", "dir", "engine")
@@ -215,7 +220,10 @@ class LocalCluster:
         if patience.cancelled_caught:
             logs = ", ".join(str(node.log) for node in self.nodes if not node.ready)
             self._view.event(f"Startup is taking longer than usual; see {logs}", "yellow")
-            self._report_absent_members()
+            await self._until_ready(or_absent=True)
+            if absent := self._absent_members():
+                names = ", ".join(f"node {number} at {address}" for number, address in absent.items())
+                self._view.event(ABSENT_MEMBERS.format(names=names), "yellow")
             await self._until_ready()
         if self._stopping:
             return
@@ -223,28 +231,21 @@ class LocalCluster:
         self._view.banner()
         await self._report_changes()
 
-    def _report_absent_members(self) -> None:
-        """Name the nodes that joined the cluster later and are down, because groups may need their votes."""
+    def _absent_members(self) -> dict[int, str]:
+        """Map the IDs of the nodes that joined the cluster later, and are down, to their addresses."""
         own = {node.address.client for node in self.nodes}
         members = [row for node in self.nodes if node.report for row in node.report.nodes]
-        absent = {row.id: row.address for row in members if not row.alive and row.address not in own}
-        if absent:
-            names = ", ".join(f"node {number} at {address}" for number, address in absent.items())
-            self._view.event(
-                f"The cluster is waiting for members that joined it later: {names}. Leave this running, and "
-                "start each with the `redraft server` command that added it. If their data is gone, create a "
-                "new cluster with another --dir.",
-                "yellow",
-            )
+        return {row.id: row.address for row in members if not row.alive and row.address not in own}
 
-    async def _until_ready(self) -> None:
+    async def _until_ready(self, *, or_absent: bool = False) -> None:
+        """Poll the nodes until all are ready or, with `or_absent`, until one reports an absent member."""
         while not self._stopping:
             async with trio.open_nursery() as nursery:
                 for node in self.nodes:
                     if node.running:
                         nursery.start_soon(node.update_report)
             self._view.update()
-            if all(node.ready for node in self.nodes):
+            if all(node.ready for node in self.nodes) or (or_absent and self._absent_members()):
                 return
             await trio.sleep(START_POLL_S)
 
