@@ -66,6 +66,9 @@ _FLAG_HINTS = {
     "-u": _USE_AT,
     "-a": _USE_ASKPASS,
     "--pass": _USE_ASKPASS,
+    "--requirepass": "Other users could read a password here: use --requirepass-file or REDRAFT_REQUIREPASS.",
+    "--appendonly": "Leave it out: redraft always logs and syncs every write.",
+    "--daemonize": "redraft stays in the foreground: end the line with &, or use a service manager.",
     "--bind": "Only `redraft server` takes --bind. `redraft local` listens on 127.0.0.1.",
 }
 """Maps flags of Redis's programs to the advice for a command that lacks them."""

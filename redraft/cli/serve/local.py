@@ -132,9 +132,9 @@ def _settings_from(flags: Mapping[str, object]) -> dict[str, object]:
     values = {name: value for name, value in flags.items() if value is not None}
     for name in values:
         setting = SETTING_BY_NAME[name]
-        if name in _CHOSEN:
+        if name in _CHOSEN or name == "join":
             raise ConfigError(
-                f"`redraft local` sets {setting.flag} itself: remove the flag, or use `redraft server`."
+                f"`redraft local` does not take {setting.flag}: remove it, or use `redraft server`."
             )
         os.environ.pop(setting.variable, None)
     return values
