@@ -62,7 +62,6 @@ _USE_ASKPASS = "Other users could read a password here: use --askpass, --passwor
 _FLAG_HINTS = {
     "-p": _USE_AT,
     "--port": _USE_AT,
-    "--host": _USE_AT,
     "-u": _USE_AT,
     "-a": _USE_ASKPASS,
     "--pass": _USE_ASKPASS,
