@@ -20,6 +20,7 @@ import click
 from redraft import __version__
 from redraft.base.container import service_variables
 from redraft.base.errors import PRIVATE_KEY, reason_of
+from redraft.cli.program import program, runnable
 
 INTERRUPTED = 130  # This is the exit code that shells use for Ctrl-C.
 
@@ -57,13 +58,24 @@ SUBCOMMANDS = {
 }
 """Maps each subcommand's name to its import path below `redraft.cli` and its line in `redraft --help`."""
 COMMON_COMMANDS = ("local", "server", "status", "top", "ping", "node", "slots", "backup", "restore", "import")
+_USE_AT = "Instead of redis-cli's -h, -p and -u, commands that connect to a node take --at HOST:PORT."
+_USE_ASKPASS = "Other users could read a password here: use --askpass, --password-file or REDRAFT_PASSWORD."
+_FLAG_HINTS = {
+    "-p": _USE_AT,
+    "--port": _USE_AT,
+    "-u": _USE_AT,
+    "-a": _USE_ASKPASS,
+    "--pass": _USE_ASKPASS,
+    "--requirepass": "Other users could read a password here: use --requirepass-file or REDRAFT_REQUIREPASS.",
+    "--appendonly": "Leave it out: redraft always logs and syncs every write.",
+    "--daemonize": "redraft stays in the foreground: end the line with &, or use a service manager.",
+    "--bind": "Only `redraft server` takes --bind. `redraft local` listens on 127.0.0.1.",
+}
+"""Maps flags of Redis's programs to the advice for a command that lacks them."""
 
 
 class _LazyGroup(click.Group):
     """A click group that imports a subcommand only to run it, because importing them all takes a second."""
-
-    def list_commands(self, _ctx: click.Context) -> list[str]:
-        return sorted(SUBCOMMANDS)
 
     def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
         return _import_command(name) if name in SUBCOMMANDS else None
@@ -81,7 +93,9 @@ def _import_command(name: str) -> click.Command:
 
 
 @click.group(
-    cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110}
+    cls=_LazyGroup,
+    commands=[click.Command(name) for name in SUBCOMMANDS],  # Click lists and suggests the names of these.
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
 )
 @click.version_option(__version__, message="redraft %(version)s")
 def commands() -> None:
@@ -135,11 +149,13 @@ def _preload(name: str) -> None:
 
 def run(arguments: list[str]) -> int:
     try:
-        code = commands.main(arguments, prog_name="redraft", standalone_mode=False)
+        code = commands.main(arguments, prog_name=program(), standalone_mode=False)
     except click.exceptions.Abort:
         return INTERRUPTED
     except click.ClickException as error:
-        error.message = PRIVATE_KEY.sub("[private key]", error.message)  # type: ignore[misc]  # for `show`
+        if isinstance(error, click.NoSuchOption) and (hint := _FLAG_HINTS.get(error.option_name)):
+            error = click.UsageError(f"{error.message} {hint}", error.ctx)
+        error.message = _shown(error.message)  # type: ignore[misc]  # for `show`
         error.show()
         return error.exit_code
     except KeyboardInterrupt:
@@ -148,9 +164,13 @@ def run(arguments: list[str]) -> int:
         reason = reason_of(error)
         if reason is None:
             raise
-        _complain(PRIVATE_KEY.sub("[private key]", str(reason)), sys.stderr)
+        _complain(_shown(str(reason)), sys.stderr)
         return reason.exit_code
     return code if isinstance(code, int) else 0
+
+
+def _shown(message: str) -> str:
+    return runnable(PRIVATE_KEY.sub("[private key]", message))
 
 
 def _complain(sentence: str, stream: TextIO) -> None:

@@ -180,6 +180,22 @@ async def test_local_reports_a_slow_start(directory: LocalDirectory, monkeypatch
         interrupt()
     assert one.code == 0
     assert "The cluster is up" not in one.text
+    assert "joined it later" not in one.text
+
+
+@pytest.mark.slow
+async def test_local_names_the_joined_nodes_that_it_waits_for(
+    directory: LocalDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It names each once, and leaves out its own nodes and those that are running."""
+    monkeypatch.setattr(local, "SLOW_START_S", 0.0)
+    async with running(directory, "2:outvoted", "3:outvoted") as one:
+        await one.screen.shows("start each with the `redraft server` command that added it")
+        for address in directory.shape.addresses[1:]:
+            await one.screen.shows(f"{address.client}  electing leaders")
+        await one.screen.shows(f"{directory.shape.addresses[0].client}  ready")
+        interrupt()
+    assert one.text.count("joined it later: node 4 at 127.0.0.1:7004. ") == 1
 
 
 @pytest.mark.slow

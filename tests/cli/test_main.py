@@ -17,6 +17,7 @@ from redraft import __version__
 from redraft.base.configuration.settings import COMMON_SETTINGS, SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError, RemovedError, reason_of
 from redraft.cli.main import COMMON_COMMANDS, SUBCOMMANDS, run
+from redraft.node.startup import data_directory
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.ports import LOCALHOST, free_client_port
 
@@ -77,10 +78,15 @@ def test_main_refuses_a_port_in_use_for_a_server(
     ("arguments", "sentence"),
     [
         (["server", "--listen", "0.0.0.0:7000", "--advertise", "10.0.0.1:7000"], "loopback addresses only"),
+        (["server", "--bind", "10.0.0.1", "-p", "7000"], "not on 10.0.0.1"),
         (["server", "--engine", "paper"], "choose one of hash"),
         (["server", "--config", "/nowhere.toml"], "/nowhere.toml can't be read"),
         (["local", "--nodes", "0"], "--nodes must be"),
-        (["local", "--port", "60000"], "leaves no room"),
+        (["local", "-p", "60000"], "leaves no room"),
+        (["local", "--port", "0"], "--port must be a port such as 7000"),
+        (["local", "--maxmemory", "plenty"], "--maxmemory must be a size"),
+        (["local", "--listen", "127.0.0.1:7000"], "does not take --listen"),
+        (["local", "--join", "127.0.0.1:7000"], "does not take --join"),
         (["status", "--at", "nowhere"], "is not an address"),
         (["ping", "--at", "no.such.host.invalid:1"], "can't be resolved"),
     ],
@@ -116,6 +122,32 @@ def test_main_exits_with_two_for_wrong_usage(capsys: pytest.CaptureFixture[str])
     """Click reports unknown flags."""
     assert run(["local", "--replicas", "3"]) == 2
     assert "No such option" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("stauts", "Did you mean 'status'?"),
+        ("node lst", "Did you mean 'list'?"),
+        ("backup verfy monday", "Did you mean 'verify'?"),
+        ("status -p 7000", "--at HOST:PORT"),
+        ("ping -h 127.0.0.1 -p 7000", "--at HOST:PORT"),
+        ("node list --port=7000", "--at HOST:PORT"),
+        ("verify -u redis://127.0.0.1", "--at HOST:PORT"),
+        ("top -a hunter2", "--askpass"),
+        ("server --requirepass hunter2", "REDRAFT_REQUIREPASS"),
+        ("server --appendonly yes", "Leave it out"),
+        ("local --daemonize yes", "stays in the foreground"),
+        ("local --bind 127.0.0.2", "Only `redraft server` takes --bind."),
+    ],
+)
+def test_main_says_what_to_type_instead(capsys: pytest.CaptureFixture[str], line: str, hint: str) -> None:
+    """A mistyped subcommand and a flag of Redis's programs each get one hint."""
+    assert run(line.split()) == 2
+    said = capsys.readouterr().err
+    assert hint in said
+    assert "Did you mean" not in said.replace(hint, "")
+    assert "hunter2" not in said
 
 
 def test_main_shows_versions(capsys: pytest.CaptureFixture[str]) -> None:
@@ -241,3 +273,25 @@ def test_root_does_not_write_into_the_directory_of_another_user(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     assert "run this command with `sudo -u " in complaint(capsys, command, "--dir", str(tmp_path))
     assert os.listdir(tmp_path) == ["identity"]
+
+
+@pytest.mark.parametrize("unreadable", ["", "identity"])
+@pytest.mark.parametrize("command", ["server", "local", "recover", "rebuild"])
+def test_files_of_root_come_with_the_command_that_repairs_them(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    command: str,
+    unreadable: str,
+) -> None:
+    """Root has either created the directory, or replaced files in it.  The test's user stands in for root."""
+    top = tmp_path / "my data"
+    node = top / "node-1" if command == "local" else top
+    node.mkdir(parents=True)
+    (node / "identity").touch()
+    monkeypatch.setattr(data_directory, "ROOT_UID", os.geteuid())
+    monkeypatch.setattr(os, "geteuid", lambda: 54321)
+    monkeypatch.setattr(os, "access", lambda path, _mode: path != node / unreadable)
+    sentence = complaint(capsys, command, "--dir", str(top))
+    assert sentence.startswith(f"{node / unreadable} belongs to root")
+    assert f"`sudo chown -R 54321 '{top}'`" in sentence

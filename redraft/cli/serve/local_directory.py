@@ -29,13 +29,14 @@ from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.files import replace_file, take_lock
 from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN
 from redraft.base.system_memory import system_memory
+from redraft.node.startup.data_directory import check_readable
 
 HOST = "127.0.0.1"
 SHAPE_FILE = "local.json"
 LOCK_FILE = "local.lock"
 FORMAT = 1
 OWN_SETTINGS = ("listen", "advertise", "cluster", "cluster_secret_file", "dir", "engine", "groups")
-"""The settings that `redraft local` chooses.  Other settings come from --config and the environment."""
+"""The settings that `redraft local` chooses.  Other settings come from flags, --config and variables."""
 PORT_SETTINGS = (
     "processes",
     "primary_port",
@@ -62,6 +63,10 @@ class ClusterShape:
     def __post_init__(self) -> None:
         if not 1 <= self.nodes <= NODES_MAX:
             raise ConfigError(f"--nodes must be from 1 to {NODES_MAX}, not {self.nodes}.")
+        if self.port < 1:
+            raise ConfigError(
+                f"--port must be a port such as 7000, not {self.port}: only `redraft server` can choose one."
+            )
         for name in ("groups", "engine"):
             SETTING_BY_NAME[name].check(getattr(self, name))
 
@@ -80,8 +85,9 @@ class LocalDirectory:
         A flag is None if it wasn't given.  Only the lock is written.  Raises DirectoryError or ConfigError.
         """
         given = {name: value for name, value in flags.items() if value is not None}
-        contents = _contents(path)
         self.path = path
+        check_readable(self.data_of(1), path)
+        contents = _contents(path)
         self._secret = path / "secret"
         self._lock = _lock(path)
         try:
@@ -157,9 +163,7 @@ def _own_listeners(number: int, extra: Mapping[str, object]) -> dict[str, object
     own: dict[str, object] = {}
     for name in LISTENERS:
         setting = SETTING_BY_NAME[name]
-        given = extra.get(name)
-        if name != "http_port":  # The --http-port flag has already read its variable, and takes priority.
-            given = os.environ.get(setting.variable, given)
+        given = os.environ.get(setting.variable, extra.get(name))
         if given and (value := setting.read(given)):
             own[name] = value + number - 1 if isinstance(value, int) else str(value) * (number == 1)
     return own

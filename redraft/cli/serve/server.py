@@ -37,7 +37,7 @@ from redraft.cli.serve.supervision import FAILED, REMOVED, RETIRED, SIGNALLED, S
 from redraft.cli.serve.supervisor import supervise
 from redraft.cli.serve.wiring import serve
 from redraft.node.allocator import limit_arenas
-from redraft.node.startup.data_directory import address_of, other_owner
+from redraft.node.startup.data_directory import address_of, check_readable, other_owner
 from redraft.node.startup.machine_directory import check_alone
 from redraft.node.transport.security import Security
 from redraft.server.ports import open_files
@@ -60,7 +60,9 @@ log = logging.getLogger("redraft.server")
     metavar="FILE",
     help="A TOML file or a redis.conf. REDRAFT_* variables and flags override it.",
 )
+@click.option("--bind", metavar="HOST", help="Replaces the host of --listen.")
 @click.option(
+    "-p",
     "--port",
     type=click.IntRange(0, PORT_MAX),
     metavar="PORT",
@@ -72,6 +74,7 @@ log = logging.getLogger("redraft.server")
 def server(
     file: Path | None,
     config_file: Path | None,
+    bind: str | None,
     port: int | None,
     stop_with_stdin: bool,
     process: int | None,
@@ -92,14 +95,15 @@ def server(
         raise click.UsageError("Specify only one configuration file: FILE or --config.")
     if process is not None:
         return _run_supervised(Supervision(process))
-    config, flags, serving = _configure(flags, file or config_file, port)
+    config, flags, serving = _configure(flags, file or config_file, bind, port)
     load = partial(load_config, flags, file=file or config_file, environ=os.environ)
     limit_arenas(on_disk=config.engine != "hash")
     start_logging(config)
     for note in config.notes:
         log.warning("%s", note)
     try:
-        if (config.dir / SHAPE_FILE).exists():
+        check_readable(config.dir, config.dir)
+        if os.path.exists(config.dir / SHAPE_FILE):
             raise DirectoryError(
                 f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
             )
@@ -123,13 +127,13 @@ def server(
 
 
 def _configure(
-    flags: dict[str, str | None], file: Path | None, port: int | None
+    flags: dict[str, str | None], file: Path | None, bind: str | None, port: int | None
 ) -> tuple[Config, dict[str, str | None], _Serving]:
     """Return the configuration, flags that reproduce its ports, and a callback for when they are open.
 
     Automatically chosen ports stay reserved until the command ends.
     """
-    settings = read_settings(flags, file=file, environ=os.environ, port=port)
+    settings = read_settings(flags, file=file, environ=os.environ, bind=bind, port=port)
     listen = settings["listen"]
     if listen.port:
         return Config(**settings), flags | {"listen": str(listen)}, lambda: None
