@@ -10,6 +10,7 @@ from redraft.base.address import Address
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import address_of, fetch_merged_report
 from redraft.cli.client.topology_change import ChangeRefusedError, submit
+from redraft.cli.program import runnable
 
 OUTCOMES = {
     "hold": "The upgrade is on hold, and you can roll back until you run `redraft upgrade finish`.",
@@ -34,4 +35,4 @@ def upgrade(action: str, address: Address, timeout_s: float) -> None:
         raise ChangeRefusedError(f"No node runs {__version__} yet. Upgrade one node first.")
     row = next((row for row in upgraded if row.id == report.node), upgraded[0])
     trio.run(submit, address_of(report, row, address), timeout_s, "UPGRADE", action)
-    click.echo(OUTCOMES[action])
+    click.echo(runnable(OUTCOMES[action]))

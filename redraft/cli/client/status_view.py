@@ -17,6 +17,7 @@ from redraft.base.address import Address
 from redraft.base.plurals import counted, plural
 from redraft.base.progress import format_amount, most_telling
 from redraft.base.units import format_duration, format_size
+from redraft.cli.program import program, runnable
 from redraft.server.monitoring.vitals import describe_broken_links
 from redraft.tools.status import GroupRow, NodeRow, Report
 
@@ -63,7 +64,7 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
     if report.broken_links:
         head.append(f"\n{describe_broken_links(report.broken_links)}", "bold red")
     if report.upgrade:
-        head.append(f"\n{report.upgrade}", "yellow")
+        head.append(f"\n{runnable(report.upgrade)}", "yellow")
     refusing = defaultdict(list)
     for each in report.refusals:
         refusing[each.text].append(each.node)
@@ -76,7 +77,7 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
     else:
         _print_many_groups(report, console)
     if report.why_together and alive == len(report.nodes) and led == len(report.groups):
-        console.print(Text(), Text(report.why_together), sep="\n")
+        console.print(Text(), Text(runnable(report.why_together)), sep="\n")
     if report.set_aside:
         console.print(Text(), set_aside_table(report), sep="\n")
     if any(lock.waits_for for group in report.groups for lock in group.locks):
@@ -130,7 +131,7 @@ def _print_many_groups(report: Report, console: Console) -> None:
         Text(
             f"{len(groups)} groups with {counted(sum(group.keys for group in groups), 'key')} and "
             f"{format_size(sum(sizes))}, the largest with {format_size(max(sizes))}; "
-            f"{in_sync} {'is' if in_sync == 1 else 'are'} in sync. `redraft group list` shows all."
+            f"{in_sync} {'is' if in_sync == 1 else 'are'} in sync. `{program()} group list` shows all."
         )
     )
     if notable:
@@ -253,7 +254,7 @@ def set_aside_table(report: Report) -> Table:
     """Return a table of the replicas that have stopped before an entry which crashes their nodes."""
     table = _table("set aside", "on node", "at entry", "command", "way out")
     for row in report.set_aside:
-        way_out = f"redraft group retry|skip {row.group} {row.entry}"
+        way_out = f"{program()} group retry|skip {row.group} {row.entry}"
         table.add_row(
             Text(f"group {row.group}", style="bold red"),
             str(row.node),
