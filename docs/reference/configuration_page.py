@@ -26,7 +26,8 @@ You can give a setting in three places. Each one overrides those above it:
 | An environment variable | `REDRAFT_MAXMEMORY=1gb` |
 | A flag of `redraft server` | `--maxmemory 1gb` |
 
-In a TOML file, names can use `_` or `-`, lists can be arrays, and an unknown name is an error. The file can
+In a TOML file, names can use `_` or `-`, lists can be arrays, and an unknown name is an error. Redis's
+`bind` and `port` replace the host and the port of `listen`. The file can
 also be [an existing `redis.conf`](../operating/running.md#an-existing-redisconf). Sizes are written as in
 Redis: `64mb` is 64 * 1024 * 1024 bytes, and `64m` is 64,000,000 bytes.
 
@@ -38,7 +39,7 @@ Some settings have a mark after their description:
 - *No flag* marks secrets, because other users of a machine can read command lines.
 
 `redraft local` chooses `listen`, `cluster`, `dir` and the cluster secret itself, and tells you if it ignores
-a variable for that reason. It passes other settings from `--config` and the environment on to its nodes. The
+a variable for that reason. It passes other settings from flags, `--config` and variables on to its nodes. The
 first node uses the TLS, HTTP and Sentinel ports that you set, and the other nodes use the following numbers.
 """
 

@@ -169,11 +169,6 @@ class Replica:
         return self.clock is not None and not self.raft.transferring_to
 
     @property
-    def inflight_entries(self) -> int:
-        """The number of log entries that are not yet committed."""
-        return self.raft.log.last_index - self.raft.commit_index
-
-    @property
     def synced_index(self) -> int:
         """The index of the last entry that is durable on this node, in the log or in a snapshot."""
         (index, term), log = self.synced, self.raft.log

@@ -44,6 +44,7 @@ REFUSED_SHARE = 0.01
 @click.option("--cut-off", default=0.3, show_default=True, help="Share of the faults that are partitions.")
 @click.option("--clients", default=2, show_default=True, help="At each node, besides those of the bank.")
 @click.option("--tellers", default=1, show_default=True, help="Of the bank, at each node.")
+@click.option("--local-reads", is_flag=True, help="Let followers answer reads under a lease.")
 def main(
     minutes: float,
     seed: int,
@@ -53,6 +54,7 @@ def main(
     cut_off: float,
     clients: int,
     tellers: int,
+    local_reads: bool,
 ) -> None:
     """Move, kill and cut off for so long; exits with 1 when anything was wrong."""
     click.echo(f"seed {seed}")
@@ -61,9 +63,10 @@ def main(
     with _kept_after_failure() as parent:
         network = Network(nodes)
         command = _command_with(engines.split(","), network)
+        settings = SHORT_LOGS | ({"REDRAFT_READ_MODE": "local"} if local_reads else {})
         with (
             network.running(),
-            Cluster(Path(parent), size=nodes, command=command, settings=SHORT_LOGS) as cluster,
+            Cluster(Path(parent), size=nodes, command=command, settings=settings) as cluster,
         ):
             while time.monotonic() < end:
                 faults = Faults(cluster, network, chance, kill_every, cut_off)

@@ -106,14 +106,16 @@ def measure(node, cpu_before_s: float) -> dict[str, float]:
 @click.command(help=__doc__)
 @click.option("--minutes", default=120.0, show_default=True, help=f"It runs at least {ROUNDS_MIN} rounds.")
 @click.option("--round-seconds", default=0.0, help="Start a round this often at most, to share the machine.")
-def main(minutes: float, round_seconds: float) -> None:
+@click.option("--local-reads", is_flag=True, help="Let followers answer reads under a lease.")
+def main(minutes: float, round_seconds: float, local_reads: bool) -> None:
     def launcher(number: int) -> list[str]:
         return ["prlimit", f"--data={MEMORY_BYTES}", "env", f"REDRAFT_ENGINE={ENGINES[number]}"]
 
+    command = redraft_command(*FLAGS.split(), *["--read-mode=local"] * local_reads)
     history, end_s = defaultdict(list), time.monotonic() + 60 * minutes
     with (
         tempfile.TemporaryDirectory(prefix="redraft-uptime-") as folder,
-        Cluster(Path(folder), command=redraft_command(*FLAGS.split()), launcher=launcher) as cluster,
+        Cluster(Path(folder), command=command, launcher=launcher) as cluster,
     ):
         with cluster.client(0, single_connection_client=True) as client:
             send(client, "FT.CREATE docs PREFIX 1 doc: SCHEMA text TEXT tag TAG", 0)
@@ -129,6 +131,9 @@ def main(minutes: float, round_seconds: float) -> None:
                     history[engine, name].append(figure)
             time.sleep(max(0, next_round_s - time.monotonic()))
         administer(cluster, "digest")
+        for node in cluster.nodes if local_reads else ():
+            with cluster.client(node) as client:
+                assert client.info("raft")["raft_local_reads"], f"node {node.number} has had no local read"
     quarter, grown = number // 4, []
     for (engine, name), figures in history.items():
         third, last = median(figures[-2 * quarter : -quarter]), median(figures[-quarter:])

@@ -279,7 +279,7 @@ def test_slow_entry_is_announced_behind_a_fast_one(
     asked = cluster.ask(leader, slow, write=True)
     cluster.run(5)
     replica = cluster.nodes[leader].replicas[1]
-    assert replica.inflight_entries == 2
+    assert replica.raft.last_index - replica.raft.commit_index == 2
     told: list[int] = []
     apply = Replica.apply
 
