@@ -158,6 +158,8 @@ class TlsPorts(NamedTuple):
 
 def parse_announced(text: str) -> AnnouncedAddress:
     """Parse `HOST[:PORT[:PRIMARY:REPLICA]]` or raise ConfigError.  An IPv6 host needs brackets."""
+    if "://" in text:
+        text = _without_scheme(text.strip())
     found = _ANNOUNCED.fullmatch(text.strip())
     digits = found.groups()[2:] if found is not None else ()
     if found is None or not all(1 <= int(each) <= PORT_MAX for each in digits if each is not None):

@@ -149,7 +149,9 @@ def _preload(name: str) -> None:
 
 def run(arguments: list[str]) -> int:
     try:
-        code = commands.main(arguments, prog_name=program(), standalone_mode=False)
+        code = commands.main(
+            arguments, prog_name=program(), complete_var="_REDRAFT_COMPLETE", standalone_mode=False
+        )
     except click.exceptions.Abort:
         return INTERRUPTED
     except click.ClickException as error:

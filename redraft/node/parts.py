@@ -319,6 +319,7 @@ class NodeParts:
             work=work,
             first_start=first_start,
             founded_with_users=startup.access.founded_with_users,
+            founding_semantics=startup.founding_semantics,
         )
         self.operations = Operations(context, self.snapshots, self.migrations, self.splits, self.controller)
         self.questions = PeerQuestions(context, links, heartbeat)

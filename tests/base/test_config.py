@@ -238,6 +238,8 @@ def test_bind_and_port_replace_parts_of_listen(tmp_path: Path, text: str, given:
     assert str(settings["listen"]) == listen
     again = read_settings(dict(settings["flags"]), file=file, environ=given.get("environ"))
     assert again["listen"] == settings["listen"]
+    names_host = "bind" in text or "listen" in text or given.keys() - {"port"}
+    assert settings["listen_given"] is bool(names_host), "a pod would replace the host otherwise"
 
 
 @pytest.mark.parametrize(
@@ -247,6 +249,7 @@ def test_bind_and_port_replace_parts_of_listen(tmp_path: Path, text: str, given:
         ('bind = ["127.0.0.1", "::1"]', "bind takes one host"),
         ('bind = "127.0.0.1:7000"', "without a port"),
         ("port = 70000", "has no valid port"),
+        ("port = 0\ntls_port = 7000", "set plain_ports = false"),
         ("port = true", "has no valid port"),
     ],
 )
@@ -269,6 +272,7 @@ def test_url_is_an_address(url: str, address: Address) -> None:
     assert parse_address(url) == address
     assert parse_addresses(f"{url},{url}") == (address, address)
     assert read_settings({"join": url})["join"] == address
+    assert parse_announced(url)[:2] == address[:2]
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def read_settings(
     is_contained = SETTING_BY_NAME["container"].read(values.get("container", False))
     host = ALL_INTERFACES if is_contained else DEFAULT_LISTEN.host
     in_file, notes, user_lines = _read_file(file, host) if file is not None else ({}, (), ())
-    parts_in_file = [in_file.pop(name, None) for name in LISTEN_PARTS]
+    bind_in_file, port_in_file = (in_file.pop(name, None) for name in LISTEN_PARTS)
     read = {name: SETTING_BY_NAME[name].read(value) for name, value in (in_file | values).items()}
     if read.get("archive_dir") and read.get("archive_recipients") == ():
         # An empty text is what a failed lookup of the key leaves, whereas TOML's [] is written on purpose.
@@ -78,10 +78,12 @@ def read_settings(
             )
         notes += ("the archive is not encrypted, because archive_recipients is an empty list",)
     default_listen = DEFAULT_LISTEN._replace(host=ALL_INTERFACES) if read.get("container") else DEFAULT_LISTEN
-    read["listen_given"] = "listen" in read
+    read["listen_given"] = "listen" in read or bind is not None or bind_in_file is not None
     read.setdefault("listen", default_listen)
+    if port_in_file in (0, "0") and read.get("tls_port"):
+        raise ConfigError("Here, port = 0 chooses a free port. To serve only TLS, set plain_ports = false.")
     if "listen" not in values:
-        read["listen"] = _with_parts(read["listen"], *parts_in_file)
+        read["listen"] = _with_parts(read["listen"], bind_in_file, port_in_file)
     if bind is not None or port is not None:
         given["listen"] = read["listen"] = _with_parts(read["listen"], bind, port)
     if read.get("container"):

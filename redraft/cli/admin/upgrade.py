@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 import click
 import trio
 
-from redraft import __version__
 from redraft.base.address import Address
 from redraft.cli.client.options import at_option, timeout_option
-from redraft.cli.client.status_report import address_of, fetch_merged_report
+from redraft.cli.client.status_report import client_address, fetch_merged_report
 from redraft.cli.client.topology_change import ChangeRefusedError, submit
 from redraft.cli.program import runnable
+from redraft.tools.status import NodeRow, Report
 
 OUTCOMES = {
     "hold": "The upgrade is on hold, and you can roll back until you run `redraft upgrade finish`.",
@@ -30,9 +32,17 @@ def upgrade(action: str, address: Address, timeout_s: float) -> None:
     status` shows each node's release and the time that is left.
     """
     report = trio.run(fetch_merged_report, address, timeout_s)
-    upgraded = [row for row in report.nodes if row.release]
-    if not upgraded:
-        raise ChangeRefusedError(f"No node runs {__version__} yet. Upgrade one node first.")
-    row = next((row for row in upgraded if row.id == report.node), upgraded[0])
-    trio.run(submit, address_of(report, row, address), timeout_s, "UPGRADE", action)
+    row = newest_node(report)
+    if not row.release:
+        raise ChangeRefusedError("No upgraded node has answered. Upgrade one, and run this command there.")
+    trio.run(submit, address if row.id == report.node else client_address(row), timeout_s, "UPGRADE", action)
     click.echo(runnable(OUTCOMES[action]))
+
+
+def newest_node(report: Report) -> NodeRow:
+    """Return a node of the newest release, if possible the reporting one.  Older ones know of no upgrade."""
+
+    def rank(row: NodeRow) -> tuple[list[int], bool]:
+        return list(map(int, re.findall(r"\d+", row.release))), row.id == report.node
+
+    return max(report.nodes, key=rank)

@@ -112,7 +112,7 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
             msgspec.structs.replace(row, release=row.release or releases.get(row.id, ""))
             for row in first.nodes
         ],
-        upgrade=first.upgrade if first.version else max((each.upgrade for each in others), default=""),
+        upgrade=first.upgrade or max((each.upgrade for each in others), default=""),
         groups=[groups[number] for number in sorted(groups)],
         migrations=list(migrations.values()),
         operations=[each for report in (first, *others) for each in report.operations],

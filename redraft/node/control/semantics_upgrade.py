@@ -2,8 +2,8 @@
 
 Every node applies the topology group's entries, so the version of the newest entry is the cluster's version.
 That group's leader therefore makes the switch by proposing a single entry.  Nodes can be rolled back only
-before then, so the switch waits for `upgrade_delay_ms`.  A new cluster has no earlier release to return to,
-and switches at once.
+before then, so the switch waits for `upgrade_delay_ms`.  A new cluster switches at once to the version that
+all its founders knew, because it has no earlier release to return to.
 
 A `standby follow` of an older release can't execute newer entries, so each sign of one restarts the delay.
 
@@ -24,6 +24,7 @@ from redraft import __version__
 from redraft.base.plurals import listed
 from redraft.base.units import format_duration
 from redraft.commands import semantics
+from redraft.commands.gates import UPGRADE_ORDERS
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -31,7 +32,6 @@ from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.replica.replica import Replica
 from redraft.replica.stored_scripts import OLD_FOLLOWER, UPGRADE_ORDER, record_of, versioned
-from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
 
 LEARNING_MS: Final = 3000.0
@@ -39,20 +39,21 @@ LEARNING_MS: Final = 3000.0
 HOLD: Final = b"HOLD"
 FINISH: Final = b"FINISH"
 
-_COMMANDS: Final = "`redraft upgrade hold` keeps the way back open; `redraft upgrade finish` switches now."
+# These describe the stages of an upgrade.
+_WAITING: Final = "The upgrade to {release} waits for {nodes} to run it, and you can roll back. {advice}"
+_DUE: Final = "All nodes run {release}, and the cluster switches for good after upgrade_delay_ms. {advice}"
+_COUNTING: Final = "You can roll back the upgrade for {left}; then the cluster switches for good. {advice}"
 _HELD: Final = (
     "The upgrade to {release} is on hold, so you can roll back. Once all nodes run it, "
     "`redraft upgrade finish` switches for good."
 )
-_WAITING: Final = (
-    "The upgrade to {release} waits for {nodes} to run it, and you can roll back. "
-    "`redraft upgrade hold` keeps the cluster from switching for good afterward."
+FINISHING: Final = (
+    "The cluster switches for good as soon as all nodes are upgraded and reachable. "
+    "`redraft upgrade hold` cancels that."
 )
-_COUNTING: Final = (
-    "You can roll back the upgrade for {left}; then the cluster switches for good. " + _COMMANDS
-)
-_DUE: Final = (
-    "All nodes run {release}, and the cluster switches for good after upgrade_delay_ms. " + _COMMANDS
+_ADVICE: Final = "`redraft upgrade hold` postpones the switch, and `redraft upgrade finish` skips the wait."
+ADVICE_WITHOUT_ORDERS: Final = (
+    "Coming from 0.3 or earlier, set upgrade-delay-ms on every node to postpone or hasten the switch."
 )
 
 log = logging.getLogger("redraft.node")
@@ -70,6 +71,7 @@ class SemanticsUpgrade:
         work: PendingWork,
         first_start: bool,
         founded_with_users: bool,
+        founding_semantics: int,
     ) -> None:
         self._context = context
         self._topology = topology
@@ -78,11 +80,12 @@ class SemanticsUpgrade:
         self._heartbeat = heartbeat
         self._work = work
         self._is_new_node = first_start
-        self._is_new_cluster = first_start and topology.current.epoch == INITIAL_EPOCH
+        self.founding_semantics = founding_semantics
         self._lacks_first_users = founded_with_users and not topology.current.acl.version
         self._known_since_ms: float | None = None
         self._follower_notes = 0
         self._has_named_follower = False
+        self._has_applied_log = False
         self._logged_stage = ""
         self.newest = semantics.NEWEST
         """The newest semantics version that this node supports.  The simulator lowers it for old nodes."""
@@ -126,11 +129,7 @@ class SemanticsUpgrade:
                 )
             self._known_since_ms, self._has_named_follower = now_ms, True
         self._follower_notes = notes
-        if (
-            self._left_ms()
-            or replica.applier.applied_index < replica.raft.last_index
-            or self._topology.is_behind
-        ):
+        if self._left_ms() or not self._is_log_applied() or self._topology.is_behind:
             return
         log.info("the cluster switches to semantics version %d", version)
         replica.propose_expiry(self._heartbeat.group_clock_ms(replica), version)
@@ -144,6 +143,7 @@ class SemanticsUpgrade:
         stage = self._stage()
         return stage.format(
             release=__version__,
+            advice=_ADVICE if self._context.semantics >= UPGRADE_ORDERS else ADVICE_WITHOUT_ORDERS,
             nodes=listed("node", self.awaited_nodes()) if stage == _WAITING else "",
             left=format_duration(self._left_ms() / 1000) if stage == _COUNTING else "",
         )
@@ -163,19 +163,30 @@ class SemanticsUpgrade:
 
     def _stage(self) -> str:
         """Return the template of the sentence that describes the upgrade, or "" if there is none."""
-        if self._context.semantics >= self.newest or self._is_new_cluster or self.is_learning:
+        if self.newest <= max(self._context.semantics, self.founding_semantics) or self.is_learning:
+            return ""
+        # A node that has restarted knows the last order only when it has applied its log again.
+        self._has_applied_log |= self._is_log_applied()
+        if not self._has_applied_log:
             return ""
         if self._is_ordered(HOLD):
             return _HELD
+        if self._is_ordered(FINISH):
+            return FINISHING
         if self._known_since_ms is not None:
             return _COUNTING
         return _WAITING if self.awaited_nodes() else _DUE
+
+    def _is_log_applied(self) -> bool:
+        replica = self._replicas.get(TOPOLOGY_GROUP)
+        return replica is not None and replica.applier.applied_index >= replica.raft.last_index
 
     def _left_ms(self) -> float:
         assert self._known_since_ms is not None
         if self._is_ordered(HOLD):
             return inf
-        if self._is_new_cluster or self._lacks_first_users or self._is_ordered(FINISH):
+        is_new_cluster = self._known_by_all() <= self.founding_semantics
+        if is_new_cluster or self._lacks_first_users or self._is_ordered(FINISH):
             return 0
         return max(0, self._known_since_ms + self._context.config.upgrade_delay_ms - self._context.now_ms())
 

@@ -7,7 +7,7 @@ from redraft.base.plurals import listed
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX
 from redraft.commands.gates import UPGRADE_ORDERS
-from redraft.node.control.semantics_upgrade import FINISH, HOLD
+from redraft.node.control.semantics_upgrade import ADVICE_WITHOUT_ORDERS, FINISH, FINISHING, HOLD
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.replica.stored_scripts import UPGRADE_ORDER, versioned
@@ -38,16 +38,14 @@ def upgrade(connection: Session, args: list[bytes]) -> Value:
     if action == HOLD and has_switched():
         raise CommandError(f"ERR There is nothing to hold: the cluster has switched to {__version__}")
     if action == FINISH and not wait_until(has_switched, node.config.request_timeout_ms):
-        raise CommandError("TIMEOUT The cluster switches as soon as the topology's leader reaches all nodes")
+        raise CommandError(f"TIMEOUT {FINISHING}")
     return OK
 
 
 def _store_order(connection: Session, action: bytes) -> None:
     node = connection.front.node
     if node.semantics < UPGRADE_ORDERS:
-        raise CommandError(
-            "ERR In an upgrade from 0.3 or earlier, set upgrade-delay-ms on every node instead"
-        )
+        raise CommandError(f"ERR {ADVICE_WITHOUT_ORDERS}")
     if action == FINISH and (awaited := node.semantics_upgrade.awaited_nodes()):
         raise CommandError(
             f"ERR The upgrade can't finish yet: start {listed('node', awaited)} with {__version__}"

@@ -322,7 +322,7 @@ class Availability:
         """Look at the entries of a leader's turn, including those whose commands were not executed."""
         log, applied = replica.raft.log, replica.applier.applied_index
         first = max(self._applied.get(group, 0) + 1, log.first_index)
-        self._applied[group] = applied
+        self._applied[group] = max(first - 1, applied)  # A stale leader must not move it back.
         if first <= applied and any(
             LONG_WRITE in each.data for each in log.slice(first, applied + 1, 1 << 60)
         ):

@@ -137,7 +137,7 @@ class Run(ABC):
         cluster.has_front_ends = shape.front_ends
         cluster.reads_all, cluster.busy_max_s = shape.only_busy, shape.busy_max_s
         for number in shape.old_nodes:
-            cluster.machines[number].semantics = shape.old_semantics
+            cluster.machines[number].semantics = cluster.founding_semantics = shape.old_semantics
         self.clients = Clients(cluster, self.rng_of("clients"))
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)

@@ -77,6 +77,7 @@ class Cluster:
         self.on_message: list[Callable[[int, int, int, Any], None]] = []
         """Callbacks that receive (sender, receiver, group, message) before a message is queued."""
         self.on_long_entry: Callable[[Process, int, int], None] = lambda _process, _group, _index: None
+        self.founding_semantics = semantics.NEWEST
         self.has_front_ends = False
         """Whether processes serve RESP connections, rather than only accepting `Request` objects."""
         self.commands_take_time = True

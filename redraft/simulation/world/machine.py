@@ -356,6 +356,7 @@ class Process:
                 f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
             )
         self.node.semantics_upgrade.newest = self.semantics
+        self.node.semantics_upgrade.founding_semantics = self._cluster.founding_semantics
         if machine.has_disk_engine and rng.random() < COLD_SHARE:
             self.run_in_turn(partial(self.cold_reads.keep_cold, self.node))
         if cluster.has_front_ends:

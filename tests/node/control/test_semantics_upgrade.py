@@ -34,6 +34,16 @@ def test_new_cluster_uses_the_newest_version_at_once() -> None:
     assert cluster.run(2000, until=lambda: semantics.NEWEST in group_versions(cluster.nodes[1]))
 
 
+def test_new_cluster_switches_at_once_although_its_founders_have_restarted() -> None:
+    cluster = Cluster(settings={"upgrade_delay_ms": 10**9})
+    for number in list(cluster.nodes):
+        cluster.crash(number)
+        cluster.start(number)
+    assert versions(cluster) == {semantics.OLDEST}
+    cluster.elect()
+    assert cluster.run(2000, until=lambda: versions(cluster) == {semantics.NEWEST})
+
+
 def test_clients_of_a_new_node_wait_for_the_version(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rather than get an error for what works a moment later; but not if there is an old member."""
     cluster = Cluster()
@@ -62,7 +72,7 @@ def test_older_member_keeps_the_cluster_at_its_version(monkeypatch: pytest.Monke
     assert versions(cluster) == {semantics.OLDEST}
     monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
     for node in cluster.nodes.values():
-        node.semantics_upgrade._is_new_cluster = False
+        node.semantics_upgrade.founding_semantics = semantics.OLDEST
     cluster.run(DELAY_MS / 2)
     assert versions(cluster) == {semantics.OLDEST}
     assert cluster.run(2 * DELAY_MS, until=lambda: versions(cluster) == {semantics.NEWEST})
@@ -93,7 +103,7 @@ def test_older_follower_postpones_the_switch(monkeypatch, version, old_words, is
         client = served.client(next(each for each in nodes if not nodes[each].replicas[TOPOLOGY_GROUP].leads))
         monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
         for node in nodes.values():
-            node.semantics_upgrade._is_new_cluster = False
+            node.semantics_upgrade.founding_semantics = version
         assert follow(*old_words) == {semantics.NEWEST if is_forced else version}
         assert follow("KNOWS", str(semantics.NEWEST), "FROM") == {semantics.NEWEST}
 

@@ -3,6 +3,7 @@
 import io
 import json
 import logging
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -10,25 +11,29 @@ from rich.console import Console
 
 from redraft import __version__
 from redraft.base.address import Address
+from redraft.cli.admin.upgrade import newest_node
 from redraft.cli.client.status_report import merge_reports
 from redraft.cli.client.status_view import print_report
 from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_5
 from redraft.server.monitoring.screen import screen_of
 from redraft.tools.status import NodeRow, Report
 from redraft.topology.state import TOPOLOGY_GROUP
-from tests.support.node.cluster_in_memory import Link
+from tests.support.node.cluster_in_memory import Cluster, Link
 from tests.support.server.watched_cluster import WatchedCluster
 
 DELAY_MS = 4000
 
 
 @pytest.fixture
-def site(monkeypatch, request):
+def site(monkeypatch, request, caplog):
     """A cluster of an earlier release, in which each node sees only old peers."""
-    monkeypatch.setattr(Link, "semantics", getattr(request, "param", RELEASE_0_5))
+    version, standing = getattr(request, "param", RELEASE_0_5), Cluster.standing
+    monkeypatch.setattr(Link, "semantics", version)
+    monkeypatch.setattr(
+        Cluster, "standing", lambda *args: replace(standing(*args), founding_semantics=version)
+    )
+    caplog.set_level(logging.INFO, "redraft")
     with WatchedCluster(groups=1, upgrade_delay_ms=DELAY_MS) as site:
-        for node in site.cluster.nodes.values():
-            node.semantics_upgrade._is_new_cluster = False
         yield site
 
 
@@ -60,8 +65,6 @@ def status(site, number):
 
 
 def test_each_stage_is_shown_and_logged(site, upgrade_all, caplog):
-    caplog.set_level(logging.INFO, "redraft")
-    site.run(100)
     assert f"The upgrade to {__version__} waits for nodes 2 and 3" in status(site, 1)
     assert status(site, 1).count(Link.release) == 2
     upgrade_all()
@@ -72,7 +75,9 @@ def test_each_stage_is_shown_and_logged(site, upgrade_all, caplog):
     assert "`redraft upgrade hold`" in screen.notes[0]
     assert "release" in [column.title for column in screen.sections[0].columns]
     assert sorted(each.release for each in view.nodes) == [__version__, Link.release, Link.release]
-    assert caplog.text.count("to run it, and you can roll back") == 3
+    assert (
+        sum("to run it, and you can roll back" in each.message for each in caplog.get_records("setup")) == 3
+    )
     assert caplog.text.count("You can roll back the upgrade for") == 1
     site.run(DELAY_MS)
     assert versions(site) == {NEWEST}
@@ -80,13 +85,15 @@ def test_each_stage_is_shown_and_logged(site, upgrade_all, caplog):
     assert not site.overview().upgrade
 
 
-def test_hold_outlasts_restarts_until_the_finish(site, upgrade_all):
+def test_hold_outlasts_restarts_until_the_finish(site, upgrade_all, caplog):
     assert order(site, "hold") == "OK"
+    site.run(200)
     upgrade_all()
     for number in list(site.cluster.nodes):
         site.restart(number)
     site.run(2 * DELAY_MS)
     assert versions(site) == {RELEASE_0_5}
+    assert "after upgrade_delay_ms" not in caplog.text
     assert all("is on hold" in status(site, number) for number in site.cluster.nodes)
     assert order(site, "finish") == "OK"
     site.run(200)
@@ -103,14 +110,53 @@ def test_finish_is_refused_while_a_node_is_old(site, upgrade_all):
     assert versions(site) == {RELEASE_0_5}
 
 
-@pytest.mark.parametrize("early_ms", [-20, 0, 10, 20, 200])
-def test_hold_succeeds_only_if_it_precedes_the_switch(site, upgrade_all, early_ms):
+def stall_disks(site, is_stuck):
+    for disk in site.cluster.disks.values():
+        disk.stuck = is_stuck
+
+
+def test_hold_that_is_uncommitted_when_the_time_is_up_prevents_the_switch(site, upgrade_all):
     upgrade_all()
-    site.run(DELAY_MS - early_ms)
-    is_held = order(site, "hold") == "OK"
+    client = site.client(follower(site))
+    site.run(DELAY_MS - 200)
+    stall_disks(site, True)
+    client.post("REDRAFT", "UPGRADE", "HOLD")
+    site.run(400)
+    stall_disks(site, False)
+    assert client.next() == "OK"
     site.run(DELAY_MS)
-    assert versions(site) == {RELEASE_0_5 if is_held else NEWEST}
-    assert is_held or early_ms < 200
+    assert versions(site) == {RELEASE_0_5}
+
+
+def test_hold_that_follows_an_uncommitted_switch_fails(site, upgrade_all):
+    upgrade_all()
+    client = site.client(follower(site))
+    site.run(DELAY_MS - 200)
+    stall_disks(site, True)
+    site.run(400)
+    client.post("REDRAFT", "UPGRADE", "HOLD")
+    site.run(100)
+    assert versions(site) == {RELEASE_0_5}
+    stall_disks(site, False)
+    assert "nothing to hold" in str(client.next())
+
+
+def test_finish_that_times_out_is_shown_and_can_be_cancelled(site, upgrade_all):
+    upgrade_all()
+    leader = site.cluster.nodes[site.cluster.leader(TOPOLOGY_GROUP)]
+    link = leader.links.by_peer[follower(site)]
+    link.semantics = RELEASE_0_5
+    assert order(site, "finish").startswith("TIMEOUT The cluster switches for good as soon as")
+    assert all("hold` cancels that" in status(site, number) for number in site.cluster.nodes)
+    assert order(site, "hold") == "OK"
+    link.semantics = NEWEST
+    site.run(2 * DELAY_MS)
+    assert versions(site) == {RELEASE_0_5}
+
+
+def test_command_goes_to_a_node_of_the_newest_release():
+    rows = [NodeRow(number, release=each) for number, each in enumerate(("", "0.9.0", "0.10.0", "0.10.0"), 1)]
+    assert [newest_node(Report(node=asked, nodes=rows)).id for asked in (1, 2, 3, 4)] == [3, 3, 3, 4]
 
 
 def test_order_about_another_release_has_no_effect(site, upgrade_all):
@@ -126,6 +172,8 @@ def test_order_about_another_release_has_no_effect(site, upgrade_all):
 @pytest.mark.parametrize("site", [RELEASE_0_3], indirect=True)
 def test_old_cluster_that_cannot_store_an_order_names_the_setting(site):
     assert "upgrade-delay-ms" in order(site, "hold")
+    assert "upgrade-delay-ms" in status(site, 1)
+    assert "redraft upgrade" not in status(site, 1)
     assert "syntax" in order(site, "later")
 
 
