@@ -40,12 +40,13 @@ HOLD: Final = b"HOLD"
 FINISH: Final = b"FINISH"
 
 # These describe the stages of an upgrade.
-_WAITING: Final = "The upgrade to {release} waits for {nodes} to run it, and you can roll back. {advice}"
-_DUE: Final = "All nodes run {release}, and the cluster switches for good after upgrade_delay_ms. {advice}"
+_WAITING: Final = (
+    "The upgrade to {release} waits for {nodes} to be up and upgraded. You can roll back. {advice}"
+)
+_DUE: Final = "The cluster switches to {release} for good {delay} after its last node came up. {advice}"
 _COUNTING: Final = "You can roll back the upgrade for {left}; then the cluster switches for good. {advice}"
 _HELD: Final = (
-    "The upgrade to {release} is on hold, so you can roll back. Once all nodes run it, "
-    "`redraft upgrade finish` switches for good."
+    "The upgrade to {release} is on hold, so you can roll back until you run `redraft upgrade finish`."
 )
 FINISHING: Final = (
     "The cluster switches for good as soon as all nodes are upgraded and reachable. "
@@ -111,8 +112,7 @@ class SemanticsUpgrade:
         """
         if (stage := self._stage()) != self._logged_stage:
             self._logged_stage = stage
-            if stage:
-                log.info("%s", self.describe())
+            log.info("%s", self.describe() or f"The cluster has switched to {__version__} for good.")
         replica, now_ms = self._replicas.get(TOPOLOGY_GROUP), self._context.now_ms()
         version = self._known_by_all() if replica is not None and replica.can_propose else 0
         if replica is None or version <= replica.applier.semantics:
@@ -143,6 +143,7 @@ class SemanticsUpgrade:
         stage = self._stage()
         return stage.format(
             release=__version__,
+            delay=format_duration(self._context.config.upgrade_delay_ms / 1000),
             advice=_ADVICE if self._context.semantics >= UPGRADE_ORDERS else ADVICE_WITHOUT_ORDERS,
             nodes=listed("node", self.awaited_nodes()) if stage == _WAITING else "",
             left=format_duration(self._left_ms() / 1000) if stage == _COUNTING else "",

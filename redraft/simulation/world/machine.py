@@ -148,6 +148,7 @@ class ClusterHooks(Protocol):
     network: Network
     invariants: Invariants
     trace: Trace | None
+    founding_semantics: int
     has_front_ends: bool
     commands_take_time: bool
     reads_all: bool

@@ -184,7 +184,8 @@ class Rotation:
         for archive in self.archives:
             if count := prune_archive(archive, self.cluster_id, indexes, unix_ms):
                 self.reporter.say(
-                    f"Deleted {counted(count, 'file')} from before {show_time(unix_ms)} in {archive}."
+                    f"Deleted {counted(count, 'file')} from before {show_time(unix_ms)} in {archive}, all of "
+                    "this cluster."
                 )
             elif not node_directories(archive, self.cluster_id):
                 self.reporter.say(f"Warning: {archive} has no files of this cluster. Check archive_dir.")

@@ -75,14 +75,14 @@ def test_each_stage_is_shown_and_logged(site, upgrade_all, caplog):
     assert "`redraft upgrade hold`" in screen.notes[0]
     assert "release" in [column.title for column in screen.sections[0].columns]
     assert sorted(each.release for each in view.nodes) == [__version__, Link.release, Link.release]
-    assert (
-        sum("to run it, and you can roll back" in each.message for each in caplog.get_records("setup")) == 3
-    )
+    assert sum("to be up and upgraded" in each.message for each in caplog.get_records("setup")) == 3
     assert caplog.text.count("You can roll back the upgrade for") == 1
     site.run(DELAY_MS)
     assert versions(site) == {NEWEST}
     assert "upgrade" not in status(site, 1)
     assert not site.overview().upgrade
+    assert caplog.text.count("for good 4s after its last node came up") == 2
+    assert caplog.text.count(f"has switched to {__version__} for good") == 3
 
 
 def test_hold_outlasts_restarts_until_the_finish(site, upgrade_all, caplog):
@@ -93,7 +93,7 @@ def test_hold_outlasts_restarts_until_the_finish(site, upgrade_all, caplog):
         site.restart(number)
     site.run(2 * DELAY_MS)
     assert versions(site) == {RELEASE_0_5}
-    assert "after upgrade_delay_ms" not in caplog.text
+    assert "after its last node came up" not in caplog.text
     assert all("is on hold" in status(site, number) for number in site.cluster.nodes)
     assert order(site, "finish") == "OK"
     site.run(200)
