@@ -110,7 +110,7 @@ class SemanticsUpgrade:
 
         Every node logs the stages of an upgrade, but only the topology group's leader switches.
         """
-        if (stage := self._stage()) != self._logged_stage:
+        if (stage := self._stage()) != self._logged_stage and not self.is_learning:
             self._logged_stage = stage
             log.info("%s", self.describe() or f"The cluster has switched to {__version__} for good.")
         replica, now_ms = self._replicas.get(TOPOLOGY_GROUP), self._context.now_ms()
