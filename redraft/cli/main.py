@@ -20,7 +20,7 @@ import click
 from redraft import __version__
 from redraft.base.container import service_variables
 from redraft.base.errors import PRIVATE_KEY, reason_of
-from redraft.cli.program import program, runnable
+from redraft.cli.client.program import program, runnable
 
 INTERRUPTED = 130  # This is the exit code that shells use for Ctrl-C.
 
@@ -61,6 +61,7 @@ COMMON_COMMANDS = ("local", "server", "status", "top", "ping", "node", "slots", 
 _USE_AT = "Instead of redis-cli's -h, -p and -u, commands that connect to a node take --at HOST:PORT."
 _USE_ASKPASS = "Other users could read a password here: use --askpass, --password-file or REDRAFT_PASSWORD."
 _FLAG_HINTS = {
+    "-h": _USE_AT,
     "-p": _USE_AT,
     "--port": _USE_AT,
     "-u": _USE_AT,

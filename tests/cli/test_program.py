@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from redraft.cli.client.program import program, runnable
 from redraft.cli.main import run
-from redraft.cli.program import program, runnable
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.cli.serve.local_view import LocalView
 

@@ -11,8 +11,8 @@ import msgspec
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.cli.admin.stopped_processes import open_processes
 from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.program import runnable
 from redraft.cli.client.status_view import format_numbers
-from redraft.cli.program import runnable
 from redraft.node.hosting.engine_conversion import find_checkpoints
 from redraft.node.hosting.quorum_recovery import (
     Survivor,

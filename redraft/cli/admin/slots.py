@@ -13,6 +13,7 @@ from redraft.base.errors import ConfigError
 from redraft.base.plurals import counted
 from redraft.cli.client.node_client import NoAnswerError, fetch, send_command
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
+from redraft.cli.client.program import runnable
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import migrations_table, stdout_console
@@ -24,7 +25,6 @@ from redraft.cli.client.topology_change import (
     submit_for_slots,
     wait_for_migration,
 )
-from redraft.cli.program import runnable
 from redraft.server.monitoring.vitals import Overview
 from redraft.tools.status import MigrationRow, Report
 

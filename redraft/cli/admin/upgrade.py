@@ -9,9 +9,9 @@ import trio
 
 from redraft.base.address import Address
 from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.program import runnable
 from redraft.cli.client.status_report import client_address, fetch_merged_report
 from redraft.cli.client.topology_change import ChangeRefusedError, submit
-from redraft.cli.program import runnable
 from redraft.tools.status import NodeRow, Report
 
 OUTCOMES = {
@@ -21,11 +21,13 @@ OUTCOMES = {
 
 
 @click.command()
-@click.argument("action", type=click.Choice(list(OUTCOMES)))
+@click.argument("action", type=click.Choice(list(OUTCOMES)), metavar="ACTION")
 @at_option
 @timeout_option(20.0)
 def upgrade(action: str, address: Address, timeout_s: float) -> None:
     """Hold or finish the switch to a new release.
+
+    ACTION is `hold` or `finish`.
 
     Ten minutes (upgrade_delay_ms) after its last node is upgraded, a cluster switches to the new release for
     good. `hold` postpones that, so that you can still roll back, until `finish` switches at once. `redraft

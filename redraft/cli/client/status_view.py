@@ -17,7 +17,7 @@ from redraft.base.address import Address
 from redraft.base.plurals import counted, plural
 from redraft.base.progress import format_amount, most_telling
 from redraft.base.units import format_duration, format_size
-from redraft.cli.program import program, runnable
+from redraft.cli.client.program import program, runnable
 from redraft.server.monitoring.vitals import describe_broken_links
 from redraft.tools.status import GroupRow, NodeRow, Report
 

@@ -31,9 +31,9 @@ from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import timeout_option
 from redraft.cli.client.own_node import choose_node
+from redraft.cli.client.program import runnable
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.tls_options import has_tls_options, tls_options
-from redraft.cli.program import runnable
 from redraft.tools.client import Endpoint, RefusedError
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.verify.page import render

@@ -168,7 +168,7 @@ ANY_PROCESS_WILL_DO = re.compile(
     | (cluster|command|module)\|.* | .*\|help | lolwut | time | p?sync | replconf | ft\.config\|set
     | memory\|(doctor|malloc-stats|purge) | (eval|evalsha|fcall)(_ro)?
     | (script|function)\|(delete|dump|exists|flush|list|load|restore|show)
-    | redraft\|(.*-(node|groups?|slots|move)|backup-.*|controller|digest|overview|standby|status)""",
+    | redraft\|(.*-(node|groups?|slots|move)|backup-.*|controller|digest|overview|standby|status|upgrade)""",
     re.VERBOSE,
 )
 """These concern the cluster or the connection, or only tools that choose their process send them."""
