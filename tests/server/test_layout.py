@@ -139,7 +139,7 @@ def test_burst_moves_nothing():
     "facts", [{"groups_given": True, "founding_semantics": RELEASE_0_3}, {"founding_semantics": 0}]
 )
 def test_older_clusters_are_gathered_only_on_request(facts):
-    with ServedCluster(kind=founded(**facts), **ON) as site:
+    with ServedCluster(kind=founded(**facts), upgrade_delay_ms=0, **ON) as site:
         client = site.client(1)
         use(site, [(client, "n")], 6)
         assert "the layout is fixed" in report(site)["layout"]
