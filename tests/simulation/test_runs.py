@@ -7,7 +7,8 @@ import subprocess
 import sys
 from itertools import count
 from pathlib import Path
-from random import SystemRandom
+from random import Random, SystemRandom
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from redraft.replica import apply
 from redraft.replica.state import execute
 from redraft.server.pubsub.tracking import TrackingTable
 from redraft.simulation.campaign import Failure, Totals, run_seed, run_seeds
+from redraft.simulation.faults.machine_faults import SNAPSHOTS, MachineFaults
 from redraft.simulation.runs import random_run
 from redraft.simulation.runs.large_run import LargeRun, Phase
 from redraft.simulation.runs.random_run import Kind, RandomRun, RunOptions
@@ -51,6 +53,16 @@ def test_run_leaves_no_descriptor_open() -> None:
     before = len(list(Path("/proc/self/fd").iterdir()))
     check(range(1, 3), RunOptions(steps=1000, kind=Kind.QUEUES))
     assert len(list(Path("/proc/self/fd").iterdir())) <= before
+
+
+def test_corruption_leaves_an_empty_file_alone() -> None:
+    """A snapshot's file is empty for a moment."""
+    context = Mock(rng=Random(1), victim=lambda: 1)
+    files = Mock(paths=lambda: [f"{SNAPSHOTS}/1.new"], walk=dict, size_of=Mock(return_value=0))
+    context.cluster.machines = {1: Mock(files=files)}
+    MachineFaults(context, Mock()).corrupt_disk()
+    files.size_of.assert_called_once()
+    files.flip_bit.assert_not_called()
 
 
 def test_simulation_holds_for_fixed_seeds() -> None:

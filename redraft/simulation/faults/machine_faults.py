@@ -210,7 +210,9 @@ class MachineFaults:
             self._try_again(self.corrupt_disk, tries)
             return
         path = rng.choice(paths)
-        offset = rng.randrange(machine.files.size_of(path))
+        if not (size := machine.files.size_of(path)):  # The node has only just created it.
+            return
+        offset = rng.randrange(size)
         if machine.files.is_synced(path, offset):
             self._context.cluster.trace_event(number, f"a bit of {path} flips at offset {offset}")
             machine.corrupted = True
