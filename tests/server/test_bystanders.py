@@ -11,6 +11,7 @@ from redraft.node.blocking.reservations import CALLER_MS
 from redraft.node.peers import broadcast_budget
 from redraft.node.peers.broadcast_budget import BURST_FRAMES, FRAME_BYTES, FRAMES_PER_S, BroadcastBudget
 from redraft.node.requests.key_usage import MS_PER_MESSAGE
+from redraft.node.transport.keyspace_messages import KeysChanged
 from redraft.server.pubsub.channels import ChannelKind, Channels
 from tests.rules import checks, request_rules
 from tests.support.server.harness import request
@@ -219,6 +220,32 @@ def test_a_quiet_leader_sends_events_to_a_subscriber_that_it_does_not_know_yet()
         served.reactors[5].cycle()
         served.run(40)
         assert texts(subscriber) == [1, "b"]
+
+
+def test_a_resent_event_is_dropped_although_the_node_has_begun_tracking_meanwhile():
+    """A leader resends its latest changes to a node that begins to ask, because it may have missed them."""
+    with CountingCluster(notify_keyspace_events="E$") as served:
+        writer, subscriber, cache = served.client(1), served.client(5), served.client(5, proto=3)
+        node, held = served.cluster.nodes[5], []
+        on_frame = node.on_frame
+        node.on_frame = lambda *frame: (
+            held.append(frame) if type(frame[2]) is KeysChanged else on_frame(*frame)
+        )
+        subscriber.call("PSUBSCRIBE", "__key*")
+        writer.call("SET", "{b}1", 1)
+        (event,) = (frame for frame in held if frame[2].changes)
+        on_frame(*event)
+        served.run(40)
+        assert texts(subscriber) == ["{b}1"]
+        subscriber.call("PUNSUBSCRIBE")
+        cache.post("CLIENT", "TRACKING", "ON")
+        served.run(40)
+        subscriber.call("PSUBSCRIBE", "__key*")
+        on_frame(*event)
+        node.on_frame = on_frame
+        writer.call("SET", "{b}2", 1)
+        served.run(40)
+        assert texts(subscriber) == ["{b}2"]
 
 
 @checks(request_rules.MULTI_KEY_HOLD_BROADCAST)

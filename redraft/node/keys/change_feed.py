@@ -79,6 +79,8 @@ class ChangeFeed:
         self._backlogs: dict[int, ChangeBacklog] = {}
         self._delivered: dict[int, int] = {}
         """Maps each group to the last log index whose changes were delivered to the local listener."""
+        self._heard: set[int] = set()
+        """The groups whose leader has reported since this node began to listen, or to ask for tracking."""
         self._groups: set[int] = set()
         self._in_touch_ms = 0.0
 
@@ -97,7 +99,7 @@ class ChangeFeed:
     @property
     def is_complete(self) -> bool:
         """Whether the listener will receive every key change that follows a read started now."""
-        return all(group in self._delivered for group in self._gateways if group != TOPOLOGY_GROUP)
+        return all(group in self._heard for group in self._gateways if group != TOPOLOGY_GROUP)
 
     def refresh(self) -> None:
         """Start or stop listening for and recording key changes, according to the current settings."""
@@ -113,7 +115,9 @@ class ChangeFeed:
         self.is_listening = is_listening
         self._ask()
         if is_new:
-            self._delivered = {}
+            self._heard.clear()
+            if not is_listening:
+                self._delivered.clear()
             self._begin_again(context.node_id)
         elif before != self._event_classes:
             self._publish_all()
@@ -188,7 +192,7 @@ class ChangeFeed:
             self._send(replica, backlog, changes)
             if changes and self._event_classes and self._must_ask:
                 self._broadcast(KeysChanged(group, previous, through, False, changes))
-        elif changes and previous <= self._delivered.get(group, -1):
+        elif changes and group in self._heard and previous <= self._delivered[group]:
             self.on_changes(0, NO_GROUP, KeysChanged(group, previous, through, False, changes))
         missed, backlog.recorder.missed = backlog.recorder.missed, [] if "m" in self._event_classes else None
         if missed and self.listener is not None:
@@ -241,11 +245,13 @@ class ChangeFeed:
         if not self.is_listening or self.listener is None:
             return
         group = message.group
-        delivered = self._delivered.get(group)
-        if delivered is None or delivered < message.after:
+        delivered = self._delivered.get(group, 0)
+        if group not in self._heard:
             self._lost()
-        if delivered is None:
-            delivered = message.through if message.is_first else message.after
+            self._heard.add(group)
+            delivered = max(delivered, message.through if message.is_first else message.after)
+        elif delivered < message.after:
+            self._lost()
         self._delivered[group] = max(delivered, message.through)
         for change in message.changes:
             if change.index > delivered:
