@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from redraft.base.errors import CorruptionError
 from redraft.base.limits import KIB, MIB, TICK_MS
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.jobs import run_job
@@ -33,7 +34,12 @@ from redraft.raft.log_view import matches_term
 from redraft.replica.snapshot_conversion import checkpoint_header
 from redraft.storage.engine.store_format import CHECKPOINT_KEY
 from redraft.storage.snapshot.file_tree import FileTree, opened, size_of
-from redraft.storage.snapshot.format import Header
+from redraft.storage.snapshot.format import (
+    Header,
+    SnapshotCorruptionError,
+    seal_file_chunk,
+    unseal_file_chunk,
+)
 from redraft.storage.snapshot.worker import ignore
 
 if TYPE_CHECKING:
@@ -238,7 +244,7 @@ class FilesSource(SnapshotSource):
     def _resume(self, file_format: str) -> _Contents | None:
         """Return the contents of a copy from an earlier start, if it is whole and the log connects to it."""
         directories, log = self._sources.storage.outgoing, self.replica.raft.log
-        with suppress(OSError, msgspec.DecodeError):
+        with suppress(OSError, CorruptionError):
             contents = run_job(directories.submit, partial(_read_contents, self._path, directories.files))
             index, term = contents.header.index, contents.header.term
             connects = index >= log.first_index - 1 and matches_term(log, index, term)
@@ -303,16 +309,20 @@ def _copy(store: SentStore, path: Path, files: FileTree, number: int, store_id: 
     contents = _Contents(number, checkpoint_header(checkpoint), listed)
     fd = files.create(path / CONTENTS)
     try:
-        files.write(fd, msgspec.msgpack.encode(contents), 0)
+        files.write(fd, seal_file_chunk(0, 0, msgspec.msgpack.encode(contents)), 0)
     finally:
         files.close(fd)
     return contents
 
 
 def _read_contents(path: Path, files: FileTree) -> _Contents:
-    """Return the description of a copy.  Raises OSError or DecodeError if either of them is incomplete."""
+    """Return the description of a copy.  Raises OSError or CorruptionError if either is not whole."""
     with opened(files, path / CONTENTS) as fd:
-        contents = msgspec.msgpack.decode(files.read(fd, files.size(fd), 0), type=_Contents)
+        sealed = files.read(fd, files.size(fd), 0)
+    try:
+        contents = msgspec.msgpack.decode(unseal_file_chunk(0, 0, sealed), type=_Contents)
+    except (SnapshotCorruptionError, msgspec.DecodeError) as error:
+        raise CorruptionError(f"{path / CONTENTS}: {error}") from error
     if contents.store.files != _sizes(path, files):
         raise FileNotFoundError(path)
     return contents

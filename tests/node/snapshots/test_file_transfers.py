@@ -170,14 +170,25 @@ def test_receiver_keeps_its_complete_files_across_a_restart(begin: Begin, is_giv
     assert transfer.sent_bytes - before < 0.6 * DATA_BYTES
 
 
-@pytest.mark.parametrize("lost", ["", "contents", "*.sst"])
-def test_restarted_sender_goes_on_only_with_its_whole_copy(begin: Begin, lost: str) -> None:
+def empty(path: Path) -> None:
+    path.write_bytes(b"")
+
+
+def flip_a_name(path: Path) -> None:
+    path.write_bytes(path.read_bytes().replace(b".sst", b".\xf3st", 1))
+
+
+@pytest.mark.parametrize(
+    ("lost", "damage"),
+    [("", None), ("*.sst", Path.unlink), *(("contents", each) for each in (Path.unlink, empty, flip_a_name))],
+)
+def test_restarted_sender_goes_on_only_with_its_whole_copy(begin: Begin, lost: str, damage: Any) -> None:
     """Its store may be another one with the same names, so a new copy shares no files with the old."""
     transfer = begin()
     transfer.run_until(0.8)
     transfer.cluster.crash(1)
     if lost:
-        next(transfer.cluster.path.glob(f"1/*/outgoing/*/{lost}")).unlink()
+        damage(next(transfer.cluster.path.glob(f"1/*/outgoing/*/{lost}")))
     transfer.cluster.start(1)
     transfer.sent_bytes = 0
     transfer.watch()
