@@ -35,8 +35,12 @@ class RequestClock:
         """The start and end time of this node's last pause between ticks."""
 
     def now_ms(self) -> float:
-        """Return the monotonic time minus the time for which request timeouts were suspended."""
-        return self._clock_ms() - self._stopped_ms
+        """Return the monotonic time minus the time for which request timeouts were suspended.
+
+        That includes a pause that has just ended, although only the next tick accounts for it.
+        """
+        now_ms = self._clock_ms()
+        return (self._ticked_ms if now_ms - self._ticked_ms > PAUSE_MS else now_ms) - self._stopped_ms
 
     def patient_ms(self) -> float:
         """Return `now_ms`, and let any busy peer suspend timeouts.  Call it repeatedly while waiting."""

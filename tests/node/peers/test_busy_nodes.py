@@ -134,6 +134,20 @@ def test_new_leader_waits_for_busy_followers_that_have_not_confirmed_it(
 
 
 @checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
+def test_request_that_arrives_at_the_end_of_a_pause_times_out_as_usual() -> None:
+    """The node takes it before the tick that notices the pause."""
+    cluster = settled_cluster()
+    number = follower(cluster)
+    keep_busy(cluster, number)
+    for other in cluster.nodes.keys() - {number}:
+        cluster.crash(other)
+    read = cluster.ask(number, [b"GET", b"a"], write=False)
+    wait_ms = cluster.nodes[number].context.config.leader_wait_ms
+    assert wait_ms < BUSY_FOR_MS / 2
+    assert cluster.run(wait_ms + 1000, until=lambda: read.replies is not None)
+    assert read.replies[0].startswith(b"-CLUSTERDOWN")
+
+
 def test_silent_leader_is_replaced() -> None:
     """It hangs or was stopped: nobody says that it is alive."""
     cluster = settled_cluster()
