@@ -16,7 +16,8 @@ A snapshot is committed state, so a transfer belongs to its two ends and outlast
 2. A node that doesn't lead sends only while the notices name it.  After a restart they make it resume.  It
    repeats the notice itself as long as the follower answers, and withdraws it if the transfer fails.
 3. A leader that inherits a notice waits for that sender.  It starts over if it lacks the log, or if the
-   sender stays silent for longer than a restart and a repetition of its work would take.
+   sender stays silent for longer than a restart and a repetition of its work would take.  While the group
+   has no quorum without the follower, it doesn't allow for a restart.
 
 Notices affect only progress.  What a follower may install is decided by `redraft.raft.install_snapshot`.
 """
@@ -58,7 +59,9 @@ ABSENCE_MS: Final = 60_000.0
 RETRY_MS: Final = 2000.0
 """The delay before restarting a snapshot transfer, from a follower's second failure onward."""
 NOTICE_MS: Final = 5000
-"""How long a notice stays in force, and the shortest time that a leader waits for a silent sender."""
+"""How long a notice stays in force, and how long a leader usually waits for a silent sender."""
+OUTAGE_MS: Final = 1500
+"""The shortest wait for a silent sender while the group has no quorum.  Notices come every second."""
 RESTART_MS: Final = 10_000
 """How long a leader waits for a sender of files to restart, on top of the time to send them again."""
 
@@ -94,6 +97,23 @@ def _lacks_a_voter(replica: Replica) -> bool:
         for peer, progress in replica.raft.progress.items()
         if replica.raft.configuration.is_voter(peer)
     )
+
+
+def _resend_ms(arrived_bytes: int) -> float:
+    return 1000 * arrived_bytes / FLOOR_BYTES_PER_S
+
+
+def _patience_ms(replica: Replica, notice: SnapshotNotice) -> float:
+    """Return how long a leader waits for another sender that has fallen silent."""
+    raft = replica.raft
+    in_sync = {
+        peer
+        for peer, progress in raft.progress.items()
+        if progress.reachable and progress.state is ProgressState.REPLICATE
+    }
+    if raft.configuration.is_quorum({raft.node_id, *in_sync}):
+        return notice.wait_ms
+    return min(notice.wait_ms, max(OUTAGE_MS, _resend_ms(notice.arrived_bytes)))
 
 
 class SnapshotSender:
@@ -274,7 +294,7 @@ class SnapshotSender:
         elif progress.state is ProgressState.SNAPSHOT:
             if pin is None:
                 self._give_up(follower, f"the log after the snapshot from node {notice.sender} is compacted")
-            elif now_ms - follower.heard_ms > notice.wait_ms:
+            elif now_ms - follower.heard_ms > _patience_ms(follower.replica, notice):
                 self._give_up(follower, f"node {notice.sender} has stopped sending it")
 
     def _may_start(self, follower: _Follower, now_ms: float) -> bool:
@@ -317,7 +337,7 @@ class SnapshotSender:
             return follower.notice
         wait_ms = NOTICE_MS
         if transfer.source.store and transfer.acked:  # Only files outlast a restart of their sender.
-            wait_ms = int(min(RESTART_MS + 1000 * transfer.acked / FLOOR_BYTES_PER_S, ABSENCE_MS))
+            wait_ms = int(min(RESTART_MS + _resend_ms(transfer.acked), ABSENCE_MS))
         return SnapshotNotice(
             follower.peer, transfer.source.index, self._context.node_id, transfer.acked, wait_ms
         )

@@ -135,6 +135,30 @@ def test_leader_replaces_a_sender_that_stays_silent(half_sent: Begin, fault: str
     assert not any(node.snapshots.sender.progress(1) for node in cluster.nodes.values())
 
 
+@pytest.mark.parametrize("is_costly", [False, True])
+def test_group_without_a_quorum_waits_only_as_long_as_the_sender_has_saved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_costly: bool
+) -> None:
+    """The receiver is one of three voters, so nothing commits once the sender has died."""
+    monkeypatch.setattr(outgoing_snapshot, "CHUNK_BYTES", 5000)
+    if is_costly:
+        monkeypatch.setattr(snapshot_sender, "FLOOR_BYTES_PER_S", DATA_BYTES / 20)
+    with closing(Mixed(size=3, path=tmp_path, engines=("rocksdb",), settings=SETTINGS)) as cluster:
+        cluster.elect()
+        led_where_it_belongs(cluster)
+        cluster.crash(3)
+        fill(cluster)
+        cluster.start(3)
+        assert write(cluster, 10_000, lambda: received_bytes(cluster, 3) > DATA_BYTES / 2)
+        cluster.crash(1)
+        assert cluster.run(3000, until=lambda: cluster.nodes[2].replicas[1].leads)
+        sender = cluster.nodes[2].snapshots.sender
+        assert (
+            cluster.run(snapshot_sender.OUTAGE_MS + 500, until=lambda: bool(sender.progress(1))) != is_costly
+        )
+        assert cluster.run(30_000, until=lambda: cluster.nodes[2].replicas[1].raft.committed_in_term)
+
+
 def test_leader_replaces_a_sender_that_fails_at_once(half_sent: Begin) -> None:
     cluster = half_sent("rocksdb")
     hand_over(cluster)
