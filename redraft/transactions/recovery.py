@@ -30,7 +30,8 @@ The wait is long because a step of 64 MB may be in transit.
 KEPT_MS: Final = 10_000.0
 """How long a group keeps a committed transaction's replies for a coordinator that is still alive.
 
-The transaction's slots can't migrate until it is forgotten.
+The transaction's slots can't migrate until it is forgotten.  A migration that waits for this keeps all new
+transactions off its slots, so ABANDONED_MS then applies instead.
 """
 
 _Seen = dict[Hashable, tuple[Vote | Claim, float]]
@@ -65,7 +66,7 @@ class Recovery:
                     continue
                 place = (group, transaction_id, vote.phase)
                 if (
-                    self._age_ms(place, vote, seen) >= self._patience_ms(transaction_id, vote, replica)
+                    self._age_ms(place, vote, seen) >= self._patience_ms(transaction_id, vote, group, replica)
                     and transaction_id not in self._steps.active
                     and transaction_id not in self.active
                 ):
@@ -91,7 +92,7 @@ class Recovery:
         ]
         self._steps.send(group, [b"UNCLAIM", b" ".join(old)])
 
-    def _patience_ms(self, transaction_id: TransactionId, vote: Vote, replica: Replica) -> float:
+    def _patience_ms(self, transaction_id: TransactionId, vote: Vote, group: int, replica: Replica) -> float:
         origin, incarnation, _number = transaction_id
         if origin == self._node.node_id:
             is_alive = incarnation == self._node.incarnation
@@ -102,7 +103,11 @@ class Recovery:
             is_alive = not has_ended and self._node.silent_ms_of(origin) < self.abandoned_ms
         if not is_alive:
             return self.abandoned_ms
-        return self.kept_ms if vote.phase is Phase.COMMITTED else self.slow_ms
+        if vote.phase is not Phase.COMMITTED:
+            return self.slow_ms
+        is_source = any(each.source == group for each in self._node.migrations)
+        waits_to_freeze = is_source and any(name.origin == NOBODY for name in replica.transactions.claims)
+        return self.abandoned_ms if waits_to_freeze else self.kept_ms
 
     def _finish(self, group: int, transaction_id: TransactionId, vote: Vote) -> None:
         assert transaction_id in self.active

@@ -20,6 +20,7 @@ from redraft.replica.state.group_transactions import CHANGED, NO, YES
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.storage.keyspace.group_votes import Branch, Phase
+from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import encode_ranges
 from redraft.transactions.commit import FORGET_MS, Branches, Commit, Replies
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
@@ -233,6 +234,23 @@ def test_committed_transaction_of_a_dead_node_is_soon_forgotten(answers: bool) -
         leader.clock_ms = now_ms
         leader.tick(now_ms)
     assert [bool(each) for each in votes] == [answers, answers]
+
+
+@pytest.mark.parametrize(("source", "keeps_free"), [(1, True), (1, False), (3, True)])
+def test_committed_transaction_is_soon_forgotten_if_a_migration_waits(source: int, keeps_free: bool) -> None:
+    """The coordinator lives but may have given up, and no other transaction can use the slots meanwhile."""
+    origin = FakeNode(node_id=2)
+    Run(node=origin)
+    keyspace = origin.contexts[1].keyspace
+    if keeps_free:
+        keyspace.transactions.keep_free([0], until_ms=1 << 60)
+    leader = FakeNode(node_id=1, contexts=origin.contexts)
+    leader.migrations = (MigrationRecord(1, ((0, 0),), source, target=2),)
+    bare_coordinator(leader)
+    for now_ms in range(0, int(ABANDONED_MS + 2 * RECOVERY_MS + 2 * FORGET_MS), 50):
+        leader.clock_ms = now_ms
+        leader.tick(now_ms)
+    assert keyspace.transactions.concern([0]) != (source == 1 and keeps_free)
 
 
 @pytest.mark.parametrize("phase", [Phase.PREPARED, Phase.COMMITTED])
