@@ -354,13 +354,17 @@ class Availability:
 
 
 def _held_back(replica: Replica | None, index: int) -> frozenset[int]:
-    """Return the followers that can't be sent entry `index` yet: probed, in a snapshot, or throttled."""
+    """Return the followers that can't be sent entry `index` yet: probed, in a snapshot, or throttled.
+
+    A follower that was told to campaign counts too, because a candidate doesn't hear of the entry's commit.
+    """
     if replica is None:
         return frozenset()
     return frozenset(
         peer
         for peer, progress in replica.raft.progress.items()
         if progress.state is not ProgressState.REPLICATE
+        or (peer == replica.raft.transferring_to and progress.match_index == replica.raft.log.last_index)
         or (
             progress.next_index <= index
             and len(progress.inflight) >= replica.raft.options.inflight_appends_max
