@@ -38,7 +38,7 @@ ROWS = {
     "script-beside-writes": Row([SCRIPT, SCRIPT, INCR], (1,), 1.9, 2.5),
     "multi-one-leader": Row([MULTI] * 3, (1, 1, 1), 2.6, 2.6),
     "multi-spread-leaders": Row([MULTI] * 3, (1, 2, 3), 4.3, 4.3),
-    "pops-beside-pushes": Row([POP, POP, PUSH, PUSH], (1,), 1.7, 1.8, seeds=4),
+    "pops-beside-pushes": Row([POP, POP, PUSH, PUSH], (1,), 1.75, 2.0, seeds=12),
     "pops-that-wait": Row([POP, POP, PUSH], (1,), 2.9, 4.2),
     "lone-writers": Row([INCR], (1,), 1.65, 1.8),
 }
