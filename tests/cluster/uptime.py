@@ -4,6 +4,7 @@ Three nodes, each with another engine and a memory cap, serve the same work in e
 channels, scripts, users and indexes have new names, but the live data stays constant.  Each round also has a
 snapshot, a split, a merge and a paused node, which loses its groups and falls behind.  The run fails if a
 node's memory, files, threads, disk space or CPU time per round grow from its third quarter to its last.
+The disk engines start reader threads on demand, so those may grow until the pool is full.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from statistics import median
 import click
 
 from redraft.base.limits import MIB
+from redraft.node.runtime.read_threads import THREADS_MAX
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.resources import usage
 
@@ -135,10 +137,12 @@ def main(minutes: float, round_seconds: float, local_reads: bool) -> None:
             with cluster.client(node) as client:
                 assert client.info("raft")["raft_local_reads"], f"node {node.number} has had no local read"
     quarter, grown = number // 4, []
+    full_pool = median(history["hash", "threads"]) + THREADS_MAX  # The hash engine has no reader threads.
     for (engine, name), figures in history.items():
         third, last = median(figures[-2 * quarter : -quarter]), median(figures[-quarter:])
         print(f"{engine}: {name} went from {third:g} to {last:g}")
-        grown += [f"{name} on {engine}"] * (last > GROWTH_MAX[name] * third)
+        is_pool = name == "threads" and engine != "hash" and last <= full_pool
+        grown += [f"{name} on {engine}"] * (last > GROWTH_MAX[name] * third and not is_pool)
     sys.exit(f"These have grown: {', '.join(grown)}" if grown else 0)
 
 
