@@ -209,8 +209,8 @@ class RaftMessages:
                 return
             is_vote = type(message) is RequestVote and self._divisions.may_vote_blank(group)
             replica = self._add_missing(group, peer, again, creates=is_vote or type(message) is AppendEntries)
-        if type(message) is TimeoutNow and self._context.request_clock.is_late():
-            return  # The message sat unread during a pause, so the leader has abandoned the transfer.
+        if type(message) is TimeoutNow and self._context.request_clock.has_resumed():
+            return  # If the message sat unread during a pause, the leader has abandoned the transfer.
         if replica is not None:
             if type(message) is RequestVote and self._context.request_clock.is_late():
                 # This node was paused, so the leader's Pings may still be unread.

@@ -70,6 +70,10 @@ class RequestClock:
             return self._ticked_ms
         return began_ms if now_ms - ended_ms < PAUSE_MS else now_ms
 
+    def has_resumed(self) -> bool:
+        """Return whether this node may be reading what arrived during a pause, even if a tick came first."""
+        return self._pause[1] == self._ticked_ms or self.is_late()
+
     def is_late(self) -> bool:
         """Return whether this node has just resumed from a pause and hasn't ticked since."""
         return self._clock_ms() - self._ticked_ms > PAUSE_MS

@@ -105,7 +105,7 @@ def each_pause_counts_as_contact() -> Iterator[None]:
 
 @mutation("a TimeoutNow that waited for a busy node is void")
 def late_timeout_now_accepted() -> Iterator[None]:
-    with replaced(RequestClock, is_late=lambda _clock: False):
+    with replaced(RequestClock, has_resumed=lambda _clock: False):
         yield
 
 

@@ -38,7 +38,9 @@ def test_tikv_lease_read_during_a_transfer(variant: Variant) -> None:
         cluster.run(cluster.config.election_timeout_ms - 40)
         cluster.silence(old, third)  # its replies up to now are the basis of the lease
         cluster.paused.clear()
-        cluster.nodes[target].tick()  # the network was slow, not the node, which ignores an old TimeoutNow
+        for _ in range(2):  # The network was slow, not the node, which ignores a TimeoutNow after a pause.
+            cluster.now += 1
+            cluster.nodes[target].tick()
         deliver(cluster, old, target)
         cluster.silence(old, target)
         assert cluster.run(200, until=lambda: cluster.leader() == target)
