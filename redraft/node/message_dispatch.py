@@ -105,7 +105,9 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
 
     def on_support(peer: int, group: int, message: Any) -> None:
         node.heartbeat.step(peer, group, message)
-        node.heartbeat.flush()  # Queue the reply now instead of at the end of the turn.
+        if node.heartbeat.flush():  # Queue the reply now instead of at the end of the turn.
+            # A long read may follow in this turn, and keepalives count only if peers have the latest claims.
+            node.links.flush()
 
     def on_claims(peer: int, group: int, message: LeaderClaims) -> None:
         node.leaders.keep_promises(peer, message)

@@ -160,12 +160,15 @@ class Heartbeat:
         context = self._context
         self._liveness.step(peer, message, context.now_ms(), context.clock.wall_ms(), self._flags)
 
-    def flush(self) -> None:
-        """Queue the pending liveness messages on their links."""
+    def flush(self) -> bool:
+        """Queue the pending liveness messages on their links, and return whether they include new claims."""
+        has_claims = False
         for peer, message in self._liveness.take_messages():
             self._links.send(peer, NO_GROUP, message)
             if type(message) is LeaderClaims:
                 self.on_claims(message.version)
+                has_claims = True
+        return has_claims
 
     def beat(self, now_ms: float) -> None:
         """Start the periodic heartbeat round, run CheckQuorum, and update the median wall clock."""

@@ -43,10 +43,11 @@ def keepalive_without_end() -> Iterator[None]:
 
 @mutation("keepalives have the version of the last LeaderClaims, also if a new leader is busy at once")
 def keepalive_with_outdated_claims() -> Iterator[None]:
-    def flush(heartbeat: Heartbeat) -> None:
+    def flush(heartbeat: Heartbeat) -> bool:
         told, heartbeat.on_claims = heartbeat.on_claims, lambda _version: None
-        original(heartbeat)
+        has_claims = original(heartbeat)
         heartbeat.on_claims = told
+        return has_claims
 
     original = Heartbeat.flush
     with replaced(Heartbeat, flush=flush):

@@ -86,6 +86,19 @@ def test_busy_node_delays_no_timeout_of_requests_that_do_not_need_it(is_patient:
     assert (asked.replies is None) == is_patient
 
 
+def test_claims_that_change_within_a_turn_are_written_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keepalives have their version from then on, and a long read may come before the turn ends."""
+    cluster = settled_cluster()
+    node, other = cluster.nodes[cluster.leader()], follower(cluster)
+    written: list[int] = []
+    monkeypatch.setattr(node.links.by_peer[other], "flush", lambda: written.append(other))
+    node.on_frame(other, NO_GROUP, Support([]))
+    assert not written
+    node.liveness.lead(99, 1)
+    node.on_frame(other, NO_GROUP, Support([]))
+    assert written
+
+
 @checks(raft_rules.KEEPALIVE_COVERS_CLAIMED_GROUPS)
 def test_new_leader_that_is_busy_at_once_keeps_its_groups() -> None:
     """It may continue with the entry that kept its predecessor busy, before it has ticked."""
@@ -219,13 +232,16 @@ def test_leader_grants_no_vote_that_waited_for_the_end_of_its_pause() -> None:
 
 
 @checks(raft_rules.PEERS_HEARD_AFTER_PAUSE)
-def test_transfer_that_waited_for_a_busy_node_is_void() -> None:
+@pytest.mark.parametrize("ticks_first", [False, True])
+def test_transfer_that_waited_for_a_busy_node_is_void(ticks_first: bool) -> None:
     """The leader gave it up long ago; an election would only take the group away from it."""
     cluster = settled_cluster()
     leader = cluster.leader()
     before = terms(cluster)
     other = next(number for number in cluster.nodes if number != leader)
     cluster.now += 1000
+    if ticks_first:
+        cluster.nodes[other].tick()
     cluster.nodes[other].on_frame(leader, 1, TimeoutNow(before[1]))
     cluster.run(1000)
     assert terms(cluster) == before
