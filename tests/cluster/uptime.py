@@ -4,7 +4,7 @@ Three nodes, each with another engine and a memory cap, serve the same work in e
 channels, scripts, users and indexes have new names, but the live data stays constant.  Each round also has a
 snapshot, a split, a merge and a paused node, which loses its groups and falls behind.  The run fails if a
 node's memory, files, threads, disk space or CPU time per round grow from its third quarter to its last.
-The disk engines start reader threads on demand, so those may grow until the pool is full.
+The worker's lanes and the disk readers start on demand, so threads may grow until all of those exist.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import click
 
 from redraft.base.limits import MIB
 from redraft.node.runtime.read_threads import THREADS_MAX
+from redraft.storage.snapshot.worker import Lane
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.resources import usage
 
@@ -105,6 +106,21 @@ def measure(node, cpu_before_s: float) -> dict[str, float]:
     }
 
 
+def what_grew(history: dict[tuple[str, str], list[float]]) -> list[str]:
+    """Print the trend of each engine's figures, and return those that have grown too much."""
+    grown = []
+    for (engine, name), figures in history.items():
+        quarter = len(figures) // 4
+        third, last = median(figures[-2 * quarter : -quarter]), median(figures[-quarter:])
+        print(f"{engine}: {name} went from {third:g} to {last:g}")
+        allowed = GROWTH_MAX[name] * third
+        if name == "threads":
+            on_demand = len(Lane) - 1 + (0 if engine == "hash" else THREADS_MAX)
+            allowed = max(allowed, figures[0] + on_demand)
+        grown += [f"{name} on {engine}"] * (last > allowed)
+    return grown
+
+
 @click.command(help=__doc__)
 @click.option("--minutes", default=120.0, show_default=True, help=f"It runs at least {ROUNDS_MIN} rounds.")
 @click.option("--round-seconds", default=0.0, help="Start a round this often at most, to share the machine.")
@@ -136,13 +152,7 @@ def main(minutes: float, round_seconds: float, local_reads: bool) -> None:
         for node in cluster.nodes if local_reads else ():
             with cluster.client(node) as client:
                 assert client.info("raft")["raft_local_reads"], f"node {node.number} has had no local read"
-    quarter, grown = number // 4, []
-    full_pool = median(history["hash", "threads"]) + THREADS_MAX  # The hash engine has no reader threads.
-    for (engine, name), figures in history.items():
-        third, last = median(figures[-2 * quarter : -quarter]), median(figures[-quarter:])
-        print(f"{engine}: {name} went from {third:g} to {last:g}")
-        is_pool = name == "threads" and engine != "hash" and last <= full_pool
-        grown += [f"{name} on {engine}"] * (last > GROWTH_MAX[name] * third and not is_pool)
+    grown = what_grew(history)
     sys.exit(f"These have grown: {', '.join(grown)}" if grown else 0)
 
 
