@@ -17,6 +17,7 @@ SKIPPED = {
     "installs or builds": r"\b(pip|npm) (install|wheel) |-m venv |bin/activate$|^deploy/|SHA256SUMS",
     "is for contributors": r"^(pytest|ruff|mypy|python -m|redraft simulate|tests/|bash .ci/)",
     "needs another host": r"s3://|^export AWS_",
+    "needs two releases": r"^redraft upgrade hold ",
     "needs a terminal": r"^redraft top |--duration 0",
     "has a placeholder": r"…|slots cancel 7|group (retry|skip) 1 6|--remove \w{12}|--to 2026-",
 }

@@ -15,7 +15,14 @@ import sys
 import tarfile
 from pathlib import Path
 
-COMMITS = {"0.1": "3bb590a", "0.2": "365c81c", "0.3": "96724b5", "0.4": "2ea58711", "0.5": "7995e945"}
+COMMITS = {
+    "0.1": "3bb590a",
+    "0.2": "365c81c",
+    "0.3": "96724b5",
+    "0.4": "2ea58711",
+    "0.5": "7995e945",
+    "0.6": "cdb6ce68",
+}
 COMMIT = COMMITS["0.1"]
 ROOT = Path(__file__).resolve().parents[2]
 BUILDS = ROOT / "build" / "releases" / sys.implementation.cache_tag

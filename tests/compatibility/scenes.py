@@ -78,7 +78,7 @@ SCENES = {
         $ redraft group (list|split \d)
         $ redraft slots (move .*|list)
         page (bloom|json|scripting|search|diagnostics|controller)
-        $ redis-cli .*(notify-keyspace-events|PSUBSCRIBE|leader-locality|SETUSER monitor) .*
+        $ redis-cli .*(notify-keyspace-events|PSUBSCRIBE|leader-locality|SETUSER (monitor|haproxy)) .*
         $ redraft (version|digest|status( --at 127.*)?|.* --help)
         """,
     "groups": r"""
@@ -110,6 +110,15 @@ SCENES = {
 
         rm -r /backups/*; redis-cli -h 10.0.1.1 FLUSHALL
         page encryption
+        """,
+    "restore_from": r"""
+        node 10.0.0.1; fill 10.0.0.1; redraft backup /backups/monday --at 10.0.0.1:6379
+        $ redraft server --restore-from /backups/monday
+        """,
+    "way_back": r"""
+        node 10.0.0.1; node 10.0.1.1; fill 10.0.0.1
+        $ redraft upgrade finish .*
+        $ redraft (backup|restore) way-back .*
         """,
     "security": r"""
         node 127.0.0.1 --dir /var/lib/redraft

@@ -54,8 +54,19 @@ WAYS_TO_END = {
     "0.5-btree-stopped": ("0.5", "btree", "stop"),
     "0.5-rocksdb-stopped": ("0.5", "rocksdb", "stop"),
     "0.5-rocksdb-killed": ("0.5", "rocksdb", "kill"),
+    "0.6-hash-killed": ("0.6", "hash", "kill"),
+    "0.6-hash-stopped": ("0.6", "hash", "stop"),
+    "0.6-btree-stopped": ("0.6", "btree", "stop"),
+    "0.6-rocksdb-stopped": ("0.6", "rocksdb", "stop"),
+    "0.6-rocksdb-killed": ("0.6", "rocksdb", "kill"),
 }
-WITH_BACKUP = ("0.2-hash-stopped", "0.3-hash-stopped", "0.4-hash-stopped", "0.5-hash-stopped")
+WITH_BACKUP = (
+    "0.2-hash-stopped",
+    "0.3-hash-stopped",
+    "0.4-hash-stopped",
+    "0.5-hash-stopped",
+    "0.6-hash-stopped",
+)
 """These also have a backup that lacks the last write, and the log archive that has it."""
 ARCHIVED_S = 3
 """After this time the archive has the last write."""
