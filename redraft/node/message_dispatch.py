@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
@@ -84,6 +85,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 Handler: TypeAlias = Callable[[int, int, Any], None]
 """A message handler, called with the sender's node ID, the group ID and the message."""
 
+log = logging.getLogger("redraft.node")
+
 
 def message_handlers(node: NodeParts) -> dict[type, Handler]:
     """Return a handler for each type of message."""
@@ -118,7 +121,8 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         node.read_rounds.answered()
 
     return {
-        **dict.fromkeys((AppendEntries, AppendReply, RequestVote, VoteReply, TimeoutNow), raft.on_message),
+        **dict.fromkeys((AppendEntries, RequestVote, VoteReply, TimeoutNow), raft.on_message),
+        AppendReply: raft.on_append_reply,
         **dict.fromkeys((LeaseGrant, Received, RevokeLease, ReleaseLease), raft.on_lease_message),
         LeaseRequest: lambda peer, group, message: gateways[group].reads.on_lease_request(peer, message),
         InstallSnapshot: raft.on_install_snapshot,
@@ -219,6 +223,21 @@ class RaftMessages:
                 self._heartbeat.resume((replica,), self._context.now_ms())
             replica.raft.step(peer, message, self._context.now_ms())
             self._work.stepped(replica)
+
+    def on_append_reply(self, peer: int, group: int, message: AppendReply) -> None:
+        """Pass a follower's reply to the group's replica, and report it if the follower has lost entries."""
+        if (replica := self._replicas.get(group)) is None:
+            return
+        replica.raft.step(peer, message, self._context.now_ms())
+        self._work.stepped(replica)
+        if not message.success and (index := replica.raft.take_lost_index(peer)):
+            log.error(
+                "group %d: node %d had acknowledged entry %d, but has lost it and gets it again. Its disk "
+                "ignores syncs, or its files were restored from an older copy",
+                group,
+                peer,
+                index,
+            )
 
     def on_lease_message(self, peer: int, group: int, message: Any) -> None:
         """Pass a message about a read lease to the group's replica.  It must not wait for one to appear."""

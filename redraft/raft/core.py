@@ -306,6 +306,13 @@ class Raft(State):
         self.now_ms = now_ms
         election.check_quorum(self, contact_ms, now_ms)
 
+    def take_lost_index(self, peer: int) -> int:
+        """Return an acknowledged entry that a follower was found to lack since the last call, or 0."""
+        if (progress := self.progress.get(peer)) is None:
+            return 0
+        index, progress.lost_index = progress.lost_index, 0
+        return index
+
     def peer_reset(self, peer: int) -> None:
         """Restart replication to a peer that has reconnected."""
         if self.role is LEADER and peer in self.progress:

@@ -11,8 +11,8 @@
 
 Invariants:
 - match_index < next_index.
-- match_index never decreases within a term, because acknowledged entries are durable.  The exception is an
-  uninitialized replica, which reports that it has no log.
+- match_index never decreases within a term, because acknowledged entries are durable.  The exception is a
+  follower that reports that it has lost its log, or the end of it.
 - Appends in flight are in order of index.
 
 The core assumes that links keep the order of messages.  A lost message costs only time.
@@ -40,6 +40,7 @@ class Progress:
         "inflight",
         "inflight_bytes",
         "joined_index",
+        "lost_index",
         "match_index",
         "next_index",
         "probe_sent",
@@ -54,6 +55,8 @@ class Progress:
     def __init__(self, next_index: int, joined_index: int = 0) -> None:
         self.state = ProgressState.PROBE
         self.match_index = 0
+        self.lost_index = 0
+        """An entry that the follower had acknowledged and then lacked, until the driver has reported it."""
         self.next_index = next_index
         self.joined_index = joined_index
         """The index of the configuration that added the follower.

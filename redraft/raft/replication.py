@@ -196,10 +196,13 @@ def _reinitialize(state: State, peer: int, progress: Progress, lost_index: int) 
 
 def _on_rejection(state: State, progress: Progress, rejected: int, hint_index: int, hint_term: int) -> None:
     """Choose the next entry to probe from the hint in a follower's rejection (§5.3)."""
-    if progress.state is SNAPSHOT or rejected <= progress.match_index:
+    if progress.state is SNAPSHOT or (progress.state is REPLICATE and rejected <= progress.match_index):
         return  # The rejection is stale, or a snapshot is on its way.
     if progress.state is PROBE and rejected != progress.next_index - 1:
         return  # The rejection answers an earlier probe.
+    if rejected <= progress.match_index:
+        # The follower has lost entries that it acknowledged.  It counts for nothing until it has them again.
+        progress.lost_index, progress.match_index = progress.match_index, 0
     progress.become_probe()
     progress.next_index = max(_next_index_after(state, hint_index, hint_term), progress.match_index + 1)
     state.replicate_due = True

@@ -480,3 +480,17 @@ def test_spare_follower_gets_its_entries_before_the_tick(cause: Callable[[Raft],
     cause(leader)
     group.deliver()
     assert group[3].commit_index >= committed
+
+
+def test_follower_that_has_lost_entries_counts_for_nothing_until_it_has_them_again() -> None:
+    group = Group.of(3)
+    leader = group.elect(1)
+    index = leader.propose(PARTS, b"acknowledged")
+    group.deliver()
+    group.rafts[2] = raft_of(leader.term, node_id=2)
+    leader.peer_reset(2)
+    group.deliver(lambda envelope: not getattr(envelope[2], "entries", ()))
+    assert leader.durable_index(2) == 0
+    assert (leader.take_lost_index(2), leader.take_lost_index(2)) == (index, 0)
+    group.advance(4 * TIMEOUT_MS)
+    assert group[2].last_index == leader.durable_index(2) == index
