@@ -35,7 +35,7 @@ struct redraft_writer {
     _Atomic uint64_t durable;
     _Atomic int error;
     _Atomic uint64_t sync_counts[REDRAFT_SYNC_BUCKETS], sync_usec;
-    int event_fd;
+    int event_fd, mark_fd;
     uint32_t chain; /* The last checksum written; used only by the writer thread. */
 };
 
@@ -99,6 +99,12 @@ static int write_jobs(redraft_writer *writer, const job *jobs) {
     return error;
 }
 
+/* A failure is ignored, because a mark that is behind is still true. */
+static void write_mark(redraft_writer *writer) {
+    const uint64_t durable = atomic_load(&writer->durable), field[] = {durable, ~durable};
+    (void)write_all(writer->mark_fd, (const uint8_t *)field, sizeof field, 0);
+}
+
 static void *run(void *argument) {
     redraft_writer *writer = argument;
     for (;;) {
@@ -112,6 +118,7 @@ static void *run(void *argument) {
             int error = write_jobs(writer, jobs);
             if (error != 0) atomic_store(&writer->error, error);
             signal_eventfd(writer);
+            if (error == 0 && writer->mark_fd >= 0) write_mark(writer);
         }
         while (jobs != NULL) {
             job *next = jobs->next;
@@ -121,10 +128,11 @@ static void *run(void *argument) {
     }
 }
 
-redraft_writer *redraft_writer_start(int event_fd, uint64_t durable, uint32_t chain) {
+redraft_writer *redraft_writer_start(int event_fd, int mark_fd, uint64_t durable, uint32_t chain) {
     redraft_writer *writer = calloc(1, sizeof *writer);
     if (writer == NULL) return NULL;
     writer->event_fd = event_fd;
+    writer->mark_fd = mark_fd;
     writer->chain = chain;
     atomic_init(&writer->durable, durable);
     atomic_init(&writer->error, 0);

@@ -14,8 +14,10 @@
 
 typedef struct redraft_writer redraft_writer;
 
-/* Start the writer, given the last durable batch's sequence number and checksum.  Return NULL on failure. */
-redraft_writer *redraft_writer_start(int event_fd, uint64_t durable, uint32_t chain);
+/* Start the writer, given the last durable batch's sequence number and checksum.  Return NULL on failure.
+ * `mark_fd` is the file that records how far the log is durable, or -1.
+ */
+redraft_writer *redraft_writer_start(int event_fd, int mark_fd, uint64_t durable, uint32_t chain);
 
 /* Queue a batch to be written at `offset` of `fd`, and return 0 or ENOMEM.  `restart` marks a segment's first
  * batch, which starts a new checksum chain.  The writer owns `batch` until it is durable, or until the writer

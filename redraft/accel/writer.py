@@ -2,7 +2,8 @@
 
 The writer checksums batches (`batch_seal`), writes them in order, syncs, and signals an eventfd.  All batches
 queued during one fdatasync share the next (group commit).  A file is synced before any batch is written to a
-later file.  Nothing is written after the first failure.
+later file.  Nothing is written after the first failure.  After each signal, the writer puts the durable
+sequence number into the file `mark_fd`, unless that is -1 (`redraft.storage.wal.durable_mark`).
 
 The C thread never needs the GIL, but can only write real files.  `PythonWriter` accepts the system calls as
 arguments, so that tests and simulations can substitute their own.  Errors are errno values, with 0 for none.
@@ -12,10 +13,12 @@ from __future__ import annotations
 
 import errno
 import os
+import struct
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from redraft.accel.native import NATIVE
@@ -24,6 +27,13 @@ from redraft.base.histogram import Histogram
 
 if TYPE_CHECKING or NATIVE is not None:
     from redraft.accel._native import ffi, lib
+
+MARK_FIELD: Final = struct.Struct("<qq")
+
+
+def encode_mark_field(value: int) -> bytes:
+    """Return a number followed by its complement, which reveals damage."""
+    return MARK_FIELD.pack(value, ~value)
 
 
 class _Job(NamedTuple):
@@ -52,6 +62,7 @@ class PythonWriter:
     def __init__(
         self,
         event_fd: int,
+        mark_fd: int,
         durable: int,
         chain: int,
         *,
@@ -60,6 +71,7 @@ class PythonWriter:
         fdatasync: Callable[[int], None] = os.fdatasync,
     ) -> None:
         self._event_fd = event_fd
+        self._mark_fd = mark_fd
         self._durable = durable
         self._error = 0
         self._chain = chain
@@ -104,6 +116,9 @@ class PythonWriter:
         except OSError as error:
             self._error = error.errno or errno.EIO
         os.eventfd_write(self._event_fd, 1)
+        if not self._error and self._mark_fd >= 0:
+            with suppress(OSError):  # A mark that is behind is still true.
+                write_all(self._pwrite, self._mark_fd, encode_mark_field(self._durable), 0)
 
     def stop(self) -> int:
         """Write all queued batches and stop the thread.  Return the errno of any failure, or 0."""
@@ -141,8 +156,8 @@ class PythonWriter:
 class NativeWriter:
     """The C version of `PythonWriter`.  It keeps each batch's buffer alive until the batch is durable."""
 
-    def __init__(self, event_fd: int, durable: int, chain: int) -> None:
-        self._writer: Any = lib.redraft_writer_start(event_fd, durable, chain)
+    def __init__(self, event_fd: int, mark_fd: int, durable: int, chain: int) -> None:
+        self._writer: Any = lib.redraft_writer_start(event_fd, mark_fd, durable, chain)
         if self._writer == ffi.NULL:
             raise OSError(errno.EAGAIN, "the log's writer thread can't be started")
         self._submit = lib.redraft_writer_submit

@@ -35,6 +35,10 @@ class CorruptionError(RedraftError):
     """Corrupt data on disk; the message names the file, the offset and, if known, the group."""
 
 
+class LogEndLostError(CorruptionError):
+    """The log is valid, but lacks batches at its end that were durable."""
+
+
 class StorageFailedError(RedraftError):
     """A write or fdatasync has failed: what was not synced may be lost, so the node stops."""
 

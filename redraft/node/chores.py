@@ -38,6 +38,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (SELDOM_MS, node.health.measure_lag),
         (SECOND_MS, node.steady_wall_clock.compare),
         # Storage
+        (SECOND_MS, node.file_check.start_if_due),
         (EVERY_TICK, node.snapshots.sender.review_followers),
         (SECOND_MS, node.snapshots.sender.announce),
         (EVERY_TICK, node.snapshots.sources.renew_slice),

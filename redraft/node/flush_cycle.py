@@ -20,6 +20,8 @@ the spare replica:
     follower          its sync                epoll_wait, send                            SET
     follower          the read round          epoll_wait, recv, send                      GET
     leader            the follower's answer   epoll_wait, recv, send                      both
+
+Each log writer then updates the log's mark with another pwrite, for which nothing waits.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from redraft.node.control.semantics_upgrade import SemanticsUpgrade
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.hosting.file_check import FileCheck
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.hosting.replica_storage import ReplicaStorage
@@ -156,6 +157,7 @@ class NodeParts:
             work=work,
             archived_index=self.archiver.pinned_index,
         )
+        self.file_check = FileCheck(health, self.submit_save, context.now_ms, self.snapshots.rewrite)
         self.hosted.before_release = self.snapshots.cancel
         self.hosted.is_log_needed = self.archiver.needs_log
         self.hosted.before_log_loss = self.archiver.before_log_loss

@@ -27,6 +27,7 @@ CLUSTERDOWN: Final = error(NO_LEADER)
 STILL_LOADING: Final = error(LEADER_LOADING)
 TIMEOUT: Final = error(NO_QUORUM)
 MISCONF: Final = error(DISK_FULL)
+FILES_LOST: Final = error(b"MISCONF Files in the leader's data directory have been deleted; not executed")
 FENCED: Final = error(ROLE_CHANGED)
 
 KEPT_BYTES_MAX: Final = 64 * 1024

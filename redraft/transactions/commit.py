@@ -44,7 +44,7 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait, wait_until
 from redraft.replica import local_reads
-from redraft.replica.proposals import FENCED, MISCONF
+from redraft.replica.proposals import FENCED, FILES_LOST, MISCONF
 from redraft.replica.state.group_transactions import (
     ALL,
     LOCKED,
@@ -133,7 +133,7 @@ class Steps:
 
     def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
         # The log's disk reserve is only a fallback, because such requests can't join ordinary batches.
-        if answer.reply in (MISCONF, FENCED):
+        if answer.reply in (MISCONF, FILES_LOST, FENCED):
             self._submit(Question(group, data, then, write=True, uses_reserve=True))
         else:
             then(answer)

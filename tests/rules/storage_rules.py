@@ -18,6 +18,11 @@ ONLY_TORN_TAIL_TRUNCATED = Rule(
     without_it="Damage to synced data is mistaken for a torn tail, and acknowledged writes are silently "
     "truncated. Or a torn tail prevents a node from starting.",
 )
+LOSS_IS_NOTICED = Rule(
+    "A file outside the log records how far the log was durable, and another the version of the identity. A "
+    "node that falls short of either never votes under its ID again.",
+    without_it="One node's log is cut short. It elects a peer that is behind, which erases the intact copy.",
+)
 CHECKSUMS_CHAINED = Rule(
     "Checksums form a chain that starts with a seed for each segment. Preallocated space has only zeros.",
     without_it="A tail is truncated. When the log has grown again, an old record after it becomes valid.",

@@ -244,7 +244,7 @@ def test_follower_that_is_sick_or_stopping_releases_its_lease(site, state, monke
     node = site.cluster.nodes[2]
     if state == "sick":
         monkeypatch.setattr(node.sickness, "_stands_out", lambda _level: True)
-        node.health.sickness = "its disk hangs"
+        node.health.stall_cause = "its disk hangs"
     else:
         node.context.stopping = True
     site.run(120)

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.errors import CorruptionError, DirectoryError, LogEndLostError
 from redraft.cli.admin.stopped_processes import open_processes
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.program import runnable
@@ -22,7 +22,7 @@ from redraft.node.hosting.quorum_recovery import (
     missing_groups,
     recover,
 )
-from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.data_directory import DataDirectory, explaining_errors
 from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
 from redraft.node.startup.machine_directory import machine_around
 from redraft.node.transport.handshake import BootstrapStage
@@ -51,8 +51,9 @@ compare them with `redraft recover --dir DIR --show` on every surviving node."""
     is_flag=True,
     help="Replace the groups and slots that the node has no data for with empty ones.",
 )
+@click.option("--accept-loss", is_flag=True, help="Use a log that has lost its end, without those writes.")
 @click.option("--yes", is_flag=True, help="Don't ask for confirmation.")
-def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> None:
+def recover_command(path: Path, show: bool, lose_groups: bool, accept_loss: bool, yes: bool) -> None:
     """Turn one node into a new cluster after a permanent loss of quorum.
 
     Stop the node first. Afterward, start it as before, and add other nodes with --join and empty
@@ -66,7 +67,7 @@ def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> Non
         members = [each for each in directories if _is_member(each)]
         if not members:
             raise DirectoryError(f"The node in {path} has never been part of a cluster: nothing to recover.")
-        topology, survivors = _examine_all(members, stack)
+        topology, survivors = _examine_all(members, stack, accept_loss=accept_loss)
         if not survivors:
             raise DirectoryError(f"The nodes in {path} were removed from their cluster: nothing to recover.")
         check_topology(survivors, topology)
@@ -86,7 +87,9 @@ def recover_command(path: Path, show: bool, lose_groups: bool, yes: bool) -> Non
     click.echo(f"{who} is now cluster {cluster_id[:12]}: start it as before")
 
 
-def _examine_all(members: list[DataDirectory], stack: ExitStack) -> tuple[Topology, list[Survivor]]:
+def _examine_all(
+    members: list[DataDirectory], stack: ExitStack, *, accept_loss: bool
+) -> tuple[Topology, list[Survivor]]:
     """Return the newest topology known to a machine's processes, and the processes that are members.
 
     A process with corrupt files is skipped.  Raises CorruptionError if no other process remains.
@@ -103,7 +106,7 @@ def _examine_all(members: list[DataDirectory], stack: ExitStack) -> tuple[Topolo
                 first = initial_cluster_of(directory.identity)
                 if len(members) > 1 and topology.was_removed(first.node_id):
                     continue
-                log = opened.enter_context(closing(WriteAheadLog.open(directory.log_path)))
+                log = opened.enter_context(closing(_open_log(directory, accept_loss=accept_loss)))
                 store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
                 plan = examine(directory, first, topology, log, store, _checkpoints(directory))
                 survivors.append(Survivor(directory, plan, log))
@@ -116,7 +119,21 @@ def _examine_all(members: list[DataDirectory], stack: ExitStack) -> tuple[Topolo
         else:
             stack.push(opened.pop_all())
             return topology, survivors
-    return _examine_all([each for each in members if each is not directory], stack)
+    return _examine_all([each for each in members if each is not directory], stack, accept_loss=accept_loss)
+
+
+def _open_log(directory: DataDirectory, *, accept_loss: bool) -> WriteAheadLog:
+    try:
+        return WriteAheadLog.open(directory.log_path, mark=directory.log_end_path)
+    except LogEndLostError as error:
+        if not accept_loss:
+            raise CorruptionError(f"{error}. Recover another node, or add --accept-loss.") from error
+        click.secho(f"{error}.", fg="red", err=True)
+    with explaining_errors(directory.path):
+        # Opening the log erases the evidence, and the node must stay barred unless the recovery is completed.
+        directory.update(is_older_copy=True)
+        directory.log_end_path.unlink()
+    return WriteAheadLog.open(directory.log_path, mark=directory.log_end_path)
 
 
 def _is_member(directory: DataDirectory) -> bool:

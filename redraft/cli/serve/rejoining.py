@@ -1,9 +1,12 @@
 """Decides when a node with `auto_join` discards its identity and rejoins as a new node.
 
-A node rejoins if its directory was restored from an older copy, or if its removal began before it started.  A
-node that is removed while running as a full member stops instead, because the removal was deliberate, and
-rejoins at its next start.  The old files are moved aside (`DataDirectory.retire`), and deleted once the
-cluster has admitted the new node.
+A node whose log is damaged, or whose directory was restored from an older copy, may have forgotten entries
+and votes.  It must never vote under its id again, so it rejoins if its groups can do without it.  Otherwise,
+and without `auto_join`, it exits and says how to go on.
+
+A node also rejoins if its removal began before it started.  One that is removed while running as a full
+member stops instead, because the removal was deliberate, and rejoins at its next start.  The old files are
+moved aside (`DataDirectory.retire`), and deleted once the cluster has admitted the new node.
 """
 
 from __future__ import annotations
@@ -11,16 +14,21 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from redraft.base.configuration.config import Config
-from redraft.base.errors import RedraftError, RemovedError, reason_of
+from redraft.base.errors import CorruptionError, RedraftError, RemovedError, reason_of
 from redraft.node.startup.data_directory import DataDirectory, explaining_errors
+from redraft.node.startup.initial_cluster import known_members_of
 from redraft.node.startup.joining import change_topology
-from redraft.node.transport.handshake import Refusal, RefusalKind, RemoteRefusalError
-from redraft.topology.state import Forget
+from redraft.node.transport.handshake import BootstrapStage, RefusalKind, RemoteRefusalError
+from redraft.raft.configuration import Configuration
+from redraft.topology.machines import processes_of
+from redraft.topology.records import Topology
+from redraft.topology.state import Forget, topology_group_placement
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
@@ -38,6 +46,40 @@ class RetiredError(RedraftError):
     exit_code = 0
 
 
+class ReplaceableError(CorruptionError):
+    """A node has lost a part of its state, and other nodes can give a new node all of it."""
+
+    def __init__(self, what: str, path: Path) -> None:
+        super().__init__(
+            f"{what}. This node may lack votes and writes that it has acknowledged: run `redraft rebuild` on "
+            f"{path}, and start the node with --join to copy the data from its peers."
+        )
+        self.what = what
+
+
+def lost_state(directory: DataDirectory, what: str, *, can_go_on: bool) -> CorruptionError:
+    """Return the error that says how to go on.  `can_go_on` means that the rest of the data can be opened."""
+    if directory.identity.stage != BootstrapStage.FORMED:
+        return CorruptionError(f"{what}: put the right files back, or start in an empty directory.")
+    if _is_replaceable(known_members_of(directory).topology, directory.identity.member_id):
+        return ReplaceableError(what, directory.path)
+    way_on = (
+        " To go on with what is left, run `redraft recover --accept-loss` on the node with the most data."
+    )
+    return CorruptionError(
+        f"{what}. Acknowledged writes may be missing, and too few other nodes have this node's groups to "
+        f"rebuild it: put the right files back, or restore a backup.{way_on * can_go_on}"
+    )
+
+
+def _is_replaceable(topology: Topology, node_id: int) -> bool:
+    """Return whether all groups have a majority without a node.  Process 0 takes its machine with it."""
+    machine = [each.node_id for each in processes_of(topology, node_id)]
+    going = set(machine) if machine[:1] == [node_id] else {node_id}
+    electorates = [topology_group_placement(topology)[0], *(each.voters for each in topology.groups)]
+    return all(Configuration(voters).is_quorum(set(voters) - going) for voters in electorates)
+
+
 class Rejoining:
     """Tracks a node's membership during one run, to decide whether it should rejoin after an error."""
 
@@ -49,9 +91,12 @@ class Rejoining:
     def open_directory(self) -> Iterator[DataDirectory]:
         """Open the node's data directory.
 
-        With `auto_join`, raise an error if the directory is marked as an older copy or its node was removed.
+        Raise an error if the directory is an older copy, or with `auto_join` if its node was removed.
         """
         with closing(DataDirectory.open(self._config.dir)) as directory:
+            if directory.identity.is_older_copy:
+                what = f"Data directory {directory.path} was restored from an older copy, wholly or in part"
+                raise lost_state(directory, what, can_go_on=True)
             if self._config.auto_join:
                 self._check(directory)
             yield directory
@@ -59,8 +104,6 @@ class Rejoining:
     @staticmethod
     def _check(directory: DataDirectory) -> None:
         identity, topology = directory.identity, directory.topology
-        if identity.is_older_copy:
-            raise RemoteRefusalError(Refusal(RefusalKind.OLDER_COPY, "It was restored from an older copy."))
         if identity.member_id and topology is not None and topology.was_removed(identity.member_id):
             raise RemovedError(f"Node {identity.member_id} was removed from the cluster.")
 
@@ -90,9 +133,13 @@ class Rejoining:
             what = "was removed from the cluster"
         elif isinstance(reason, RemoteRefusalError) and reason.kind == RefusalKind.OLDER_COPY:
             what = "was restored from an older copy"
+        elif isinstance(reason, ReplaceableError):
+            what = f"has lost data ({reason.what})"
         else:
             return False
         with closing(DataDirectory.open(config.dir)) as directory, explaining_errors(config.dir):
+            if isinstance(reason, ReplaceableError) and not directory.is_movable:
+                return False
             kept = directory.retire()
         log.warning("this node %s: its files are now in %s, and it joins as a new node", what, kept)
         return True

@@ -27,16 +27,17 @@ from redraft.base.address import Address
 from redraft.base.apply_format import GROUPS_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.container import host_addresses
-from redraft.base.errors import ConfigError, DirectoryError, RemovedError
+from redraft.base.errors import ConfigError, CorruptionError, DirectoryError, LogEndLostError, RemovedError
 from redraft.base.limits import INDEXES_SAVE_S, TICK_MS
 from redraft.base.system_memory import system_memory
 from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
-from redraft.cli.serve.rejoining import Rejoining, RetiredError
+from redraft.cli.serve.rejoining import Rejoining, RetiredError, lost_state
 from redraft.commands.gates import LOCALITIES
 from redraft.node.allocator import ProcessHeap
 from redraft.node.control.acl_file import Users, configured_users
 from redraft.node.driver import Driver
 from redraft.node.hosting.engine_conversion import convert_engines
+from redraft.node.hosting.file_check import Probe
 from redraft.node.hosting.first_states import settle_load
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.memory.memory_budget import NoCache, SharedCache
@@ -44,7 +45,7 @@ from redraft.node.node import Node
 from redraft.node.runtime.clock import SystemClock
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.startup.bootstrap import Bootstrap
-from redraft.node.startup.data_directory import DataDirectory, explaining_errors
+from redraft.node.startup.data_directory import IDENTITY, DataDirectory, explaining_errors
 from redraft.node.startup.discovery import LoadBackup, find_cluster, form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
@@ -182,6 +183,7 @@ async def _serve_as_one_node(
                     system_memory, heap, log_cache=node_log.entry_cache, block_cache=_block_cache(config)
                 )
                 node.health.is_in_wrong_cluster = check.is_in_wrong_cluster
+                node.file_check.probes = partial(_file_probes, directory, node_log, store, storage)
                 bootstrap.submit_save = node.submit_save
                 peers.admit = JoinHandler(node.requests.submit, bootstrap, peers, reactor.wake)
                 if config.auto_join:
@@ -311,9 +313,23 @@ def _open_log(config: Config, directory: DataDirectory) -> WriteAheadLog:
         # Don't suggest emptying process 0's directory, which also contains the other processes' data.
         if config.machine_dir is not None:
             advice = f"run `redraft rebuild` on {directory.path} if other machines have its groups"
-        raise DirectoryError(f"The log of this node is missing from {path}: restore it, or {advice}.")
+        raise DirectoryError(
+            f"The log of this node is missing from {path}: restore it, or {advice}. If no other node has "
+            "the data, restore a backup."
+        )
     options = WalOptions(segment_bytes=config.log_segment_bytes, cache_bytes=config.log_cache_bytes)
-    return WriteAheadLog.open(path, options)
+    try:
+        return WriteAheadLog.open(path, options, mark=directory.log_end_path)
+    except CorruptionError as error:
+        raise lost_state(directory, str(error), can_go_on=isinstance(error, LogEndLostError)) from error
+
+
+def _file_probes(
+    directory: DataDirectory, node_log: WriteAheadLog, snapshots: SnapshotStore, storage: ReplicaStorage
+) -> dict[Path, Probe]:
+    files = [directory.path / IDENTITY, *node_log.paths(), *(each.path for each in snapshots.newest.values())]
+    probes: dict[Path, Probe] = {path: path.stat for path in files}
+    return probes | {path: store.check_files for path, store in storage.stores().items()}
 
 
 def _open_snapshots(directory: DataDirectory, worker: Worker) -> SnapshotStore:

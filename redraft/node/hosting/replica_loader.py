@@ -184,13 +184,16 @@ class ReplicaLoader:
         return self.storage.open(group, view)
 
     def replace_damaged(self, group: Group, error: CorruptionError) -> Replica:
-        """Replace a corrupt replica with an empty one, or raise `error` if the group has no other voter.
+        """Replace a corrupt replica with an empty one, or raise CorruptionError if it is the only one.
 
         The new replica doesn't vote until it has a snapshot that covers everything it had acknowledged
         (`raft.membership`), so it can't help elect a leader that lacks those entries.
         """
         if all(voter == self._context.node_id for voter in group.voters):
-            raise error
+            raise CorruptionError(
+                f"{error} No other node has group {group.group_id}: put the right files back, or restore a "
+                "backup."
+            ) from error
         log.error("%s The replica will be restored with a snapshot from its peers.", error)
         view = self._log.group(group.group_id)
         self._snapshots.set_aside(group.group_id)

@@ -110,6 +110,10 @@ class ReplicaStorage:
         are kept in memory.
         """
 
+    def stores(self) -> dict[Path, DiskStore]:
+        """Return the stores that are in use, by their directories."""
+        return {}
+
     def release(self, group: int) -> None:
         """Close a group's state, so that it can be opened again.  It must no longer be in use."""
 
@@ -303,6 +307,9 @@ class DiskStorage(ReplicaStorage):
                     files.remove_tree(copy)
 
         return job
+
+    def stores(self) -> dict[Path, DiskStore]:
+        return {path: engine.store for path, engine in list(self._current.values())}  # The worker adds some.
 
     def release(self, group: int) -> None:
         if group in self._current:

@@ -39,7 +39,7 @@ log = logging.getLogger("redraft.node")
 
 
 class Sickness:
-    """Keeps `Health.sickness` and `Health.stall_level` up to date."""
+    """Keeps `Health.stall_cause` and `Health.stall_level` up to date."""
 
     def __init__(
         self, context: NodeContext, replicas: Mapping[int, Replica], health: Health, heartbeat: Heartbeat
@@ -63,12 +63,12 @@ class Sickness:
         self._seen_ms[level] = now_ms
         self._seen_ms = {each: ms for each, ms in self._seen_ms.items() if each and now_ms - ms < RECOVERY_MS}
         health.stall_level = max(self._seen_ms, default=0)
-        if health.sickness and not self._stands_out(health.stall_level):
+        if health.stall_cause and not self._stands_out(health.stall_level):
             log.info("this node no longer counts as sick")
-            health.sickness = ""
-        elif not health.sickness and self._stands_out(level):
+            health.stall_cause = ""
+        elif not health.stall_cause and self._stands_out(level):
             log.error("this node is sick, because %s: it hands its groups and clients to others", cause)
-            health.sickness = cause
+            health.stall_cause = cause
 
     def _stands_out(self, level: int) -> bool:
         """Return whether enough fellows do better than this level to make or keep the node sick."""
@@ -82,6 +82,6 @@ class Sickness:
             if not (heartbeat.is_silent(peer) or flags & (DISK_FULL | STOPPING)):
                 levels.append(flags >> STALL_LEVEL_SHIFT)
         better = sum(each <= level - LEVELS_APART for each in levels)
-        if self._health.sickness:
+        if self._health.stall_cause:
             return level >= LEVELS_APART and 2 * better >= len(levels)
         return better >= BETTER_MIN and 2 * better > len(levels)

@@ -27,6 +27,7 @@ from redraft.raft.messages import (
     STOPPING,
 )
 from redraft.replica import statistics
+from redraft.replica.proposals import FILES_LOST, MISCONF
 from redraft.replica.replica import Replica
 from redraft.replica.request_batch import uses_reserve
 from redraft.storage.keyspace.budget import UNLIMITED
@@ -70,8 +71,8 @@ class Health:
     __slots__ = (
         "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
-        "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "over_memory",
-        "request_memory", "search_peers", "sickness", "stall_level", "stalls", "write_memory",
+        "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "lost_file", "over_memory",
+        "request_memory", "search_peers", "stall_cause", "stall_level", "stalls", "write_memory",
     )  # fmt: skip
     awaits_expiry: Callable[[int], bool]
     """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""
@@ -80,8 +81,10 @@ class Health:
         self, context: NodeContext, node_log: NodeLog, replicas: Mapping[int, Replica], stalls: Stalls
     ) -> None:
         self.stalls = stalls
-        self.sickness = ""
-        """Why this node is sick, or "".  `redraft.node.peers.sickness` sets this and the level."""
+        self.lost_file = ""
+        """A file that was deleted under the node, or "".  `redraft.node.hosting.file_check` sets this."""
+        self.stall_cause = ""
+        """The stall that makes this node sick, or "".  `node.peers.sickness` sets this and the level."""
         self.stall_level = 0
         self.is_in_wrong_cluster: Callable[[], bool] = lambda: False
         """Returns whether this node is alone, but was told to join another cluster (`ClusterCheck`)."""
@@ -128,6 +131,16 @@ class Health:
         return not self.has_room(self._rejected_bytes)
 
     @property
+    def sickness(self) -> str:
+        """Why this node is sick, or ""."""
+        return f"its file {self.lost_file} has been deleted" if self.lost_file else self.stall_cause
+
+    @property
+    def write_refusal(self) -> bytes:
+        """The reply to a batch that `has_room_for` has refused."""
+        return FILES_LOST if self.lost_file else MISCONF
+
+    @property
     def is_loading(self) -> bool:
         """Whether this node leads a group that can't serve until its replica has applied a backlog."""
         return any(each.leads and each.clock is None for each in self._behind)
@@ -137,7 +150,9 @@ class Health:
         return self._log.free_bytes()
 
     def has_room_for(self, batch: bytes) -> bool:
-        """Return whether the log has room for a request batch.  If not, mark the disk as full."""
+        """Return whether the log can keep a request batch.  If it doesn't fit, mark the disk as full."""
+        if self.lost_file and not uses_reserve(batch):
+            return False
         if self.has_room(len(batch)):
             return True
         self._rejected_bytes = len(batch)

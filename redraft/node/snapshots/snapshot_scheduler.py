@@ -17,6 +17,7 @@ instead (`checkpoints`).  Snapshots for followers and backups are generated as t
 from __future__ import annotations
 
 import logging
+from pathlib import Path
 from typing import Final
 
 from redraft.node.hosting.checkpoints import Checkpoints
@@ -243,12 +244,14 @@ class SnapshotScheduler:
 
     def _has_changes_to_save(self, replica: Replica) -> bool:
         """Return whether a replica has unsaved changes and is free to write a snapshot or checkpoint."""
-        applier, group = replica.applier, replica.group.group_id
-        has_news = applier.applied_index > self.durable_index(replica)
+        return replica.applier.applied_index > self.durable_index(replica) and self._is_free(replica)
+
+    def _is_free(self, replica: Replica) -> bool:
+        group = replica.group.group_id
         lacks_view = replica.disk is None and self.sources.stream_of(replica)
         if self._hosted.lends(group):
             return False
-        return has_news and not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
+        return not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
 
     # ---- writing ----
 
@@ -258,6 +261,14 @@ class SnapshotScheduler:
             self.checkpoints.begin(replica)
         else:
             self._writing_file.start(replica)
+
+    def rewrite(self, path: Path) -> None:
+        """Replace a deleted file if it was a replica's snapshot, and if nothing else is being written."""
+        for group, snapshot in self._store.newest.items():
+            if snapshot.path == path and (replica := self._replicas.get(group)) is not None:
+                if self._may_make() and self._is_free(replica):
+                    self.make(replica)
+                return
 
     def _write_file(self, replica: Replica) -> None:
         group = replica.group.group_id

@@ -2,6 +2,7 @@
 
     DIR/lock        locked (flock) by the running node; contains its process id
     DIR/identity    one line of JSON, then its CRC-32 as eight hex digits; always replaced as a whole
+    DIR/revision    the newest version of the identity, in JSON, which reveals an older copy of that file
     DIR/topology    the newest topology that the node has seen, with DIR/topology-changes (`topology_file`)
     DIR/peers       the latest known incarnation of each other node, in JSON
     DIR/clock       the offset of the wall clock from the monotonic clock during this boot, in JSON
@@ -12,6 +13,7 @@
     DIR/witness     the log entry that is being applied (`witness_file`)
     DIR/reserve     space that is released to update these files on a full disk
     DIR/log/        the write-ahead log (`redraft.storage.wal`)
+    DIR/log-end     how far the log was durable (`redraft.storage.wal.durable_mark`)
     DIR/snapshots/  the newest snapshot of each group (`redraft.storage.snapshot`)
     DIR/engine/     the stores of disk engines (`redraft.storage.engine`)
     DIR/first-states/  exists while a new node loads a backup (`redraft.node.hosting.first_states`)
@@ -64,6 +66,8 @@ The fields are the same, but releases before 0.4 must reject it: they would deri
 topology.
 """
 LOCK, IDENTITY, LOG, SNAPSHOTS = "lock", "identity", "log", "snapshots"
+LOG_END: Final = "log-end"
+REVISION: Final = "revision"
 ENGINE: Final = "engine"
 RESERVE: Final = "reserve"
 FIRST_STATES: Final = "first-states"
@@ -76,6 +80,8 @@ DUPLICATE: Final = "duplicate"
 WITNESS: Final = "witness"
 REPLACED: Final = (
     IDENTITY,
+    REVISION,
+    LOG_END,
     TOPOLOGY,
     TOPOLOGY_CHANGES,
     PEERS,
@@ -95,7 +101,7 @@ FORMER: Final = "former-"
 """The prefix of the folder to which `retire` moves a node's files.  The start of its hex id follows."""
 NODE_FILES: Final = (
     *(LOG, SNAPSHOTS, ENGINE, EXPORT, FIRST_STATES),
-    *(PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, WITNESS),
+    *(LOG_END, REVISION, PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, WITNESS),
 )
 """The files and folders that are moved away together with a node's identity."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -164,7 +170,8 @@ class Identity(msgspec.Struct, frozen=True):
     - `members` are the cluster's founders.  `node_id` is set only for a node that joined later.
     - `dropped` lists the groups whose local replica was dropped and not recreated.  Its remains must not
       vote.
-    - `is_older_copy` means that a peer has seen a later start, so the directory may lack votes and entries.
+    - `is_older_copy` means that the node once had a later state, so the directory may lack votes and entries.
+    - `saves` counts the versions of this file.  Releases before 0.7 reset it.
     - `groups_given` means that `groups` was set explicitly.
     - `protected` means that the cluster was founded by a release with protected mode.
     - `founded_with_users` means that no client may log in until the founders' users are in the topology.
@@ -210,6 +217,7 @@ class Identity(msgspec.Struct, frozen=True):
     promise_ms: int | msgspec.UnsetType = msgspec.UNSET
     restored: str = ""
     has_first_states: bool = False
+    saves: int = 0
 
     @property
     def member_id(self) -> int:
@@ -229,6 +237,18 @@ class PeerStart(msgspec.Struct, frozen=True):
     start_id: str
 
 
+class Revision(msgspec.Struct, frozen=True, order=True):
+    """Identifies one version of a node's identity file.  A later version of the same node is greater."""
+
+    hex_id: str
+    incarnation: int
+    saves: int
+
+    @classmethod
+    def of(cls, identity: Identity) -> Self:
+        return cls(identity.hex_id, identity.incarnation, identity.saves)
+
+
 class ClockRecord(msgspec.Struct, frozen=True):
     """The offset of the wall clock from the monotonic clock, valid only during the boot `boot_id`."""
 
@@ -242,6 +262,7 @@ class DataDirectory:
     def __init__(self, path: Path, lock: int, identity: Identity) -> None:
         self.path = path
         self.log_path = path / LOG
+        self.log_end_path = path / LOG_END
         self.snapshots_path = path / SNAPSHOTS
         self.engine_path = path / ENGINE
         self.identity = identity
@@ -265,14 +286,26 @@ class DataDirectory:
             directory = cls(path, lock, _read(path))
             if _former(path, directory.identity).exists():
                 directory.retire()
-            directory.update(incarnation=directory.identity.incarnation + 1)
+            directory._begin_incarnation()
             on_failure.pop_all()
         return directory
 
+    def _begin_incarnation(self) -> None:
+        """Save an incarnation that the node has never had, and whether its identity is an older copy."""
+        newest = own = Revision.of(self.identity)
+        with contextlib.suppress(OSError, msgspec.MsgspecError):
+            saved = msgspec.json.decode((self.path / REVISION).read_bytes(), type=Revision)
+            if saved.hex_id == own.hex_id:
+                newest = max(own, saved)
+        is_older_copy = self.identity.is_older_copy or own < newest
+        self.update(incarnation=newest.incarnation + 1, is_older_copy=is_older_copy)
+
     def save(self, identity: Identity) -> None:
         """Replace the identity file atomically and durably."""
+        identity = msgspec.structs.replace(identity, saves=self.identity.saves + 1)
         _replace(self.path, IDENTITY, _encode(identity))
         self.identity = identity
+        self._save_hint(REVISION, Revision.of(identity))
 
     def update(self, **fields: object) -> None:
         """Durably change fields of the identity, skipping the write if nothing changes."""
@@ -412,6 +445,13 @@ class DataDirectory:
         self._move(kept, NODE_FILES)
         self.save(msgspec.structs.replace(new_identity(), must_join=True))
         return kept
+
+    @property
+    def is_movable(self) -> bool:
+        """Whether `retire` can move all files, because no folder is a volume of its own or a link to one."""
+        return not any(
+            (self.path / name).is_symlink() or (self.path / name).is_mount() for name in NODE_FILES
+        )
 
     def _move(self, kept: Path, names: tuple[str, ...]) -> None:
         for name in names:

@@ -335,7 +335,12 @@ class Checks:
     def _safety(self, groups: list[int]) -> Verdict:
         voters = {voter for group in groups for each in self._electorates(group) for voter in _voters(each)}
         survey = Survey(self._node, groups, voters - {self._id})
+        files, end_ms = self._node.file_check, self._node.context.now_ms() + SURVEY_MS
+        files.start()
         survey.run(self._can_do_without)
+        wait_until(lambda: not files.is_running, end_ms - self._node.context.now_ms())
+        if self._node.health.lost_file:
+            return Verdict(f"the node would lose data: {self._node.health.sickness}")
         if survey.open_groups:
             reasons = {
                 voter: reason

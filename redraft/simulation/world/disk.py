@@ -299,12 +299,12 @@ class SimulatedFileSystem:
     def random_bytes(self, count: int) -> bytes:
         return self._rng.randbytes(count)
 
-    def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
         """Return a log writer that the simulator steps, instead of one with a thread."""
         self.event_fds.append(event_fd)
         self.begin("start_writer")
         assert not threaded
-        self.writer = _Writer(self, event_fd, durable, chain)
+        self.writer = _Writer(self, event_fd, mark_fd, durable, chain)
         return self.writer
 
     def pwrite(self, fd: int, data: memoryview, offset: int) -> int:
@@ -335,8 +335,12 @@ class SimulatedFileSystem:
 class _Writer(PythonWriter):
     """The Python log writer, which notifies the simulator of new work instead of waking a thread."""
 
-    def __init__(self, files: SimulatedFileSystem, event_fd: int, durable: int, chain: int) -> None:
-        super().__init__(event_fd, durable, chain, threaded=False, pwrite=files.pwrite, fdatasync=files.sync)
+    def __init__(
+        self, files: SimulatedFileSystem, event_fd: int, mark_fd: int, durable: int, chain: int
+    ) -> None:
+        super().__init__(
+            event_fd, mark_fd, durable, chain, threaded=False, pwrite=files.pwrite, fdatasync=files.sync
+        )
         self._files = files
 
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:

@@ -73,6 +73,7 @@ from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import NodeRecord, Topology
 
 LOG = Path("/node/log")
+LOG_END = Path("/node/log-end")
 SNAPSHOTS = Path("/node/snapshots")
 LOG_OPTIONS = WalOptions(
     segment_bytes=64 << 10,
@@ -322,7 +323,7 @@ class Process:
         files.effect = self.effect
         files.on_work = self._schedule_disk
         files.hand_over = self.at_own_time
-        self.log = WriteAheadLog.open(LOG, LOG_OPTIONS, files)
+        self.log = WriteAheadLog.open(LOG, LOG_OPTIONS, files, mark=LOG_END)
         cluster.invariants.recovered(self.number, self._views())
         self.worker = _Worker(files)
         self.cold_reads = ColdReads(self._events, rng, self.run_in_turn)

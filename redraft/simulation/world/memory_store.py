@@ -54,6 +54,9 @@ class MemoryStore:
         )
         return len(ranges)
 
+    def check_files(self) -> None:
+        pass
+
     def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
         return True
 

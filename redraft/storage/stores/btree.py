@@ -30,6 +30,7 @@ import lmdb
 from redraft.base.errors import StorageFailedError
 from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
+from redraft.storage.stores.btree_end import check_end, forget_end, record_end
 from redraft.storage.stores.disk_store import (
     KeyRange,
     Page,
@@ -74,7 +75,7 @@ UNSYNCED: Final = "unsynced"
 class BTreeStore:
     """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
-    __slots__ = ("_env", "_gate", "_is_full", "_is_name_durable", "_path", "_read", "_synced")
+    __slots__ = ("_env", "_gate", "_is_full", "_path", "_read", "_synced")
 
     needs_refresh = True
     tells_waits = False
@@ -87,8 +88,6 @@ class BTreeStore:
         path.mkdir(parents=True, exist_ok=True)
         self._path = path
         self._synced = True
-        self._is_name_durable = False
-        """Whether the directory was synced since `switch_to_copy`, which an earlier process may have run."""
         self._is_full = False
         """Whether the last write failed because the memory map was too small."""
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
@@ -97,6 +96,11 @@ class BTreeStore:
         # LMDB would map a sparse file and write to it: on a full disk that is SIGBUS.
         allocate_file(self._path / LOCK, LOCK_BYTES)
         self._open()
+        try:
+            check_end(path / DATA, self._env.info()["last_txnid"])
+        except BaseException:
+            self.close()
+            raise
 
     def _create(self) -> None:
         """Create an empty tree, replacing any tree whose bulk load was interrupted.
@@ -175,7 +179,8 @@ class BTreeStore:
             return take_page(_range(txn, self._path, low, high, self._checked, reverse=reverse), rows_max, [])
 
     def write(self, batch: Iterable[Write]) -> None:
-        if not self._is_name_durable:
+        forget_end(self._path / DATA)
+        if self._synced:  # This also covers a `switch_to_copy`, which an earlier process may have run.
             try:
                 fsync_path(self._path)
             except OSError as error:
@@ -183,13 +188,17 @@ class BTreeStore:
                     raise
                 # A second sync could succeed without writing anything.
                 raise StorageFailedError(f"{self._path} can't be synced: {error}; this node stops") from error
-            self._is_name_durable = True
         try:
             with _errors(self._path), self._env.begin(write=True) as txn:
                 _write(txn, batch)
         except OSError as error:
             self._is_full = isinstance(error.__cause__, lmdb.MapFullError)
             raise
+        self._record_end()
+
+    def _record_end(self) -> None:
+        if self._synced:
+            record_end(self._path / DATA, self._env.info()["last_txnid"])
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
         """Delete a bounded number of keys one by one, because LMDB has no range deletion."""
@@ -203,6 +212,9 @@ class BTreeStore:
                 done += 1
         self.write((key, None) for key in keys)
         return done
+
+    def check_files(self) -> None:
+        (self._path / DATA).stat()
 
     def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
         """Do nothing: LMDB reuses free pages, and only `write_copy` shrinks its file."""
@@ -262,9 +274,10 @@ class BTreeStore:
         old = (self._path / DATA).open("rb")
         self.close()
         try:
-            (self._path / NEW).replace(self._path / DATA)
-            self._is_name_durable = False  # Both files have the same keys until the next write.
+            forget_end(self._path / DATA)
+            (self._path / NEW).replace(self._path / DATA)  # Both have the same keys until the next write.
             self._open()
+            self._record_end()
         except OSError as error:
             old.close()
             raise self._unusable(error) from error
@@ -298,6 +311,7 @@ class BTreeStore:
             self.close()
             self._synced = True
             self._open()
+            self._record_end()
 
     def refresh(self) -> None:
         self._read.abort()

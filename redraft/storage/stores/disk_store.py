@@ -160,6 +160,9 @@ class DiskStore(Protocol):
         disappear later, so nothing may be written to the ranges before a call has succeeded.
         """
 
+    def check_files(self) -> None:
+        """Raise FileNotFoundError if a file that the store needs is gone.  Any thread may call this."""
+
     def reclaim(self, *, anew: bool) -> bool:
         """Free the disk space of deleted keys in the background, and return whether that has finished.
 

@@ -180,6 +180,7 @@ class RocksDBStore:
     """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
     __slots__ = (
+        "_checked_ns",
         "_compactions",
         "_db",
         "_filled",
@@ -203,8 +204,13 @@ class RocksDBStore:
         path.mkdir(parents=True, exist_ok=True)
         (path / BATCH).unlink(missing_ok=True)
         self._path = path
+        if not (path / "CURRENT").exists() and any(path.glob("*.sst")):
+            # RocksDB would begin a new database here, and delete the tables.
+            raise StoreCorruptionError(f"{path} is damaged: its file CURRENT is missing.")
         is_new_copy = (path / "CURRENT").exists() and not (path / "LOG").exists()
         self._filled = 0
+        self._checked_ns = 0
+        """The directory's modification time when it last had all its files."""
         self._write_options = WriteOptions()
         vars_of: Any = self._write_options  # The type stub wrongly declares `disable_wal` as a method.
         vars_of.disable_wal = True
@@ -311,6 +317,28 @@ class RocksDBStore:
         if taken:
             self._compactions.note_deleted(min(taken)[0], max(high for _, high in taken))
         return len(taken)
+
+    def check_files(self) -> None:
+        """Compare the directory with the files in use, unless a compaction replaces some meanwhile."""
+        changed_ns = self._path.stat().st_mtime_ns
+        if changed_ns == self._checked_ns:
+            return
+        needed, blobs = live = self._live_files()
+        names = [each.name for each in self._path.iterdir()]
+        lost = needed.difference(names)
+        if sum(name.endswith(".blob") for name in names) < blobs:
+            lost.add("*.blob")
+        if not lost:
+            self._checked_ns = changed_ns
+        elif live == self._live_files():
+            raise FileNotFoundError(errno.ENOENT, "No such file", str(self._path / min(lost)))
+
+    def _live_files(self) -> tuple[set[str], int]:
+        """Return the names of the manifest and the tables, and the number of blob files."""
+        manifest = (self._path / "CURRENT").read_text(errors="replace").strip()
+        with self._gate, _errors(self._path):
+            tables = (each["name"].lstrip("/") for each in self._db.live_files())
+            return {manifest, *tables}, self._db.property_int_value("rocksdb.num-blob-files") or 0
 
     def reclaim(self, *, anew: bool) -> bool:
         return self._compactions.reclaim(anew=anew)

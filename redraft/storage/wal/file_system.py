@@ -81,7 +81,7 @@ class FileSystem(Protocol):
     def random_bytes(self, count: int) -> bytes:
         """Return cryptographically random bytes."""
 
-    def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
         """Start the log writer after the batch with sequence number `durable` and checksum `chain`."""
 
 
@@ -162,10 +162,10 @@ class OsFileSystem:
     def random_bytes(self, count: int) -> bytes:
         return os.urandom(count)
 
-    def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
         if threaded:
-            return FileWriter(event_fd, durable, chain)
-        return PythonWriter(event_fd, durable, chain, threaded=False)
+            return FileWriter(event_fd, mark_fd, durable, chain)
+        return PythonWriter(event_fd, mark_fd, durable, chain, threaded=False)
 
 
 def _overwrite_in_place(fd: int) -> None:

@@ -4,6 +4,7 @@ The rules, with their reasons (docs/internals/log.md):
 - A power failure may keep batch N+1 and lose batch N, if neither was synced.  So an invalid batch is a *torn
   tail*, unless something written later records it as durable: the `durable` field of a batch, or the `base`
   of a later segment.  Then it is *damage*, and CorruptionError names file, offset and group.
+- A log that was cut short has lost these records too.  So it must also reach its mark (`durable_mark`).
 - Batches that were not recorded as durable may only be in the page cache, after kill -9 or a failed
   fdatasync.  A second fdatasync of the same file could succeed without writing them.  So they are copied to a
   new segment, which gets its name only when it is synced.  Its `base` invalidates the originals.
@@ -45,8 +46,9 @@ from redraft.accel.record import (
     claim_find,
     crc32c,
 )
-from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.errors import CorruptionError, DirectoryError, LogEndLostError
 from redraft.raft.entry import HardState
+from redraft.storage.wal.durable_mark import read_mark
 from redraft.storage.wal.file_system import FileSystem
 from redraft.storage.wal.options import WalOptions
 from redraft.storage.wal.pending_batch import encode_batch
@@ -118,7 +120,7 @@ class Recovery:
         self._oldest_in_records = 0
         self._old_segments: list[int] = []  # These segments precede the start of the log.
 
-    def run(self) -> Recovered:
+    def run(self, mark_path: Path | None) -> Recovered:
         """Replay the log and create the segment in which it continues.
 
         Raises CorruptionError, or DirectoryError if the segment cannot be created.
@@ -128,6 +130,8 @@ class Recovery:
         if end is not None:
             self._check_damage(end)
             self._check_missing()
+            if mark_path is not None:
+                self._check_mark(end, mark_path)
             self._truncate_after(end)
         recovered = self._start_new_segment()
         self._remove_old_segments()
@@ -172,7 +176,7 @@ class Recovery:
                 number = headers[first].number
                 raise CorruptionError(
                     f"{directory / segment_name(number)} is damaged at offset {DATA_START},"
-                    f" or {segment_name(number - 1)} is missing: rebuild this node from its peers"
+                    f" or {segment_name(number - 1)} is missing"
                 )
         self._headers = headers[first:]
         self._old_segments = [header.number for header in headers[:first]]
@@ -319,7 +323,7 @@ class Recovery:
             of_group = f", in a record of group {end.failed_group}" if end.failed_group >= 0 else ""
             raise CorruptionError(
                 f"{path} is damaged at offset {end.failed_offset}{of_group}: {witness} shows"
-                f" that it was synced; this node has lost data, rebuild it from its peers"
+                " that it was synced"
             )
 
     def _check_missing(self) -> None:
@@ -327,8 +331,23 @@ class Recovery:
         first = self._headers[0].number
         if first > max(self._oldest_in_headers, self._oldest_in_records):
             path = self._directory / segment_name(first - 1)
-            raise CorruptionError(
-                f"{path} is missing or damaged: it is part of the log; rebuild this node from its peers"
+            raise CorruptionError(f"{path} is missing or damaged: it is part of the log")
+
+    def _check_mark(self, end: _LogEnd, mark_path: Path) -> None:
+        """Raise LogEndLostError if the log ends before its mark, or DirectoryError if it is another log."""
+        mark, header = read_mark(self._files, mark_path), self._headers[end.position]
+        if mark is None:
+            return
+        if mark.log_id != header.log_id:
+            raise DirectoryError(
+                f"{self._directory} is not the log that {mark_path} describes: put this node's own log "
+                f"back. If you are sure that this is it, delete {mark_path}."
+            )
+        if mark.sequence >= self._sequence:
+            raise LogEndLostError(
+                f"The log has lost its end: it stops after batch {self._sequence - 1}, at offset "
+                f"{end.offset} of {self._directory / segment_name(header.number)}, but {mark_path} shows "
+                f"that {mark.sequence} batches of writes were synced"
             )
 
     def _remove_old_segments(self) -> None:

@@ -60,7 +60,7 @@ class SegmentAllocator:
         self._retry_s = retry_s
         self._requested: tuple[SegmentHeader, int, bool] | None = None
         self._to_fill: Spare | None = None
-        self._removals: deque[Callable[[], None]] = deque()
+        self._jobs: deque[Callable[[], None]] = deque()
         self._changed = threading.Condition()
         self._stopping = False
         self._delayed = False  # This is set while a failed removal awaits its retry.
@@ -106,11 +106,22 @@ class SegmentAllocator:
 
     def remove(self, path: Path) -> None:
         """Remove a segment that the log no longer needs."""
-        self._free(lambda: self._files.remove(path))
+        self._queue(lambda: self._files.remove(path))
 
     def truncate(self, path: Path, size: int) -> None:
         """Truncate a full segment to its used size."""
-        self._free(lambda: self._files.truncate(path, size))
+        self._queue(lambda: self._files.truncate(path, size))
+
+    def sync(self, fd: int) -> None:
+        """Sync the log's mark.  A failure is only logged, because a mark that is behind is still true."""
+
+        def job() -> None:
+            try:
+                self._files.sync(fd)
+            except OSError as error:
+                log.warning("the mark of the log's end can't be synced: %s", error.strerror)
+
+        self._queue(job)
 
     def take(self) -> Spare | None:
         """Return the spare segment if it is ready.  The caller then owns it."""
@@ -118,11 +129,11 @@ class SegmentAllocator:
         return spare
 
     def step(self) -> None:
-        """Do all pending removals, and try once to create the requested segment."""
+        """Do all queued jobs, and try once to create the requested segment."""
         self._delayed = False
-        while self._removals and self.failure is None:
+        while self._jobs and self.failure is None:
             try:
-                self._removals[0]()
+                self._jobs[0]()
             except OSError as error:
                 if error.errno in EXHAUSTED:
                     self._delayed = True
@@ -130,7 +141,7 @@ class SegmentAllocator:
                 self.failure = error
                 os.eventfd_write(self._event_fd, 1)
             else:
-                self._removals.popleft()
+                self._jobs.popleft()
         if self._to_fill is not None and self.failure is None:
             self._fill(self._to_fill)
         requested = self._requested
@@ -184,14 +195,14 @@ class SegmentAllocator:
         if spare is not None:
             self._files.close(spare.fd)
 
-    def _free(self, job: Callable[[], None]) -> None:
+    def _queue(self, job: Callable[[], None]) -> None:
         with self._changed:
-            self._removals.append(job)
+            self._jobs.append(job)
             self._changed.notify()
 
     @property
     def _idle(self) -> bool:
-        return self.failure is not None or not (self._requested or self._to_fill or self._removals)
+        return self.failure is not None or not (self._requested or self._to_fill or self._jobs)
 
     def _run(self) -> None:
         while True:
@@ -202,6 +213,6 @@ class SegmentAllocator:
                     return
             self.step()
             with self._changed:
-                waits = self._delayed or (self.full and not self._removals)
+                waits = self._delayed or (self.full and not self._jobs)
                 if waits and not self._stopping:
                     self._changed.wait(self._retry_s)

@@ -17,12 +17,15 @@ from __future__ import annotations
 import errno
 import os
 from collections import deque
+from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
 from redraft.accel.record import BATCH_HEADER_BYTES
 from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.base.histogram import Histogram
+from redraft.storage.wal.durable_mark import SYNC_MS, Mark, create_mark
 from redraft.storage.wal.entry_cache import EntryCache
 from redraft.storage.wal.file_system import FileSystem, OsFileSystem
 from redraft.storage.wal.garbage_collector import GarbageCollector
@@ -61,7 +64,7 @@ class _FullSegment(NamedTuple):
 class WriteAheadLog:
     """The log that all Raft groups of a node share.  Create it with `WriteAheadLog.open`."""
 
-    def __init__(self, directory: Path, options: WalOptions, files: FileSystem) -> None:
+    def __init__(self, directory: Path, options: WalOptions, files: FileSystem, mark: Path | None) -> None:
         self._directory = directory
         self._options = options
         self._files = files
@@ -77,7 +80,7 @@ class WriteAheadLog:
         self._failure: StorageFailedError | None = None
         self._closed = False
         recovery = Recovery(files, directory, options, self._segments)
-        recovered = recovery.run()
+        recovered = recovery.run(mark)
         for group, replayed in recovered.groups.items():
             self.group(group).load(replayed)
         self._log_id = recovered.header.log_id
@@ -88,8 +91,13 @@ class WriteAheadLog:
         self._cache.next_sequence = self._sequence + 1
         self._batch = self._move_batch(recovery.address)
         self._end = recovery.address  # The batches passed to the writer end at this address.
+        self._mark_fd = create_mark(files, mark, Mark(self._durable, self._log_id)) if mark else -1
+        self._marked_ms = -inf
+        self._marked = self._durable  # The last sync of the mark, at `_marked_ms`, covers this sequence.
         self._event_fd = os.eventfd(0, os.EFD_CLOEXEC)
-        self._writer = files.start_writer(self._event_fd, self._durable, recovered.chain, options.threads)
+        self._writer = files.start_writer(
+            self._event_fd, self._mark_fd, self._durable, recovered.chain, options.threads
+        )
         self._allocator = SegmentAllocator(
             files, directory, self._event_fd, retry_s=options.retry_s, threaded=options.threads
         )
@@ -111,17 +119,23 @@ class WriteAheadLog:
 
     @classmethod
     def open(
-        cls, directory: Path, options: WalOptions | None = None, files: FileSystem | None = None
+        cls,
+        directory: Path,
+        options: WalOptions | None = None,
+        files: FileSystem | None = None,
+        *,
+        mark: Path | None = None,
     ) -> WriteAheadLog:
         """Recover the log in `directory`, or create one.  The caller holds the directory's lock.
 
+        `mark` is the file that records how far the log is durable.  Without it, a lost end goes unnoticed.
         Everything recovered is durable when this returns.  Raises CorruptionError, which names file, offset
         and group; DirectoryError; or StorageFailedError if reading fails.
         """
         files = files if files is not None else OsFileSystem()
         try:
             files.make_directory(directory)
-            return cls(directory, options if options is not None else WalOptions(), files)
+            return cls(directory, options if options is not None else WalOptions(), files, mark)
         except OSError as error:
             kind = StorageFailedError if error.errno == errno.EIO else DirectoryError
             raise kind(f"the log in {directory} can't be opened: {error.strerror}") from error
@@ -281,6 +295,9 @@ class WriteAheadLog:
             self._written, self._written_ms = self._sequence, now_ms
         elif now_ms - self._written_ms >= SEAL_IDLE_MS and self._has_maintenance_room(0):
             self._written = self.seal()
+        if self._marked < self._durable and now_ms - self._marked_ms >= SYNC_MS and self._mark_fd >= 0:
+            self._marked, self._marked_ms = self._durable, now_ms
+            self._allocator.sync(self._mark_fd)
 
     def _end_bulk(self) -> None:
         """Switch back to zero-filled segments once syncs are small, since metadata writes slow them down."""
@@ -324,6 +341,11 @@ class WriteAheadLog:
     def sync_times(self) -> Histogram:
         """Return the histogram of the log's sync durations."""
         return self._writer.sync_times()
+
+    def paths(self) -> list[Path]:
+        """Return the segment files that the next start needs."""
+        segments = self._segments
+        return [segments.path(each) for each in (*segments.closed, segments.newest)]
 
     @property
     def live_bytes(self) -> int:
@@ -374,6 +396,11 @@ class WriteAheadLog:
             for full_segment in self._full_segments:
                 self._files.close(full_segment.fd)
             self._files.close(self._fd)
+            if self._mark_fd >= 0:
+                if self._failure is None:
+                    with suppress(OSError):  # A mark that is behind is still true.
+                        self._files.sync(self._mark_fd)
+                self._files.close(self._mark_fd)
             self._segments.close()
             os.close(self._event_fd)
 

@@ -120,7 +120,7 @@ def test_damage_of_a_durable_record_is_refused_by_name() -> None:
     with pytest.raises(CorruptionError) as caught:
         opened(files)
     assert f"{DIRECTORY / FIRST} is damaged at offset {record}, in a record of group 2" in str(caught.value)
-    assert "rebuild it from its peers" in str(caught.value)
+    assert "shows that it was synced" in str(caught.value)
 
 
 def test_damage_of_a_durable_batch_header_is_refused() -> None:

@@ -19,6 +19,10 @@ class Process(_process.Process):
         assert self.running, f"{self.name} is not running"
         return super().pid
 
+    @property
+    def has_exited(self) -> bool:
+        return self._popen.poll() is not None
+
     def kill(self) -> None:
         """Send SIGKILL, and wait until the process is gone."""
         self.check()

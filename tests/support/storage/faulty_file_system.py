@@ -126,6 +126,8 @@ class FaultyFileSystem:
         return self._descriptor(file)
 
     def open(self, path: Path) -> int:
+        if path.name not in self._names:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
         return self._descriptor(self._names[path.name])
 
     def close(self, fd: int) -> None:
@@ -195,9 +197,11 @@ class FaultyFileSystem:
     def random_bytes(self, count: int) -> bytes:
         return self.random.randbytes(count)
 
-    def start_writer(self, event_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
         assert not threaded
-        return PythonWriter(event_fd, durable, chain, threaded=False, pwrite=self.pwrite, fdatasync=self.sync)
+        return PythonWriter(
+            event_fd, mark_fd, durable, chain, threaded=False, pwrite=self.pwrite, fdatasync=self.sync
+        )
 
     def pwrite(self, fd: int, data: memoryview, offset: int) -> int:
         """Write at most a few hundred KiB, as the system call may do."""
