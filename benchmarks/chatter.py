@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from redraft.base.configuration.config import Config
-from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.thresholds import Thresholds

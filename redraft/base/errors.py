@@ -53,6 +53,10 @@ class OutdatedError(RedraftError):
     """The data was written by a newer release that this one does not understand."""
 
 
+class ShareTooLargeError(RedraftError):
+    """A founder has no room for its share of a backup."""
+
+
 def reason_of(error: BaseException) -> RedraftError | None:
     """Extract the operator-facing error from an exception or group.  Return None if any part is a bug."""
     if isinstance(error, BaseExceptionGroup):

@@ -305,6 +305,7 @@ class NodeParts:
             links=links,
             heartbeat=heartbeat,
             is_up=self.reachability.is_up,
+            is_down=self.reachability.is_down,
             health=health,
             fills=fills,
             submit=self.requests.submit,

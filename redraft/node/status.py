@@ -8,7 +8,7 @@ several processes.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -24,6 +24,7 @@ from redraft.storage.keyspace.group_votes import LOCKING, Phase
 from redraft.topology.cluster_map import Group, Member
 from redraft.topology.machines import by_machine
 from redraft.topology.records import NodeRecord
+from redraft.topology.risks import Risk
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SHOWN_LOCKS_MAX: Final = 16
@@ -46,6 +47,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
     """
     context, cluster, moving = node.context, node.topology.cluster, set(node.topology.reconfiguring)
     groups = [each for each in cluster.groups if not own or each.group_id in node.replicas]
+    risks = node.controller.risk_finder()
     return {
         "node": context.node_id,
         "hex_id": cluster.member(context.node_id).hex_id,
@@ -66,7 +68,8 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         **({} if own else _members_status(node)),
         **_reads_status(node),
         "groups": [],
-        "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving),
+        "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving, risks),
+        "postponed": list(node.controller.held),
         "moves": _migrations_status(node),
         "set_aside": [
             {
@@ -81,7 +84,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         ],
         "operations": msgspec.to_builtins(node.operations.current()),
         "next_move": node.topology.current.next_migration_id,
-    }, (_group_status(node, group, moving) for group in groups)
+    }, (_group_status(node, group, moving, risks) for group in groups)
 
 
 def _reads_status(node: NodeParts) -> dict[str, Any]:
@@ -173,7 +176,9 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
     }
 
 
-def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, Any]:
+def _group_status(
+    node: NodeParts, group: Group, moving: set[int], risks: Callable[[int], list[Risk]]
+) -> dict[str, Any]:
     replica = node.replicas.get(group.group_id)
     record = node.topology.records.get(group.group_id)
     status: dict[str, Any] = {
@@ -181,6 +186,7 @@ def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, 
         "slots": [list(pair) for pair in group.slots],
         "voters": list(group.voters),
         "moving": group.group_id in moving,
+        "risks": msgspec.to_builtins(risks(group.group_id)),
         "dropping": record is not None and record.dropping,
         "leader": node.reachability.leader_of(group.group_id),
     }

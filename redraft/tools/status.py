@@ -11,6 +11,7 @@ from msgspec import field
 
 from redraft.base.address import Address, parse_address
 from redraft.base.progress import Operation
+from redraft.topology.risks import Risk
 
 
 class NodeRow(msgspec.Struct):
@@ -90,6 +91,7 @@ class GroupRow(msgspec.Struct):
     reconfiguring: bool = field(name="moving", default=False)
     dropping: bool = False
     locks: list[LockRow] = []
+    risks: list[Risk] = []
     digest_index: int = 0
     digest: str = ""
     lags: dict[int, int] | None = None
@@ -153,6 +155,9 @@ class Report(msgspec.Struct):
     """While the cluster has not switched to the node's release, what operators should know and can do."""
     set_aside: list[SetAsideRow] = []
     refusals: list[RefusalRow] = []
+    topology: GroupRow | None = None
+    postponed: list[str] = []
+    """What the controller can't do yet, and why.  Only its own node knows."""
     home_group: int = 0
     """The group in which the slots are gathered, or 0."""
     why_together: str = ""

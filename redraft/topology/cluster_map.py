@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from redraft.base.address import NOT_ANNOUNCED, AnnouncedAddress, join_host_port
-from redraft.topology.placement import place_replicas
-from redraft.topology.records import GROUP_ID, NODE_ID, position_of
+from redraft.topology.failure_domains import FailureDomains
+from redraft.topology.placement import place_replicas, spread_over_domains
+from redraft.topology.records import GROUP_ID, NODE_ID, NodeRecord, position_of
 from redraft.topology.slots import SlotRanges, contiguous_ranges, owner_table
 
 
@@ -91,18 +93,35 @@ class ClusterMap:
         return self.groups[at]
 
 
-def initial_groups(nodes: Sequence[int], groups: int, replication_factor: int) -> tuple[Group, ...]:
-    """Return the groups of a new cluster: equal, contiguous ranges of slots, and replicas in rotation."""
-    return tuple(
-        Group(number, (slots,), place_replicas(number, nodes, replication_factor))
-        for number, slots in enumerate(contiguous_ranges(groups), start=1)
-    )
+@lru_cache(maxsize=1)
+def initial_groups(
+    nodes: tuple[int, ...], groups: int, replication_factor: int, localities: tuple[str, ...] = ()
+) -> tuple[Group, ...]:
+    """Return the groups of a new cluster: equal, contiguous ranges of slots, and replicas in rotation.
+
+    With the nodes' `localities`, the replicas are then spread over the failure domains.
+    """
+    ranges = dict(enumerate(contiguous_ranges(groups), start=1))
+    placements = {number: place_replicas(number, nodes, replication_factor) for number in ranges}
+    if localities:
+        # Each founder is a machine of its own, because further processes join later.
+        founders = [
+            NodeRecord(node, str(node), "", 0, stored_locality=locality)
+            for node, locality in zip(nodes, localities, strict=True)
+        ]
+        placements = spread_over_domains(placements, nodes, FailureDomains(founders, frozenset()))
+    return tuple(Group(number, (slots,), placements[number]) for number, slots in ranges.items())
 
 
 def initial_map(
-    cluster_id: str, members: Sequence[Member], *, groups: int, replication_factor: int
+    cluster_id: str,
+    members: Sequence[Member],
+    *,
+    groups: int,
+    replication_factor: int,
+    localities: tuple[str, ...] = (),
 ) -> ClusterMap:
     """Return the map of a new cluster."""
-    placed = initial_groups([member.node_id for member in members], groups, replication_factor)
+    placed = initial_groups(tuple(map(NODE_ID, members)), groups, replication_factor, localities)
     owned = [(group.group_id, group.slots) for group in placed]
     return ClusterMap(1, cluster_id, tuple(members), placed, owner_table(owned))

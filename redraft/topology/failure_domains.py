@@ -52,10 +52,11 @@ class FailureDomains:
         self.has_shared_machines = len(machines) < len(nodes)
         self.are_alike = not (self.has_localities or self.has_shared_machines)
         """Whether failure domains are irrelevant, because no node has a locality or shares a machine."""
-        self._members: dict[str, list[int]] = {}
+        self.members: dict[str, list[int]] = {}
+        """Maps each failure domain to its nodes."""
         for node, domains in self._domains.items():
             for domain in domains:
-                self._members.setdefault(domain, []).append(node)
+                self.members.setdefault(domain, []).append(node)
         self._ranking = lru_cache(CACHED_RANKINGS_MAX)(self._rank)
         self._levels = lru_cache(CACHED_RANKINGS_MAX)(self._level)
         self._cheapest: dict[tuple[tuple[tuple[str, ...], bool], ...], bool] = {}
@@ -98,10 +99,13 @@ class FailureDomains:
             )
         return self._cheapest[key]
 
+    def count(self, voters: Iterable[int]) -> Counter[str]:
+        """Return how many of the voters each failure domain has."""
+        return Counter(domain for voter in voters for domain in self._domains[voter])
+
     def critical(self, voters: Sequence[int]) -> list[str]:
         """Return the failure domains whose loss would leave `voters` without a majority."""
-        counts = Counter(domain for voter in voters for domain in self._domains[voter])
-        return [domain for domain, count in counts.items() if 2 * count >= len(voters)]
+        return [domain for domain, count in self.count(voters).items() if 2 * count >= len(voters)]
 
     def _ranks(self, beside: Collection[int]) -> list[frozenset[int]]:
         """Group all nodes by the cost of adding them to the replicas `beside`, cheapest first."""
@@ -127,7 +131,7 @@ class FailureDomains:
         for domains in places:
             for tier, domain in enumerate(domains, start=1):
                 cost = TIER_FACTOR**tier
-                for node in self._members[domain]:
+                for node in self.members[domain]:
                     costs[node] += cost
         ranks: dict[int, list[int]] = {}
         for node, cost in costs.items():

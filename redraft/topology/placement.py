@@ -33,6 +33,28 @@ def place_replicas(group_id: int, members: Sequence[int], replication_factor: in
     return tuple(rotated[: max(1, min(replication_factor, len(members)))])
 
 
+def spread_over_domains(
+    placements: Mapping[int, tuple[int, ...]], nodes: Sequence[int], domains: FailureDomains
+) -> Placements:
+    """Move the followers of a new cluster to the best failure domains, and to the emptiest nodes in them.
+
+    The loop ends, because each move makes a placement cheaper or else the nodes more equal.  Every start
+    derives the first topology again, so the result must never change.
+    """
+    result, before = dict(placements), None
+    load = Counter(voter for voters in result.values() for voter in voters)
+    while result != before:
+        before = dict(result)
+        for group, voters in before.items():
+            for at, voter in enumerate(voters[1:], start=1):
+                head, tail = result[group][:at], voters[at + 1 :]
+                load[voter] -= 1
+                best = min(domains.best((voter, *nodes), head + tail), key=load.__getitem__)
+                load[best] += 1
+                result[group] = (*head, best, *tail)
+    return result
+
+
 def preferred_leader(voters: Sequence[int], can_lead: Callable[[int], bool]) -> int:
     """Return the first voter that can lead now (alive, caught up, willing), 0 if none can."""
     return next((voter for voter in voters if can_lead(voter)), 0)

@@ -47,6 +47,7 @@ class ControllerReport(msgspec.Struct):
     off: list[str] = []
     plan: list[DecisionRow] = []
     held: list[str] = []
+    risks: list[str] = []
     layout: str = ""
     why_together: str = ""
     remaining: dict[str, int] = {}
@@ -119,6 +120,8 @@ def print_controller_report(report: ControllerReport, console: Console) -> None:
         )
     if report.plan:
         console.print(Text("\nplanned", style="bold"), _table(report.plan, dated=False), sep="\n")
+    for sentence in report.risks:
+        console.print(Text(sentence, style="yellow"))
     for sentence in report.held:
         console.print(Text(f"postponed: {sentence}", style="yellow"))
     if report.decisions:
@@ -131,7 +134,8 @@ def _head(report: ControllerReport) -> Text:
         return Text(f"controller inactive on node {report.node}; the active one is not known", style="yellow")
     off = f" except {', '.join(report.off)}" if report.off else ""
     state = ("on" + off, "green") if report.on else ("off", "yellow")
-    idle = "" if report.plan or report.held else "; nothing to do"
+    has_work = report.plan or report.held or report.risks or report.remaining.get("moves")
+    idle = "" if has_work else "; nothing to do"
     return Text.assemble("controller ", state, f", runs on node {report.node}{idle}")
 
 

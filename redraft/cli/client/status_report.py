@@ -117,6 +117,7 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
         migrations=list(migrations.values()),
         operations=[each for report in (first, *others) for each in report.operations],
         refusals=[each for report in (first, *others) for each in report.refusals],
+        postponed=[each for report in (first, *others) for each in report.postponed],
         reads=sum(report.reads for report in (first, *others)),
         local_reads=sum(report.local_reads for report in (first, *others)),
     )

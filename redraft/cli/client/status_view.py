@@ -20,6 +20,7 @@ from redraft.base.units import format_duration, format_size
 from redraft.cli.client.program import program, runnable
 from redraft.server.monitoring.vitals import describe_broken_links
 from redraft.tools.status import GroupRow, NodeRow, Report
+from redraft.topology.risks import describe_risks
 
 PIPE_COLUMNS = 10_000  # In a pipe, rich would truncate tables to 80 columns.
 LARGE_LAG = 1000  # A follower's lag is shown in red from this many entries.
@@ -76,6 +77,7 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(groups_table(report))
     else:
         _print_many_groups(report, console)
+    _print_risks(report, console)
     if report.why_together and alive == len(report.nodes) and led == len(report.groups):
         console.print(Text(), Text(runnable(report.why_together)), sep="\n")
     if report.set_aside:
@@ -86,6 +88,12 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(Text(), migrations_table(report), sep="\n")
     if (operations := operations_table(report)).rows:
         console.print(Text(), operations, sep="\n")
+
+
+def _print_risks(report: Report, console: Console) -> None:
+    if lines := describe_risks({each.id: each.risks for each in (report.topology, *report.groups) if each}):
+        lines += [f"Controller: {sentence}" for sentence in report.postponed]
+        console.print(Text("\n".join(["", *lines]), style="yellow"))
 
 
 def _print_members(report: Report, console: Console, rows_max: int) -> None:

@@ -18,7 +18,7 @@ import trio
 
 from redraft import __version__
 from redraft.base.configuration.config import Config
-from redraft.base.errors import OutdatedError, RedraftError
+from redraft.base.errors import OutdatedError, RedraftError, ShareTooLargeError
 from redraft.base.plurals import counted
 from redraft.base.progress import ProgressLog
 from redraft.base.units import format_size, parse_unix_ms
@@ -67,7 +67,8 @@ def load_backup(
             loaded = _Load(config, directory, storage, groups).run(users)
         except RedraftError as error:
             reason = _OPTION.sub(r"--restore-\1", str(error)).replace("--work-dir", "--engine rocksdb")
-            raise BackupError(f"The node can't restore {config.restore_from}. {reason}") from None
+            kind = ShareTooLargeError if isinstance(error, ShareTooLargeError) else BackupError
+            raise kind(f"The node can't restore {config.restore_from}. {reason}") from None
         storage.close()
         end_load(directory, loaded)
     log.info("restored this node's %s as of %s", counted(loaded.keys, "key"), loaded.label)
@@ -145,13 +146,13 @@ class _Load:
 
 
 def _check_fits(states: Sequence[FirstState], config: Config) -> None:
-    """Raise BackupError if the node would hide some of the keys, or evict them."""
+    """Raise RedraftError if the node would hide some of the keys, or evict them."""
     database = max((number for each in states for number in each.keyspace.databases.keys), default=0)
     if database >= config.databases:
         raise BackupError(f"It uses database {database}, but --databases is {config.databases}: raise that.")
     is_limited = config.engine == "hash" or config.maxmemory_policy != "noeviction"
     if is_limited and 0 < config.maxmemory < sum(each.keyspace.stored_bytes for each in states):
-        raise BackupError(
+        raise ShareTooLargeError(
             f"The node's share of the keys exceeds a maxmemory of {format_size(config.maxmemory)}: raise "
             "that, or add nodes. A maxmemory from the backup applies unless you set "
             "--restore-data-only."

@@ -298,6 +298,7 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         restores=restores,
         previous=config.previous_address,
         machine=config.machine,
+        locality=config.locality,
         process=config.process,
         timing=config.timing,
     )

@@ -1,9 +1,4 @@
-"""The balancer's input: facts about nodes and groups, and an index over those facts.
-
-`ClusterFacts` is what the controller's node knows at one moment.  The balancer never acts on missing
-information: a node without facts receives nothing and is not replaced, and a group without facts is not
-moved, compared or split.  The caller must count `dead_ms` and `steady_ms` only from when it began to observe
-the cluster.
+"""An index over the balancer's facts, from which the rules make one plan.
 
 `ClusterState` indexes the facts.  Each decision updates it (`set_placement`, `begin_change`), so later
 decisions in the same plan see the earlier ones.  Nodes and groups are visited in id order, which makes plans
@@ -14,93 +9,22 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from statistics import median_low
 from typing import Final
 
-import msgspec
-
 from redraft.base.locality import is_within
 from redraft.base.plurals import counted
-from redraft.node.balancer.load_reports import Traffic
+from redraft.node.balancer.facts import ClusterFacts, NodeFacts
+from redraft.node.balancer.headroom import Headroom
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import can_forget_group
-from redraft.topology.records import GroupRecord, MigrationRecord, Topology
+from redraft.topology.records import GroupRecord, MigrationRecord
 from redraft.topology.slots import slot_count
 
 NODES_PER_LEADER_CHANGES: Final = 8
 """One plan may change `leader_changes_at_once` preferred leaders for every this many nodes."""
-
-
-class NodeFacts(msgspec.Struct, frozen=True):
-    """What the controller knows about the health, load and capacity of one node."""
-
-    node_id: int
-    dead_ms: float = 0.0
-    """How long the node has been unresponsive, or 0 if it is responding."""
-    cpu: float = 0.0
-    """The fraction of one core that the node uses, averaged over several seconds."""
-    memory_full: bool = False
-    """Whether the node's memory or disk is full or nearly full."""
-    traffic: Traffic | None = None
-    """The mean command rates of the node's clients over the last few seconds, or None if unknown."""
-    lasting: Traffic | None = None
-    """The median command rates over the last few seconds.  Unlike the mean, the median ignores bursts."""
-    stored_bytes: float = 0.0
-    """The total size of the node's replicas, whether in memory or on disk."""
-    memory: float = 0.0
-    """The fraction of `maxmemory` in use, or 0 if no limit is set."""
-    recent_cpu: float = 0.0
-    """The fraction of time that the node's event loop was busy, as a median over the last few seconds."""
-    free_bytes: float | None = None
-    """The free space on the node's disk, or None if unknown."""
-    free_memory: float | None = None
-    """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
-
-
-class GroupFacts(msgspec.Struct, frozen=True):
-    """The size and load of a group, as its leader reports them.  Rates are per second."""
-
-    group_id: int
-    leader: int
-    """The group's current leader, or 0 if none is known.  The size and load are then estimates."""
-    keys: float = 0.0
-    bytes: float = 0.0
-    requests: float = 0.0
-    steady_ms: float = float("inf")
-    """The time since the group's slots last changed.  Rates measured before then no longer apply."""
-    configuration: tuple[int, ...] = ()
-    """The voters in the group's Raft configuration (old and new, if it is joint), or () if unknown."""
-    median_slot: int = 0
-    """The slot that divides the group's data in half, or 0 to assume that all slots are the same size."""
-    upper_share: float = 0.0
-    """The fraction of the group's data in `median_slot` and higher slots."""
-    stalled: tuple[int, ...] = ()
-    """The nodes on which a new replica of this group has stopped making progress."""
-
-
-class ClusterFacts(msgspec.Struct, frozen=True):
-    """Everything that the controller knows at one moment.  The mappings are keyed by node and group id."""
-
-    topology: Topology
-    nodes: Mapping[int, NodeFacts]
-    groups: Mapping[int, GroupFacts]
-    leader_locality: str = ""
-    """The locality in which leaders should be placed, or "" for no preference."""
-    may_gather: bool = False
-    """Whether the layout rule may gather slots into one group and spread them again."""
-    may_follow: bool = False
-    """Whether the layout rule may move all leaders to the node that receives the most commands."""
-    wall_ms: float = 0.0
-    """The current Unix time."""
-    splits_in_place: bool = False
-    """Whether groups can be split without copying their keys."""
-    on_disk: bool = False
-    maxmemory: float = math.inf
-    """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
-    keeps_spread: bool = False
-    """Whether an operator wants the data spread over all nodes, however busy or idle they are."""
 
 
 class ClusterState:
@@ -144,6 +68,7 @@ class ClusterState:
         """Whether some node has no group to lead, and another group may be made."""
         self._weigh_replicas()
         self._find_changes()
+        self.headroom = Headroom(facts, self.by_id, self.sizes, self.incoming_bytes)
         if facts.keeps_spread or self._has_unused_cores():
             self.unloaded, self.mean_cpu = set(facts.nodes), 0.0
 
@@ -381,7 +306,7 @@ class ClusterState:
         )
 
     def has_space(self, node: int, record: GroupRecord) -> bool:
-        """Return whether a replica fits on a node, allowing for the replicas already in transit to it."""
+        """Return whether a replica fits on a node beside those in transit, if necessary by evicting keys."""
         return self.sizes[record.group_id] <= self._room[node]
 
     def room_of(self, record: GroupRecord) -> float:
@@ -406,6 +331,10 @@ class ClusterState:
         taken = self.domains.occupied(voter for voter in record.voters if voter != source)
         size, room = self.sizes[record.group_id], self._room
         return {node for node in self.usable - taken - {source} if size <= room[node]}
+
+    def takers_with_headroom(self, record: GroupRecord, source: int) -> set[int]:
+        """Return the `takers` for a move that is no repair, and must therefore cost no keys."""
+        return {node for node in self.takers(record, source) if self.headroom.fits(record, source, node)}
 
     def receivers(self) -> list[int]:
         """Return the nodes that can receive a replica for balancing, emptiest first."""
@@ -471,6 +400,7 @@ class ClusterState:
             for node in nodes:
                 self.load[node] += sign * self.weights[record.group_id]
         self._count_transfers(record.group_id, record.voters, voters)
+        self.headroom.place(record, voters)
         self.leads[record.voters[0]] -= 1
         self.leads[voters[0]] += 1
         self.changing_groups.add(record.group_id)

@@ -68,7 +68,10 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
     if home is None or not _can_move_slots(cluster):
         return RuleResult((), held)
     steps = _spread_slots(cluster, home) if cluster.layout.spreading else _gather_slots(cluster, home)
-    return RuleResult(list(islice(steps, MIGRATIONS_MAX)) or _spread_before_full(cluster), held)
+    decisions = list(islice(steps, MIGRATIONS_MAX))
+    return RuleResult(
+        decisions if decisions or cluster.layout.spreading else _spread_before_full(cluster), held
+    )
 
 
 def describe(cluster: ClusterState) -> str:
@@ -128,7 +131,7 @@ def why_not_spread(cluster: ClusterState, plan: Plan) -> str:
             return f"node {record.voters[0]} does not lead group {record.group_id} yet"
     if plan.urgent:
         return "a group must be split or repaired first"
-    if held := _keep_spread(cluster).held:
+    if held := _keep_spread(cluster).held or cluster.headroom.held():
         return held[0]
     idle = [node for node in sorted(cluster.may_lead) if not cluster.replicas[node]]
     if idle and len(cluster.groups) >= len(cluster.may_lead):
@@ -172,7 +175,7 @@ def _migrate_evenly(cluster: ClusterState) -> RuleResult:
             (), [f"the nodes have too little memory or disk space to move slots to group {target.group_id}"]
         )
     slots = sorted(slots_in(source.slots), key=lambda slot: (slot not in wanted, slot in kept, -slot))
-    return RuleResult([_migration(DecisionKind.SPREAD, slots[:count], source, target)])
+    return RuleResult(_migration(cluster, DecisionKind.SPREAD, slots[:count], source, target))
 
 
 def _split_evenly(cluster: ClusterState, wanted: int) -> RuleResult:
@@ -200,7 +203,8 @@ def _split_evenly(cluster: ClusterState, wanted: int) -> RuleResult:
             slot = record.slots[0][0]
             near = min(cluster.main_groups, key=lambda each: min(abs(last - slot) for _, last in each.slots))
             reason = f"group {group} has only one slot: merge it into group {near.group_id}"
-            return RuleResult([Decision(kind, MergeGroups(group, near.group_id), reason)])
+            if cluster.headroom.reserve(record, record.slots, near):
+                return RuleResult([Decision(kind, MergeGroups(group, near.group_id), reason)])
     if not is_uneven:
         return RuleResult()
     why = "no group is small enough" if _has_room(cluster) else "there is too little memory or disk space"
@@ -362,10 +366,10 @@ def _gather_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision
         if record is not home:
             slots = sorted(slots_in(record.slots))
             del slots[(len(slots) - 1) // 2]
-            yield _migration(kind, slots, record, home)
+            yield from _migration(cluster, kind, slots, record, home)
     empty = [record for record in cluster.groups if not record.slots]
     for record, slot in zip(empty, sorted(slots_in(home.slots))[:0:-1] if empty else (), strict=False):
-        yield _migration(kind, [slot], home, record)
+        yield from _migration(cluster, kind, [slot], home, record)
     are_all_up = len(cluster.usable) == len(cluster.facts.topology.nodes)
     if are_all_up and len(cluster.groups) < min(len(nodes), cluster.thresholds.groups_max):
         yield Decision(kind, CreateGroup(), f"each of {len(nodes)} nodes needs a slot: create a group")
@@ -386,7 +390,8 @@ def _spread_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision
     }
     keeps_slots = shares.pop(home, None)
     if shares and keeps_slots and cluster.facts.may_gather and not cluster.is_large and _has_room(cluster):
-        yield from (_migration(kind, slots, home, record) for record, slots in shares.items())
+        for record, slots in shares.items():
+            yield from _migration(cluster, kind, slots, home, record)
     else:
         yield _end_spreading(cluster)
 
@@ -399,8 +404,11 @@ def _end_spreading(cluster: ClusterState) -> Decision:
 
 
 def _migration(
-    kind: DecisionKind, slots: Iterable[int], source: GroupRecord, target: GroupRecord
-) -> Decision:
+    cluster: ClusterState, kind: DecisionKind, slots: Iterable[int], source: GroupRecord, target: GroupRecord
+) -> list[Decision]:
+    """Plan a migration, unless the target's nodes may lack the memory."""
     action = BeginMigration(tuple(ranges_of(slots)), source.group_id, target.group_id)
+    if not cluster.headroom.reserve(source, action.slots, target):
+        return []
     moved = counted(slot_count(action.slots), "slot")
-    return Decision(kind, action, f"move {moved} from group {action.source} to group {action.target}")
+    return [Decision(kind, action, f"move {moved} from group {action.source} to group {action.target}")]

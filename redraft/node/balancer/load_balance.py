@@ -113,7 +113,12 @@ def _accept(cluster: ClusterState, weights: Weights, offer: _Offer) -> Decision 
         if target == source or caps[measure] < least / 2 or not cluster.can_change(cluster.by_id[target]):
             continue
         slots, moved = choose_slots(record.slots, cluster.facts.groups[source], caps, limits)
-        if slots and moved[measure] >= least / 4 and moved[BYTES] <= cluster.room_of(cluster.by_id[target]):
+        if (
+            slots
+            and moved[measure] >= least / 4
+            and moved[BYTES] <= cluster.room_of(cluster.by_id[target])
+            and cluster.headroom.reserve(record, slots, cluster.by_id[target])
+        ):
             cluster.begin_change({*record.voters, *cluster.by_id[target].voters}, source, target)
             reason = (
                 f"group {source} has {format_amount(weights.by_group[source][measure], measure)}, "

@@ -74,6 +74,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The free space on the node's disk, or None if unknown."""
     free_memory: int | None = None
     """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
+    evicts_after: int | None = None
+    """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
 
 
 _GROUP_FIELDS_OF_0_2: Final = 7
@@ -84,7 +86,9 @@ _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 def encode_report(report: NodeReport) -> bytes:
     """Serialize a load report, in the shorter format of release 0.2 if `traffic` is None."""
     if report.traffic is not None:
-        return _encoder.encode(msgspec.structs.astuple(report)[:-1] if report.free_memory is None else report)
+        if report.evicts_after is not None:
+            return _encoder.encode(report)
+        return _encoder.encode(msgspec.structs.astuple(report)[: -2 if report.free_memory is None else -1])
     groups = [msgspec.structs.astuple(group)[:_GROUP_FIELDS_OF_0_2] for group in report.groups]
     return _encoder.encode((report.cpu, report.full, groups))
 

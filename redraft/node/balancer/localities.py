@@ -8,6 +8,7 @@ could make a group unavailable.
 from __future__ import annotations
 
 from redraft.base.locality import tiers_of
+from redraft.base.plurals import listed
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.topology.records import GroupRecord
@@ -17,7 +18,33 @@ from redraft.topology.state import Place
 def follow_localities(cluster: ClusterState) -> RuleResult:
     """Move replicas to better failure domains or, if none can move, change preferred leaders."""
     decisions = (_move_replicas(cluster) or _move_leaders(cluster)) if cluster.domains.has_localities else []
-    return RuleResult(decisions, _mistakes(cluster))
+    return RuleResult(decisions, _mistakes(cluster) + ([] if decisions else _blocked(cluster)))
+
+
+def _blocked(cluster: ClusterState) -> list[str]:
+    """Say why groups that could be in better failure domains don't move there."""
+    groups: dict[str, list[int]] = {}
+    for record in cluster.groups if cluster.domains.has_localities else ():
+        if not cluster.domains.is_cheapest(record.voters) and (why := _why_blocked(cluster, record)):
+            groups.setdefault(why, []).append(record.group_id)
+    return [
+        f"{listed('group', ids)} can't move to better failure domains: {why}." for why, ids in groups.items()
+    ]
+
+
+def _why_blocked(cluster: ClusterState, record: GroupRecord) -> str:
+    better = {voter: cluster.domains.substitutes(record.voters, voter) for voter in record.voters}
+    if not (nodes := frozenset[int]().union(*better.values())):
+        return ""
+    if not (running := nodes.intersection(cluster.alive, cluster.regular)):
+        return "the nodes there are down, drained or leaving"
+    if record.group_id not in cluster.changing_groups and not cluster.is_stable(record):
+        return "a voter is down, or no leader reports"
+    if not cluster.is_stable(record) or any(
+        each & cluster.takers_with_headroom(record, voter) for voter, each in better.items() if each
+    ):
+        return "other changes must finish first"
+    return f"there is no room under maxmemory or on the disk of {listed('node', sorted(running))}"
 
 
 def _move_replicas(cluster: ClusterState) -> list[Decision]:
@@ -49,7 +76,7 @@ def _best_move(cluster: ClusterState, record: GroupRecord) -> tuple[int, int] | 
         for source in record.voters
         if cluster.may_send(record, source)
         and (better := domains.substitutes(record.voters, source))
-        and (better := better & cluster.takers(record, source))
+        and (better := better & cluster.takers_with_headroom(record, source))
         for target in domains.best(better, set(record.voters) - {source})
         if cluster.can_receive(target)
     ]

@@ -28,7 +28,8 @@ from collections.abc import Callable
 from typing import Final
 
 from redraft.base.plurals import counted
-from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.facts import ClusterFacts
 from redraft.node.balancer.layout import adapt_layout
 from redraft.node.balancer.load_balance import move_slots
 from redraft.node.balancer.localities import follow_localities
@@ -56,7 +57,7 @@ def make_plan(facts: ClusterFacts, thresholds: Thresholds) -> Plan:
         held += result.held
         if result.decisions or result.urgent:
             return Plan(tuple(result.decisions), tuple(held), result.urgent)
-    return Plan((), tuple(held))
+    return Plan((), (*held, *cluster.headroom.held()))
 
 
 def _why_wait(cluster: ClusterState, rule: _Rule) -> str:

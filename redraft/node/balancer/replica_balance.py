@@ -40,7 +40,7 @@ def drain(cluster: ClusterState) -> RuleResult:
     for node in cluster.draining:
         stuck = 0
         for record in sorted(cluster.hosted.get(node, ()), key=lambda each: each.voters[0] != node):
-            takers = cluster.takers(record, node)
+            takers = cluster.takers_with_headroom(record, node)
             target = _target(cluster, record, node, takers) if cluster.is_stable(record) else 0
             if target and cluster.can_move(record, node, target):
                 decisions.append(_move_drained(cluster, record, node, target))
@@ -251,7 +251,7 @@ def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, tar
             cluster.domains.substitutes(record.voters, source, or_equal=True).__contains__, targets
         )
     for node in suitable:
-        if cluster.has_space(node, record):
+        if cluster.headroom.fits(record, source, node) and cluster.has_space(node, record):
             return node
     return 0
 

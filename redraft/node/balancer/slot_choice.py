@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from itertools import accumulate
 from typing import Final
 
-from redraft.node.balancer.cluster_state import GroupFacts
+from redraft.node.balancer.facts import GroupFacts
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.slots import SlotRanges, ranges_of, slot_count, slots_in, subtract_ranges
 

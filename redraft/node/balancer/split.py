@@ -188,6 +188,7 @@ def merge(cluster: ClusterState) -> RuleResult:
             and cluster.leads[record.voters[0]] > 1
             and max(cluster.busy.values()) <= limits.light_cpu
             and (target := _merge_target(cluster, record, stable, size))
+            and cluster.headroom.reserve(record, record.slots, cluster.by_id[target])
         ):
             has = format_amount(weight[BYTES], BYTES)
             reason = f"group {record.group_id} has only {has}: merge it into group {target}"

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.startup.known_members import KnownMembers
@@ -171,6 +171,7 @@ class ClusterStats:
             recent_cpu=median_low([each.recent_cpu for each in recent]),
             free_bytes=report.free_bytes,
             free_memory=report.free_memory,
+            evicts_after=report.evicts_after,
         )
 
     def _groups(

@@ -15,6 +15,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from typing import Any, Final
 
 import msgspec
@@ -30,7 +31,8 @@ from redraft.commands.gates import (
     SPLITS_AND_LARGE_CLUSTERS,
     SPREAD_LAYOUT,
 )
-from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.facts import ClusterFacts
 from redraft.node.balancer.layout import describe, why_not_spread, why_together
 from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
 from redraft.node.balancer.plan import Decision, DecisionKind
@@ -54,8 +56,17 @@ from redraft.node.transport.node_messages import NO_GROUP, LoadReport
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of, topology_request
+from redraft.topology.failure_domains import failure_domains
+from redraft.topology.risks import Risk, describe_risks, risks_of
 from redraft.topology.slots import SLOTS, slot_count
-from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings, Command, Remove, SetGathering, apply
+from redraft.topology.state import (
+    TOPOLOGY_GROUP,
+    ChangeSettings,
+    Command,
+    Remove,
+    SetGathering,
+    apply,
+)
 
 REPORT_MS: Final = 1000.0
 """How often a node reports its load."""
@@ -105,6 +116,7 @@ class Controller:
         links: Links,
         heartbeat: Heartbeat,
         is_up: Callable[[int], bool],
+        is_down: Callable[[int], bool],
         health: Health,
         fills: Fills,
         submit: Callable[[Request], None],
@@ -115,6 +127,7 @@ class Controller:
         self._replicas = replicas
         self._leaders = leaders
         self._links = links
+        self._is_down = is_down
         self._submit = submit
         self._startup = startup
         self._load = LoadReporter(context, replicas, health, fills)
@@ -366,6 +379,24 @@ class Controller:
         cluster = ClusterState(self._with_settings(ClusterFacts(topology, {}, {})), self._thresholds())
         return why_together(cluster, group.group_id, is_on=self._context.config.controller)
 
+    def risk_finder(self) -> Callable[[int], list[Risk]]:
+        """Return a function from a group to the failures that it would not survive.  Any node can do this.
+
+        A local replica knows who votes during a move.  Without one, the placement stands in.
+        """
+        topology = self._topology.current
+        down = {node.node_id for node in topology.nodes if self._is_down(node.node_id)}
+        of_voters = cache(partial(risks_of, domains=failure_domains(topology.nodes), down=down))
+
+        def find(group: int) -> list[Risk]:
+            replica = self._replicas.get(group)
+            if replica is not None and (present := replica.raft.configuration).voters:
+                return of_voters(present.voters) or (of_voters(present.outgoing) if present.outgoing else [])
+            record = topology.group(group)
+            return of_voters(record.voters) if record is not None else []
+
+        return find
+
     def status(self) -> dict[str, Any]:
         """Return the controller's current plan, postponed work and recent decisions, ready for JSON."""
         config = self._context.config
@@ -386,7 +417,9 @@ class Controller:
         facts = self._facts(self._context.now_ms())
         thresholds = self._thresholds()
         plan, cluster = make_plan(facts, thresholds), ClusterState(facts, thresholds)
+        find = self.risk_finder()
         return status | {
+            "risks": describe_risks({group: find(group) for group in (TOPOLOGY_GROUP, *cluster.by_id)}),
             "plan": [_decision_status(decision) for decision in plan.decisions],
             "held": list(plan.held),
             "layout": describe(cluster),

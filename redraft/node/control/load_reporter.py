@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
-from redraft.commands.gates import DETAILED_LOAD_REPORTS, FREE_SPACE_REPORTS
+from redraft.commands.gates import DETAILED_LOAD_REPORTS, EVICTION_ROOM_REPORTS, FREE_SPACE_REPORTS
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import median_slot
 from redraft.node.control.fills import Fills
@@ -101,6 +101,7 @@ class LoadReporter:
         stored = self._stored_bytes()
         before_ms, self._busy_ms = self._busy_ms, self._context.clock.busy_ms()
         recent = round(min(1.0, (self._busy_ms - before_ms) / passed_ms), 4)
+        evicts = limit and self._context.evicts and self._context.semantics >= EVICTION_ROOM_REPORTS
         return NodeReport(
             *head,
             Traffic(*rates),
@@ -109,12 +110,13 @@ class LoadReporter:
             recent,
             self._health.free_bytes(),
             self._free_memory(),
+            max(0, limit - self._health.used_bytes()) if evicts else None,
         )
 
     def _free_memory(self) -> int | None:
         """Return the bytes left under `maxmemory`, or None if memory doesn't limit this node's data.
 
-        A node that evicts keys, or keeps them on disk, has enough memory for any replica.
+        A node that evicts keys, or keeps them on disk, has enough memory for any repair.
         """
         context, limit = self._context, self._context.share.maxmemory
         if (

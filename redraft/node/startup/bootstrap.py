@@ -24,10 +24,9 @@ from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
-from redraft.commands.gates import ADDRESS_CHANGES, GATHERED_FOUNDING, SIBLING_PROCESSES
+from redraft.commands.gates import ADDRESS_CHANGES, GATHERED_FOUNDING, LOCATED_FOUNDING, SIBLING_PROCESSES
 from redraft.node.startup.data_directory import (
     DUPLICATE,
-    FORMAT,
     GATHERED_FORMAT,
     DataDirectory,
     MemberRecord,
@@ -36,6 +35,7 @@ from redraft.node.startup.data_directory import (
 from redraft.node.startup.initial_cluster import (
     InitialCluster,
     JoinInfo,
+    format_of,
     initial_cluster_of,
     known_members_of,
 )
@@ -76,6 +76,7 @@ class Bootstrap:
         previous: Address | None = None,
         machine: str = "",
         process: int = 0,
+        locality: str = "",
         timing: Timing = UNKNOWN_TIMING,
     ) -> None:
         """Load the bootstrap state.  Raises DirectoryError if it belongs to another node or cluster.
@@ -103,6 +104,7 @@ class Bootstrap:
             joins,
             auto_join,
             restores,
+            locality,
         )
         self._machine = "" if machine == directory.identity.hex_id else machine
         self._describe = partial(
@@ -189,6 +191,8 @@ class Bootstrap:
             withdrawn_from=self.stages.withdrawn_from,
             abandoned=identity.abandoned,
             restored=self.stages.restored,
+            locality=self.stages.locality,
+            localities=() if self.is_formed else identity.localities,
         )
 
     def _seen_starts(self) -> tuple[tuple[str, int, str], ...]:
@@ -328,7 +332,8 @@ class Bootstrap:
         assert self.is_joining
         self._directory.save_topology(join_info.topology)
         self._directory.update(
-            format=GATHERED_FORMAT if join_info.gathered else FORMAT,
+            format=format_of(join_info.localities, gathered=join_info.gathered),
+            localities=join_info.localities,
             stage=BootstrapStage.FORMED.value,
             cluster_id=join_info.cluster_id,
             groups=join_info.groups,
@@ -359,8 +364,9 @@ class Bootstrap:
             identity.protected,
             identity.founded_with_users,
             identity.founding_semantics,
-            identity.format == GATHERED_FORMAT,
+            initial_cluster_of(identity).gathered,
             identity.restored,
+            identity.localities,
         )
 
     def _check_join(self, peer: NodeDescriptor) -> Refusal | None:
@@ -368,7 +374,10 @@ class Bootstrap:
         member, new = (peer.stage, self.stage) if self.is_joining else (self.stage, peer.stage)
         if member != BootstrapStage.FORMED:
             return Refusal(RefusalKind.NOT_READY, "The cluster is not formed yet, so no node can join it.")
-        if self._directory.identity.format == GATHERED_FORMAT and peer.semantics < GATHERED_FOUNDING:
+        identity = self._directory.identity
+        if (identity.format == GATHERED_FORMAT and peer.semantics < GATHERED_FOUNDING) or (
+            identity.localities and peer.semantics < LOCATED_FOUNDING
+        ):
             return Refusal(
                 RefusalKind.SETTINGS, f"{peer.address} runs an older release than the cluster: upgrade it."
             )

@@ -63,6 +63,9 @@ GATHERED_FORMAT: Final = 2
 The fields are the same, but releases before 0.4 must reject it: they would derive a different initial
 topology.
 """
+LOCATED_FORMAT: Final = 3
+LOCATED_GATHERED_FORMAT: Final = 4
+"""The same two formats with the founders' `localities`, which releases before 0.7 must reject likewise."""
 LOCK, IDENTITY, LOG, SNAPSHOTS = "lock", "identity", "log", "snapshots"
 ENGINE: Final = "engine"
 RESERVE: Final = "reserve"
@@ -162,6 +165,7 @@ class Identity(msgspec.Struct, frozen=True):
 
     - `stage` is its `BootstrapStage`.  `cluster_id` is empty while the stage is NEW.
     - `members` are the cluster's founders.  `node_id` is set only for a node that joined later.
+    - `localities` are the founders' labels, if the first replicas were placed by them.
     - `dropped` lists the groups whose local replica was dropped and not recreated.  Its remains must not
       vote.
     - `is_older_copy` means that a peer has seen a later start, so the directory may lack votes and entries.
@@ -193,6 +197,7 @@ class Identity(msgspec.Struct, frozen=True):
     replication_factor: int = 0
     address: str = ""
     members: tuple[MemberRecord, ...] = ()
+    localities: tuple[str, ...] = ()
     node_id: int = 0
     dropped: frozenset[int] = frozenset()
     is_older_copy: bool = False
@@ -555,10 +560,10 @@ def _read(path: Path) -> Identity:
         raise DirectoryError(
             f"{path / IDENTITY} was written by another version of redraft: {error}."
         ) from None
-    if identity.format not in (FORMAT, GATHERED_FORMAT):
+    if identity.format not in (FORMAT, GATHERED_FORMAT, LOCATED_FORMAT, LOCATED_GATHERED_FORMAT):
         raise DirectoryError(
             f"{path / IDENTITY} has format {identity.format}, but this version reads up to "
-            f"{GATHERED_FORMAT}: use the release that wrote it, or a newer one."
+            f"{LOCATED_GATHERED_FORMAT}: use the release that wrote it, or a newer one."
         )
     return identity
 

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from redraft.base.address import Address
-from redraft.base.errors import PeerRefusedError, RemovedError
+from redraft.base.errors import PeerRefusedError, RemovedError, ShareTooLargeError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
 from redraft.base.wiring import unwired
 from redraft.node.startup.bootstrap import Bootstrap
@@ -56,9 +56,7 @@ async def form_cluster(bootstrap: Bootstrap, peers: Peers, load: LoadBackup = un
         for error in failures.values():
             if _kind(error) in LOST_DATA:
                 raise error
-        if (groups := bootstrap.stages.groups_to_load) is not None:
-            bootstrap.stages.loaded(await load(groups))
-        elif not bootstrap.is_formed:
+        if not await _load_if_due(bootstrap, load) and not bootstrap.is_formed:
             await rounds.pause(changed, _missing(failures) or bootstrap.stages.disagreement)
     return _result(bootstrap)
 
@@ -93,11 +91,25 @@ async def find_cluster(
             if _kind(error) in BY_A_MEMBER and stages.is_given(address.client)
         ]
         refusal = await _join_any(bootstrap, peers, [member] if member else members)
-        if (groups := stages.groups_to_load) is not None:
-            stages.loaded(await load(groups))
-        elif not bootstrap.is_formed:
+        if not await _load_if_due(bootstrap, load) and not bootstrap.is_formed:
             await rounds.pause(changed, refusal or _why_waiting(bootstrap, failures))
     return _result(bootstrap)
+
+
+async def _load_if_due(bootstrap: Bootstrap, load: LoadBackup) -> bool:
+    """Load this founder's share of the backup if it is time to, and return whether it was."""
+    if (groups := bootstrap.stages.begin_load()) is None:
+        return False
+    try:
+        bootstrap.stages.loaded(await load(groups))
+    except ShareTooLargeError:
+        if not bootstrap.stages.ask_for_equal_shares():
+            raise
+        log.warning(
+            "this node's part of its zone's keys exceeds maxmemory: restoring without regard to localities, "
+            "so the cluster may not survive the loss of a zone"
+        )
+    return True
 
 
 class _Rounds:

@@ -9,12 +9,21 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import zip_longest
 
 import msgspec
 from msgspec.structs import replace
 
 from redraft.base.address import Address
-from redraft.node.startup.data_directory import GATHERED_FORMAT, DataDirectory, Identity, MemberRecord
+from redraft.node.startup.data_directory import (
+    FORMAT,
+    GATHERED_FORMAT,
+    LOCATED_FORMAT,
+    LOCATED_GATHERED_FORMAT,
+    DataDirectory,
+    Identity,
+    MemberRecord,
+)
 from redraft.node.startup.known_members import KnownMembers
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Gathering, Topology
@@ -32,6 +41,7 @@ class InitialCluster:
     groups: int
     replication_factor: int
     gathered: bool = False
+    localities: tuple[str, ...] = ()
 
     @property
     def topology(self) -> Topology:
@@ -41,8 +51,14 @@ class InitialCluster:
             self.members,
             groups=self.groups,
             replication_factor=self.replication_factor,
+            localities=self.localities,
         )
         topology = initial_topology(first, self.replication_factor)
+        nodes = tuple(
+            replace(node, stored_locality=locality or msgspec.UNSET)
+            for node, locality in zip_longest(topology.nodes, self.localities)
+        )
+        topology = replace(topology, nodes=nodes)
         return with_gathered_slots(topology) if self.gathered else topology
 
 
@@ -69,6 +85,14 @@ class JoinInfo(msgspec.Struct, frozen=True):
     founding_semantics: int = 0
     gathered: bool = False
     restored: str = ""
+    localities: tuple[str, ...] = ()
+
+
+def format_of(localities: Sequence[str], *, gathered: bool) -> int:
+    """Return the oldest format of an identity whose readers derive the right first topology."""
+    if localities:
+        return LOCATED_GATHERED_FORMAT if gathered else LOCATED_FORMAT
+    return GATHERED_FORMAT if gathered else FORMAT
 
 
 def address_of(member: MemberRecord) -> Address:
@@ -83,12 +107,14 @@ def cluster_id_of(
     *,
     gathered: bool = False,
     restored: str = "",
+    localities: Sequence[str] = (),
 ) -> str:
     """Derive a cluster's id by hashing its founding members and settings."""
     lines = [
         f"redraft cluster, {groups} groups, replication factor {replication_factor}",
         *["gathered"] * gathered,
         *filter(None, [restored]),
+        *localities,
     ]
     lines += [f"{each.node_id} {address_of(each).client} {each.hex_id}" for each in members]
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()[:40]
@@ -114,7 +140,8 @@ def initial_cluster_of(identity: Identity) -> InitialCluster:
         members,
         identity.groups,
         identity.replication_factor,
-        identity.format == GATHERED_FORMAT,
+        identity.format in {GATHERED_FORMAT, LOCATED_GATHERED_FORMAT},
+        identity.localities,
     )
 
 

@@ -14,6 +14,7 @@ FORMED before all have promised, no cluster can form while a listed node belongs
 
 The cluster starts with its slots gathered if all founders request that.  The choice is part of the cluster
 id, so nodes that chose differently never form a cluster.  A NEW node adopts the choice of a PROMISED one.
+The same goes for the founders' localities, by which the first replicas are placed if all founders can do so.
 
 Founders that restore a backup load it while they are NEW, once each has met all others.  They promise only if
 all have loaded the same data, whose label is also part of the cluster id.  A cluster therefore never exists
@@ -52,18 +53,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_address
-from redraft.base.apply_format import NODES_MAX_0_2
+from redraft.base.apply_format import NODES_MAX_0_2, TOPOLOGY_VOTERS_FEW
 from redraft.base.errors import DirectoryError
+from redraft.base.limits import HANDSHAKE_BYTES_MAX
 from redraft.commands.gates import PROTECTED_MODE
 from redraft.node.startup.data_directory import (
-    FORMAT,
-    GATHERED_FORMAT,
     DataDirectory,
     Identity,
     MemberRecord,
     new_identity,
 )
-from redraft.node.startup.initial_cluster import address_of, cluster_id_of
+from redraft.node.startup.initial_cluster import address_of, cluster_id_of, format_of
 from redraft.node.transport.handshake import (
     SETTINGS_CHARACTERS_MAX,
     BootstrapStage,
@@ -92,6 +92,7 @@ class Wanted:
     joins: bool
     auto_join: bool
     restores: bool
+    locality: str
 
 
 class Stages:
@@ -105,6 +106,9 @@ class Stages:
         self._descriptor = descriptor
         self._listed = {each.client: each for each in sorted(wanted.listed, key=lambda each: each[:2])}
         self._loaded = ""  # The label of the backup that this node has loaded while NEW.
+        self._loaded_by: tuple[str, ...] = ()  # The localities that chose the groups of the last load.
+        self.locality: str | None = wanted.locality
+        """This node's label, or None once it has asked the founders to place replicas without labels."""
         self._has_listened = not wanted.auto_join
         self._differing: dict[str, str] = {}  # Maps a listed node's address to how its settings differ.
         self._callers: dict[str, Address] = {}  # The unlisted members that have dialed this node.
@@ -200,19 +204,6 @@ class Stages:
         return self._loaded if self.stage == BootstrapStage.NEW else self._identity.restored
 
     @property
-    def groups_to_load(self) -> list[Group] | None:
-        """This node's groups if it must now load them from the backup and call `loaded`, or else None."""
-        wanted = self._wanted
-        if not wanted.restores or self._loaded or self.stage != BootstrapStage.NEW or not self._has_met_all():
-            return None
-        own, nodes = list(self._listed).index(wanted.own.client) + 1, range(1, len(self._listed) + 1)
-        return [
-            each
-            for each in initial_groups(nodes, wanted.groups, wanted.replication_factor)
-            if own in each.voters
-        ]
-
-    @property
     def withdrawn_from(self) -> tuple[str, ...]:
         """The founders' hex ids if this node has withdrawn from forming their cluster, and otherwise ()."""
         return tuple(each.hex_id for each in self._identity.members) if self._identity.withdrawn else ()
@@ -302,6 +293,21 @@ class Stages:
         self._has_listened = True
         self._advance()
 
+    def begin_load(self) -> list[Group] | None:
+        """Return this node's groups if it must now load them from the backup and call `loaded`."""
+        wanted = self._wanted
+        if self.stage != BootstrapStage.NEW or not self._has_met_all() or not self._must_load():
+            return None
+        self._loaded, self._loaded_by = "", self._localities()
+        own, nodes = list(self._listed).index(wanted.own.client) + 1, range(1, len(self._listed) + 1)
+        groups = initial_groups(tuple(nodes), wanted.groups, wanted.replication_factor, self._loaded_by)
+        return [each for each in groups if own in each.voters]
+
+    def ask_for_equal_shares(self) -> bool:
+        """Give up placing replicas by locality after a load didn't fit.  Return whether that may help."""
+        may_help, self.locality = bool(self._loaded_by) and self.locality is not None, None
+        return may_help
+
     def loaded(self, label: str) -> None:
         """Record that this node has durably loaded its groups from a backup."""
         self._loaded = label
@@ -358,7 +364,22 @@ class Stages:
 
     def _may_promise(self) -> bool:
         has_same_data = all(peer.restored == self._loaded for peer in self._seen.values())
-        return self._has_met_all() and has_same_data and bool(self._loaded) == self._wanted.restores
+        return self._has_met_all() and has_same_data and not self._must_load()
+
+    def _must_load(self) -> bool:
+        return self._wanted.restores and not (self._loaded and self._loaded_by == self._localities())
+
+    def _localities(self) -> tuple[str, ...]:
+        """Return the labels by which to place the first replicas, or ().  All founders must have been met."""
+        for peer in self._seen.values():
+            if peer.cluster_id and len(peer.localities) in {0, len(self._listed)}:
+                return peer.localities
+        offered = {name: peer.locality for name, peer in self._seen.items()}
+        offered[self._wanted.own.client] = self.locality
+        labels = tuple(offered[name] or "" for name in self._listed)
+        has_choice = len(labels) > min(self._wanted.replication_factor, TOPOLOGY_VOTERS_FEW)
+        fits = len("".join(labels).encode()) <= HANDSHAKE_BYTES_MAX // 2
+        return labels if any(labels) and has_choice and fits and None not in offered.values() else ()
 
     def _has_met_all(self) -> bool:
         if self.is_joining or not self._other_founders <= self._seen.keys():
@@ -366,7 +387,7 @@ class Stages:
         return not self._wanted.auto_join or (self._has_listened and not (self._callers or self.unlisted))
 
     def _promise(self) -> None:
-        wanted = self._wanted
+        wanted, localities = self._wanted, self._localities()
         peers = {**self._seen, wanted.own.client: self._descriptor()}
         members = tuple(
             MemberRecord(
@@ -381,7 +402,12 @@ class Stages:
             for number, (name, address) in enumerate(self._listed.items(), start=1)
         )
         id_of = partial(
-            cluster_id_of, members, wanted.groups, wanted.replication_factor, restored=self._loaded
+            cluster_id_of,
+            members,
+            wanted.groups,
+            wanted.replication_factor,
+            restored=self._loaded,
+            localities=localities,
         )
         gathered = all(peer.gathers for peer in peers.values())
         if promised := {peer.cluster_id for peer in self._seen.values() if peer.cluster_id}:
@@ -398,7 +424,8 @@ class Stages:
                     )
                 return
         self._directory.update(
-            format=GATHERED_FORMAT if gathered else FORMAT,
+            format=format_of(localities, gathered=gathered),
+            localities=localities,
             stage=BootstrapStage.PROMISED.value,
             cluster_id=cluster_id,
             groups=wanted.groups,

@@ -180,6 +180,10 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     timing: Timing = UNKNOWN_TIMING
     restored: Annotated[str, Meta(max_length=SETTINGS_CHARACTERS_MAX)] = ""
     """The label of the backup that the node has loaded in order to found a cluster from it."""
+    locality: Annotated[str, Meta(max_length=SETTINGS_CHARACTERS_MAX)] | None = None
+    """The label by which to place a new cluster's replicas, or None if the node can't found one that way."""
+    localities: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)] = ()
+    """The founders' labels in the node's promise, until the cluster is formed."""
 
     @property
     def address(self) -> str:

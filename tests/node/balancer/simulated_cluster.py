@@ -13,7 +13,7 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.plan import Action, Decision, DecisionKind, Plan
 from redraft.node.balancer.policy import make_plan

@@ -13,7 +13,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from redraft.base.limits import GIB, MIB
-from redraft.node.balancer.cluster_state import ClusterFacts, ClusterState, GroupFacts, NodeFacts
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.layout import describe, why_not_spread, why_together
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.plan import Decision, DecisionKind, Plan

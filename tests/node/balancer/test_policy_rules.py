@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from redraft.node.balancer.cluster_state import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.plan import DecisionKind, Plan
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.thresholds import Thresholds

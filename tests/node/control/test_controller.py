@@ -14,7 +14,7 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.configuration.config import Config
 from redraft.commands import semantics
-from redraft.node.balancer.cluster_state import ClusterFacts
+from redraft.node.balancer.facts import ClusterFacts
 from redraft.node.balancer.load_reports import NodeReport
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import cluster_stats, fills

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 import shutil
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -15,10 +16,11 @@ from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_addresses
 from redraft.base.errors import DirectoryError
-from redraft.commands.semantics import NEWEST, RELEASE_0_3
+from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_6
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.transport.handshake import BootstrapStage, Purpose, RefusalKind
+from redraft.topology.state import topology_group_placement
 from tests.rules import checks, cluster_rules
 from tests.support.campaign import seeds
 
@@ -43,6 +45,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
             joins: bool = False,
             auto_join: bool = False,
             gathers: bool = False,
+            **others: Any,
         ) -> Bootstrap:
             name = f"{number}{life}"
             if name in running:
@@ -62,6 +65,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
                 joins=joins,
                 auto_join=auto_join,
                 gathers=gathers,
+                **others,
             )
 
         yield begin
@@ -463,3 +467,53 @@ def test_late_introduction_of_a_founder_is_not_taken_for_an_older_copy(start: St
     refusal = nodes[1].check_peer(late, Purpose.INTRODUCE)
     assert refusal is None or refusal.kind != RefusalKind.OLDER_COPY
     assert introduce(start(0, "copy", auto_join=True), nodes[1]) == RefusalKind.OLDER_COPY
+
+
+# ---- localities ----
+
+
+def in_zone(start: Start, zones: str, number: int, **others: Any) -> Bootstrap:
+    cluster = parse_addresses(",".join(f"127.0.0.1:{6379 + at}" for at in range(len(zones))))
+    return start(number, cluster=cluster, groups=len(zones), locality=f"zone={zones[number]}", **others)
+
+
+@pytest.mark.parametrize(("zones", "gathers"), [("aabbcc", True), ("aaabbbccc", False), ("aabc", False)])
+def test_cluster_is_founded_by_locality(start: Start, zones: str, gathers: bool) -> None:
+    nodes = [in_zone(start, zones, number, gathers=gathers) for number in range(len(zones))]
+    form(nodes)
+    topology = nodes[0].initial_cluster.topology
+    assert bool(topology.gathering.home) == gathers
+    for voters in (topology_group_placement(topology)[0], *(each.voters for each in topology.groups)):
+        assert 2 * max(Counter(zones[voter - 1] for voter in voters).values()) < len(voters)
+    joiner = start(0, "new", cluster=parse_addresses("127.0.0.1:7000"), joins=True)
+    assert nodes[0].check_peer(replace(joiner.descriptor(), semantics=RELEASE_0_6), Purpose.JOIN)
+    joiner.complete_join(nodes[0].join_info(topology), 10)
+    relabeled = in_zone(start, "x" * len(zones), 0)
+    assert all(node.initial_cluster.topology == topology for node in (*nodes, joiner, relabeled))
+
+
+def test_founder_of_an_older_release_keeps_the_placement_that_it_derives(start: Start) -> None:
+    first, *others = nodes = [in_zone(start, "aabc", number) for number in range(4)]
+    for other in others:
+        first.peer_seen(replace(other.descriptor(), locality=None if other is others[0] else "zone=b"))
+    form(nodes)
+    assert {node.initial_cluster.topology.groups[0].voters for node in nodes} == {(1, 2, 3)}
+
+
+@pytest.mark.parametrize("rounds", [1, 2])
+def test_founders_have_loaded_their_groups_although_a_label_changed(start: Start, rounds: int) -> None:
+    """The label changes before anybody has promised, or afterward."""
+    nodes, loaded = [in_zone(start, "aabc", number, restores=True) for number in range(4)], {}
+    for turn in range(6):
+        if turn == rounds:
+            nodes[1] = in_zone(start, "abbc", 1, restores=True)
+        for left in nodes[:1] if turn == 1 else nodes:
+            assert not any(introduce(left, right) for right in nodes if right is not left)
+        for number, node in enumerate(nodes, start=1):
+            if (groups := node.stages.begin_load()) is not None:
+                loaded[number] = [each.voters for each in groups]
+                node.stages.loaded("backup")
+    for number, node in enumerate(nodes, start=1):
+        topology = node.initial_cluster.topology
+        assert topology.nodes[1].locality == ("zone=b" if rounds == 1 else "zone=a")
+        assert loaded[number] == [each.voters for each in topology.groups if number in each.voters]

@@ -86,9 +86,9 @@ def test_identity_survives_a_failed_write(tmp_path: Path, monkeypatch: pytest.Mo
 def test_identity_of_another_version_is_refused(tmp_path: Path) -> None:
     """An unknown format is refused."""
     directory = DataDirectory.open(tmp_path)
-    directory.save(msgspec.structs.replace(directory.identity, format=3))
+    directory.save(msgspec.structs.replace(directory.identity, format=5))
     directory.close()
-    with pytest.raises(DirectoryError, match="has format 3, but this version reads up to 2"):
+    with pytest.raises(DirectoryError, match="has format 5, but this version reads up to 4"):
         DataDirectory.open(tmp_path)
 
 

@@ -1,0 +1,88 @@
+"""The balancer's input: what the controller's node knows about nodes and groups at one moment.
+
+The balancer never acts on missing information: a node without facts receives nothing and is not replaced, and
+a group without facts is not moved, compared or split.  The caller must count `dead_ms` and `steady_ms` only
+from when it began to observe the cluster.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+import msgspec
+
+from redraft.node.balancer.load_reports import Traffic
+from redraft.topology.records import Topology
+
+
+class NodeFacts(msgspec.Struct, frozen=True):
+    """What the controller knows about the health, load and capacity of one node."""
+
+    node_id: int
+    dead_ms: float = 0.0
+    """How long the node has been unresponsive, or 0 if it is responding."""
+    cpu: float = 0.0
+    """The fraction of one core that the node uses, averaged over several seconds."""
+    memory_full: bool = False
+    """Whether the node's memory or disk is full or nearly full."""
+    traffic: Traffic | None = None
+    """The mean command rates of the node's clients over the last few seconds, or None if unknown."""
+    lasting: Traffic | None = None
+    """The median command rates over the last few seconds.  Unlike the mean, the median ignores bursts."""
+    stored_bytes: float = 0.0
+    """The total size of the node's replicas, whether in memory or on disk."""
+    memory: float = 0.0
+    """The fraction of `maxmemory` in use, or 0 if no limit is set."""
+    recent_cpu: float = 0.0
+    """The fraction of time that the node's event loop was busy, as a median over the last few seconds."""
+    free_bytes: float | None = None
+    """The free space on the node's disk, or None if unknown."""
+    free_memory: float | None = None
+    """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
+    evicts_after: float | None = None
+    """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
+
+
+class GroupFacts(msgspec.Struct, frozen=True):
+    """The size and load of a group, as its leader reports them.  Rates are per second."""
+
+    group_id: int
+    leader: int
+    """The group's current leader, or 0 if none is known.  The size and load are then estimates."""
+    keys: float = 0.0
+    bytes: float = 0.0
+    requests: float = 0.0
+    steady_ms: float = float("inf")
+    """The time since the group's slots last changed.  Rates measured before then no longer apply."""
+    configuration: tuple[int, ...] = ()
+    """The voters in the group's Raft configuration (old and new, if it is joint), or () if unknown."""
+    median_slot: int = 0
+    """The slot that divides the group's data in half, or 0 to assume that all slots are the same size."""
+    upper_share: float = 0.0
+    """The fraction of the group's data in `median_slot` and higher slots."""
+    stalled: tuple[int, ...] = ()
+    """The nodes on which a new replica of this group has stopped making progress."""
+
+
+class ClusterFacts(msgspec.Struct, frozen=True):
+    """Everything that the controller knows at one moment.  The mappings are keyed by node and group id."""
+
+    topology: Topology
+    nodes: Mapping[int, NodeFacts]
+    groups: Mapping[int, GroupFacts]
+    leader_locality: str = ""
+    """The locality in which leaders should be placed, or "" for no preference."""
+    may_gather: bool = False
+    """Whether the layout rule may gather slots into one group and spread them again."""
+    may_follow: bool = False
+    """Whether the layout rule may move all leaders to the node that receives the most commands."""
+    wall_ms: float = 0.0
+    """The current Unix time."""
+    splits_in_place: bool = False
+    """Whether groups can be split without copying their keys."""
+    on_disk: bool = False
+    maxmemory: float = math.inf
+    """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
+    keeps_spread: bool = False
+    """Whether an operator wants the data spread over all nodes, however busy or idle they are."""

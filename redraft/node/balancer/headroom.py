@@ -1,0 +1,132 @@
+"""Keeps the moves that repair nothing within `maxmemory`, where they neither evict keys nor stop writes.
+
+Load reports lag behind, so a node counts as holding at least the groups that are placed on it, and all that
+may be on its way there.  What leaves a node frees nothing until the node reports it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from redraft.base.plurals import listed
+from redraft.node.balancer.facts import ClusterFacts
+from redraft.topology.failure_domains import failure_domains
+from redraft.topology.records import GroupRecord
+from redraft.topology.slots import SlotRanges, slot_count
+
+REPORTED_AFTER_MS: Final = 2000.0
+"""How long the keys of a finished migration may be missing from the reports of their new nodes."""
+
+
+class Headroom:
+    """The memory that each node has left, during one plan."""
+
+    def __init__(
+        self,
+        facts: ClusterFacts,
+        groups: Mapping[int, GroupRecord],
+        sizes: Mapping[int, float],
+        incoming_bytes: Mapping[int, float],
+    ) -> None:
+        self._facts = facts
+        self._sizes, self._processes = sizes, failure_domains(facts.topology.nodes).processes
+        self._refused: set[int] = set()
+        """The nodes that had too little memory for a move."""
+        self._limits: dict[int, float] = {}
+        self._bytes: defaultdict[int, float] = defaultdict(float)
+        self._slots: Counter[int] = Counter()
+        for node, known in facts.nodes.items():
+            free = known.evicts_after if known.free_memory is None else known.free_memory
+            if free is not None:
+                self._limits[node] = known.stored_bytes + free
+            elif facts.maxmemory < math.inf:  # Before release 0.7, an evicting node doesn't report its room.
+                self._limits[node] = facts.maxmemory / len(self._processes[node])
+        self._unreported = max(
+            (each.bytes for each in facts.groups.values() if each.steady_ms < REPORTED_AFTER_MS), default=0.0
+        )
+        if self._limits:
+            self._count(groups, incoming_bytes)
+
+    def _count(self, groups: Mapping[int, GroupRecord], incoming_bytes: Mapping[int, float]) -> None:
+        facts = self._facts
+        for record in groups.values():
+            group = facts.groups.get(record.group_id)
+            self._slots.update(dict.fromkeys(record.voters, slot_count(record.slots)))
+            for node in {*record.voters, *(group.configuration if group else ())}:
+                self._bytes[node] += self._sizes[record.group_id]
+        for node, known in facts.nodes.items():
+            self._bytes[node] = max(self._bytes[node], known.stored_bytes + incoming_bytes.get(node, 0.0))
+        for each in facts.topology.migrations:
+            if not each.in_place and each.target in groups:
+                for node in groups[each.target].voters:
+                    self._bytes[node] += self._bytes_max(each.source, each.slots)
+
+    def fits(self, record: GroupRecord, source: int, target: int) -> bool:
+        """Return whether a replica can move between two nodes."""
+        if not self._limits:
+            return True
+        size, slots = self._sizes[record.group_id], slot_count(record.slots)
+        if self._has_room(target, size) and self._keeps_shares(source, target, size, slots):
+            return True
+        self._refused.add(target)
+        return False
+
+    def place(self, record: GroupRecord, voters: Sequence[int]) -> None:
+        """Count a planned move of a group's replicas."""
+        self._slots.subtract(dict.fromkeys(record.voters, slot_count(record.slots)))
+        self._slots.update(dict.fromkeys(voters, slot_count(record.slots)))
+        for node in set(voters).difference(record.voters):
+            self._bytes[node] += self._sizes[record.group_id]
+
+    def reserve(self, source: GroupRecord, slots: SlotRanges, target: GroupRecord) -> bool:
+        """Count a migration if it fits, and return whether it does.  Both groups hold its keys at the end."""
+        size = self._bytes_max(source.group_id, slots)
+        # A process's share grows only when the slots have arrived.
+        likely = self._sizes[source.group_id] * slot_count(slots) / slot_count(source.slots)
+        full = [
+            node
+            for node in target.voters
+            if not self._has_room(node, size)
+            or self._bytes[node] + min(size, likely) > self._limits.get(node, math.inf)
+        ]
+        self._refused.update(full)
+        for node in () if full else target.voters:
+            self._bytes[node] += size
+        return not full
+
+    def held(self) -> list[str]:
+        """Return a message for operators if some move didn't fit."""
+        if not self._refused:
+            return []
+        if self._unreported:
+            return ["moves wait for the nodes to report their memory."]
+        return [f"a move to {listed('node', sorted(self._refused))} could exceed maxmemory."]
+
+    def _bytes_max(self, group: int, slots: SlotRanges) -> float:
+        """Return the most that some slots of a group can hold.  One hash tag may have nearly all keys."""
+        known, size = self._facts.groups.get(group), self._sizes.get(group, 0.0)
+        if known is None or not known.median_slot:
+            return size
+        has_lower, has_upper = slots[0][0] < known.median_slot, slots[-1][1] >= known.median_slot
+        return size * (has_lower * (1 - known.upper_share) + has_upper * known.upper_share)
+
+    def _has_room(self, node: int, size: float) -> bool:
+        size, processes = size + self._unreported, self._processes[node]
+        if self._bytes[node] + size <= self._limits.get(node, math.inf):
+            return True
+        on_machine = sum([self._bytes[each] for each in processes])
+        return len(processes) > 1 and on_machine + size <= self._facts.maxmemory < math.inf
+
+    def _keeps_shares(self, source: int, target: int, size: float, slots: int) -> bool:
+        """Return whether the processes of both machines stay within their shares, which follow the slots."""
+        for processes in {self._processes[source], self._processes[target]}:
+            gains = {node: (node == target) - (node == source) for node in processes}
+            total = sum([self._slots[node] + gain * slots for node, gain in gains.items()]) or 1
+            for node, gain in gains.items() if len(processes) > 1 else ():
+                share = max(1 / len(processes), (self._slots[node] + gain * slots) / total)
+                if self._bytes[node] + gain * size > share * self._facts.maxmemory:
+                    return False
+        return True
