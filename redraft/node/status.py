@@ -89,11 +89,11 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
 
 def _reads_status(node: NodeParts) -> dict[str, Any]:
     """Count the reads that the node's replicas have answered, and those among them that needed no round."""
-    appliers = [each.applier for group, each in node.replicas.items() if group != TOPOLOGY_GROUP]
+    counts = node.hosted.counts()
     return {
         "read_mode": node.context.config.read_mode,
-        "reads": sum(each.reads for each in appliers),
-        "local_reads": sum(each.local_reads for each in appliers),
+        "reads": counts["reads"],
+        "local_reads": counts["local_reads"],
     }
 
 
@@ -240,13 +240,15 @@ def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
 def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
     """Return INFO's fields by section: sums over the replicas here, and a line per group under `raft`."""
     replicas = {group: replica for group, replica in node.replicas.items() if group != TOPOLOGY_GROUP}
+    counts: dict[str, object] = {**node.hosted.counts()}
+    del counts["reads"]
     raft: dict[str, object] = {
         "raft_node_id": node.context.node_id,
         "raft_groups": len(node.topology.cluster.groups),
         "raft_groups_led": sum(replica.leads for replica in replicas.values()),
         "raft_peers_connected": sum(1 for _peer in node.links.by_peer),
         "raft_read_rounds": node.read_rounds.count,
-        "raft_local_reads": sum(replica.applier.local_reads for replica in replicas.values()),
+        "raft_local_reads": counts.pop("local_reads"),
         "raft_clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
     }
     for group_id, replica in replicas.items():
@@ -272,7 +274,8 @@ def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
             "aof_last_write_status": "err" if node.health.is_full else "ok",
             **node.archiver.info(),
         },
-        **statistics.info_sections(replicas.values()),
+        "stats": counts,
+        "keyspace": statistics.keyspace_section(replicas.values()),
         "replication": node.context.role.info(node.heartbeat.wall_ms()),
         "raft": raft,
     }

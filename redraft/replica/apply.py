@@ -244,10 +244,14 @@ class Applier:
         while self.applied_index < old.applied_index:
             self.apply_slice(old.applied_index, APPLY_SLICE_BYTES)
         self.wants_digest = False
+        self.keyspace.transactions.releases = old.keyspace.transactions.releases
+        self.inherit_statistics(old)
+
+    def inherit_statistics(self, old: Applier) -> None:
+        """Continue the counters of the applier that this one replaces, except the replicated ones."""
         self.reads, self.writes, self.evicted_keys = old.reads, old.writes, old.evicted_keys
         self.local_reads = old.local_reads
         self.keyspace.hits, self.keyspace.misses = old.keyspace.hits, old.keyspace.misses
-        self.keyspace.transactions.releases = old.keyspace.transactions.releases
 
     def close(self) -> None:
         """Detach the observers that refer back to a discarded state, so that its last user frees it."""

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
 from redraft.base.apply_format import KEY_OVERHEAD_BYTES
+from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import has_evictable_keys
 from redraft.storage.keyspace.database_counts import totals
@@ -52,19 +53,23 @@ def status_fields(replica: Replica) -> dict[str, int]:
     }
 
 
-def info_sections(replicas: Collection[Replica]) -> dict[str, dict[str, object]]:
-    """Return the key statistics for INFO's `stats` and `keyspace` sections, summed over the replicas."""
-    keyspaces = [replica.applier.keyspace for replica in replicas]
+def counts(appliers: Collection[Applier]) -> dict[str, int]:
+    """Return the sums of the states' cumulative statistics."""
+    keyspaces = [applier.keyspace for applier in appliers]
     return {
-        "stats": {
-            "expired_keys": sum(keyspace.expired_keys for keyspace in keyspaces),
-            "expired_subkeys": sum(keyspace.expired_fields for keyspace in keyspaces),
-            "evicted_keys": sum(replica.applier.evicted_keys for replica in replicas),
-            "keyspace_hits": sum(keyspace.hits for keyspace in keyspaces),
-            "keyspace_misses": sum(keyspace.misses for keyspace in keyspaces),
-        },
-        "keyspace": keyspace_fields(keyspaces),
+        "expired_keys": sum(keyspace.expired_keys for keyspace in keyspaces),
+        "expired_subkeys": sum(keyspace.expired_fields for keyspace in keyspaces),
+        "evicted_keys": sum(applier.evicted_keys for applier in appliers),
+        "keyspace_hits": sum(keyspace.hits for keyspace in keyspaces),
+        "keyspace_misses": sum(keyspace.misses for keyspace in keyspaces),
+        "reads": sum(applier.reads for applier in appliers),
+        "local_reads": sum(applier.local_reads for applier in appliers),
     }
+
+
+def keyspace_section(replicas: Iterable[Replica]) -> dict[str, object]:
+    """Return INFO's `keyspace` section, summed over the replicas."""
+    return keyspace_fields(replica.applier.keyspace for replica in replicas)
 
 
 def keyspace_fields(keyspaces: Iterable[Keyspace]) -> dict[str, object]:

@@ -11,6 +11,7 @@ its mark is cleared, so no replica acknowledges an entry while a restart might d
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
@@ -27,6 +28,7 @@ from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.scheduler import Action, Scheduler, sleep
 from redraft.node.startup.startup_state import NodeMetadata
 from redraft.raft.configuration import Configuration
+from redraft.replica import statistics
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
 from redraft.replica.replica import Replica
@@ -77,6 +79,8 @@ class HostedReplicas:
         self._review_incidents()
         self._failure = ""
         self.installed_count = 0
+        self._carried: Counter[str] = Counter()
+        """The counts of the states that have left, minus those with which states have arrived."""
         """The number of received snapshots that this node has installed."""
         self.before_release: Callable[[Replica], None] = unwired
         """Called before a replica's state is replaced or dropped, so that readers can release it."""
@@ -105,6 +109,15 @@ class HostedReplicas:
     def group(self, number: int) -> Group:
         return self._gateways[number].group
 
+    def counts(self) -> dict[str, int]:
+        """Return what the node's replicas have counted since its start, including those that have left."""
+        appliers = [each.applier for group, each in self.replicas.items() if group != TOPOLOGY_GROUP]
+        return {name: count + self._carried[name] for name, count in statistics.counts(appliers).items()}
+
+    def _carry_counts(self, replica: Replica, *, leaves: bool) -> None:
+        if replica.group.group_id != TOPOLOGY_GROUP:
+            (self._carried.update if leaves else self._carried.subtract)(statistics.counts([replica.applier]))
+
     def watch(self, replica: Replica) -> None:
         """Attach crash detection, and the check that guards a split's END, to a replica's state machine."""
         guard = replica.applier.guard = CrashGuard(self._witness, replica.group.group_id)
@@ -123,6 +136,7 @@ class HostedReplicas:
         assert replica.group.group_id not in self.replicas
         self.replicas[replica.group.group_id] = replica
         self._awake.add(replica)
+        self._carry_counts(replica, leaves=False)
         self.watch(replica)
 
     def add(self, replica: Replica) -> None:
@@ -240,8 +254,11 @@ class HostedReplicas:
         assert is_restored, "a blank replica takes no entries while it waits"
         self.before_release(replica)
         self.before_log_loss(replica)
+        self._carry_counts(replica, leaves=True)
+        applier.inherit_statistics(replica.applier)
         replica.applier.close()
         replica.applier, replica.opened_log = applier, range(index + 1, index + 1)
+        self._carry_counts(replica, leaves=False)
         self.watch(replica)
         self.installed_count += 1
         self._gateways[group].state_replaced()
@@ -330,6 +347,7 @@ class HostedReplicas:
         self._log.flush()
         del self.replicas[group]
         self._awake.remove(replica)
+        self._carry_counts(replica, leaves=True)
         self._work.discard_replica(replica, gateway)
         gateway.replica_removed()
         replica.applier.close()

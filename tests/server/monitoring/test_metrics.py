@@ -10,6 +10,10 @@ import yaml
 from redraft.server.monitoring import exposition
 from redraft.server.monitoring.exposition import render
 from redraft.server.monitoring.metrics import process_up
+from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.state import Place
+from tests.support.node.groups import put
+from tests.support.server.watched_cluster import WatchedCluster
 
 ROOT = Path(__file__).resolve().parents[3]
 RULES = yaml.safe_load((ROOT / "deploy/prometheus-alerts.yml").read_bytes())["groups"][0]["rules"]
@@ -115,3 +119,55 @@ def test_every_node_knows_the_age_of_the_last_verified_backup(site):
             assert 1 <= int(site.client(node).info("backup_age_seconds")) - age_s <= 6
     assert "\nredraft_backup_age_seconds 5" in site.text()
     assert client.call("DBSIZE") == 0
+
+
+def counters(site):
+    """Return all cumulative series and INFO fields of all nodes."""
+    found = {}
+    for node, observer in site.observers.items():
+        for series, value in re.findall(
+            r"(?m)^(\w+_(?:total|bucket|sum|count)\b\S*) (\S+)$", site.text(node)
+        ):
+            found[node, series] = float(value)
+        for field, value in observer.info("default").items():
+            if re.match(r"total_|expired_|evicted_|keyspace_|raft_\w*read", field):
+                found[node, field] = value
+    return found
+
+
+@pytest.mark.slow
+def test_no_counter_falls_whatever_happens_to_the_groups():
+    with WatchedCluster(size=4, controller=False, read_mode="lease") as site:
+        cluster, clients = site.cluster, [site.client(node) for node in site.fronts]
+        for client in clients:
+            for key in "abc":
+                for command in ("GET %s", "SET %s 1 PX 50", "GET %s", "HSETEX {%s}h PX 50 FIELDS 1 f v"):
+                    client.call(*(command % key).split())
+            site.run(300)
+
+        def install_snapshot():
+            for other in (1, 2, 4):
+                cluster.partition(3, other)
+            for _ in range(3):
+                clients[0].call("SET", "b", "x")
+            for node in (1, 2):
+                assert clients[node - 1].call("SAVE") == "OK"
+                replica = cluster.nodes[node].replicas[1]
+                replica.raft.log.compact(replica.applier.applied_index)
+            cluster.heal()
+
+        for change, wait_ms in (
+            (install_snapshot, 3000),
+            (lambda: put(cluster, Place(2, (1, 3, 4))), 3000),
+            (lambda: put(cluster, SplitGroup(1)), 3000),
+            (lambda: put(cluster, MergeGroups(3, 1)), 20_000),
+            (clients[3].sock.close, 100),
+        ):
+            before = counters(site)
+            change()
+            site.run(wait_ms)
+            assert [name for name, now in counters(site).items() if now < before.get(name, now)] == []
+        assert before[3, "redraft_snapshots_installed_total"]
+        assert 2 not in cluster.nodes[2].replicas
+        assert 3 not in cluster.nodes[1].replicas
+        assert before[1, "expired_keys"] == 8, "what expired before a replica came here doesn't count"
