@@ -5,10 +5,18 @@ The fields are part of the peer protocol (`redraft.node.transport.keyspace_messa
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 KeyEvent = tuple[bytes, bytes]
 """A keyspace event's name, and its key including any database prefix."""
+
+DROPPED: Final = b"dropped"
+"""The event that replaces those of a change that is too large to keep.  Its key is their number.
+
+It has no class, so no release publishes it.
+"""
 
 Author = tuple[int, int, int, int]
 """Identifies the request behind a change: (origin node, incarnation, batch sequence, position in batch)."""

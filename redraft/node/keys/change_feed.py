@@ -12,6 +12,8 @@ tracking clients *ask* for the changes.  The others receive them on a best-effor
 A listener that asks receives each change exactly once, in log order, and before its node answers the write.
 Otherwise it is notified that changes may have been lost.  That happens after a gap, when a link breaks, when
 groups are added or removed, and repeatedly while a group's leader is unreachable.
+
+Most of these lose nothing in the end, so `on_gap` separately reports the changes that will never arrive.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import Final, Protocol
 
-from redraft.base.changes import Author, KeyChange
+from redraft.base.changes import DROPPED, Author, KeyChange
 from redraft.commands.gates import CHANGE_FEED, REQUESTED_EVENTS
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.heartbeat import Heartbeat
@@ -62,6 +64,10 @@ class ChangeFeed:
         self._links = links
         self._heartbeat = heartbeat
         self.listener: ChangeListener | None = None
+        self.on_gap: Callable[[], None] = lambda: None
+        """The callback for when keyspace events may have been skipped for good."""
+        self.dropped_events = 0
+        """The events that this node didn't send over a congested link, or got only the number of."""
         self.is_listening = self.is_recording = False
         self.has_room: Callable[[int], bool] = lambda peer: (
             links.queued_bytes(peer) < context.config.peer_queue_bytes_max // 2
@@ -82,7 +88,9 @@ class ChangeFeed:
         self._heard: set[int] = set()
         """The groups whose leader has reported since this node began to listen, or to ask for tracking."""
         self._groups: set[int] = set()
-        self._in_touch_ms = 0.0
+        self._in_touch_ms = self._warned_ms = 0.0
+        self._cut_off_ms = -inf
+        """The last time at which some leader had been out of reach for longer than it keeps its history."""
 
     # ---- who listens ----
 
@@ -213,7 +221,8 @@ class ChangeFeed:
                 is_owed = is_selective and node != own and bool(self._event_classes)
                 after, kept = backlog.after(self._peers[node] if is_owed else -inf)
                 message = KeysChanged(group, after, through, not is_owed, kept)
-            elif changes:
+            # After entries without changes, the next leader's history could otherwise seem to begin too late.
+            elif changes or (self._event_classes and through > sent[node]):
                 message = KeysChanged(group, sent[node], through, False, changes)
             else:
                 backlog.sent[node] = sent[node]
@@ -221,9 +230,10 @@ class ChangeFeed:
             backlog.sent[node] = through
             if node == own:
                 self.on_changes(own, NO_GROUP, message)
-            elif self.has_room(node):
+            elif not message.changes or self.has_room(node):
                 self._links.send(node, NO_GROUP, message)
             else:  # Report a gap instead, to leave room on the link for Raft.
+                self.dropped_events += sum(len(each.events) for each in changes) * bool(self._event_classes)
                 self._links.send(node, NO_GROUP, KeysChanged(group, through, through, False, []))
 
     def _broadcast(self, message: KeysChanged) -> None:
@@ -252,9 +262,13 @@ class ChangeFeed:
             delivered = max(delivered, message.through if message.is_first else message.after)
         elif delivered < message.after:
             self._lost()
+            self.on_gap()
         self._delivered[group] = max(delivered, message.through)
         for change in message.changes:
             if change.index > delivered:
+                if self._is_subscribed and change.events and change.events[0][0] == DROPPED:
+                    self.dropped_events += int(change.events[0][1])
+                    self.on_gap()
                 self.listener.changed(change, self._author(group, change.author) if change.author else 0)
 
     def _author(self, group: int, author: Author) -> int:
@@ -276,13 +290,17 @@ class ChangeFeed:
         self._publish_all()
         if not self._asks:
             return
+        if now_ms - self._in_touch_ms > KEPT_MS:
+            self._cut_off_ms = now_ms
         if self._groups != self._gateways.keys():
             self._groups = set(self._gateways)
             self._lost()
+            if now_ms - self._cut_off_ms < KEPT_MS:  # No index reveals a group's missed first or last events.
+                self.on_gap()
         if self.is_complete and all(map(self._is_in_touch, self._gateways.values())):
             self._in_touch_ms = now_ms
-        elif now_ms - self._in_touch_ms > self._context.config.election_timeout_ms:
-            self._in_touch_ms = now_ms
+        elif now_ms - max(self._in_touch_ms, self._warned_ms) > self._context.config.election_timeout_ms:
+            self._warned_ms = now_ms
             self._lost()
 
     def _is_in_touch(self, gateway: GroupGateway) -> bool:

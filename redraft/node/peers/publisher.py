@@ -36,7 +36,7 @@ def is_congested(link: PeerLink, config: Config) -> bool:
 
 
 class Publisher:
-    """Exchanges pub/sub messages with peers.  `missed` counts the messages dropped due to congestion."""
+    """Exchanges pub/sub messages with peers.  `missed` counts those that a subscribed peer didn't get."""
 
     def __init__(self, context: NodeContext, links: Links) -> None:
         self._context = context

@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Final
 
 from redraft.base.apply_format import Local
-from redraft.base.changes import Author, KeyChange, KeyEvent
+from redraft.base.changes import DROPPED, Author, KeyChange, KeyEvent
 from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.base.prefix_map import PrefixMap
 from redraft.commands.generic.data_types import CLASS_OF
@@ -168,9 +168,10 @@ class ChangeRecorder:
 
     def _record(self, change: KeyChange) -> None:
         if self.has_listeners:
-            self.recorded.append(
-                change if change_bytes(change) <= CHANGES_BYTES_MAX else KeyChange(change.index, None)
-            )
+            if change_bytes(change) > CHANGES_BYTES_MAX:
+                count = len(change.events)
+                change = KeyChange(change.index, None, [(DROPPED, b"%d" % count)] if count else [])
+            self.recorded.append(change)
 
 
 def recorder_of(keyspace: Keyspace) -> ChangeRecorder:

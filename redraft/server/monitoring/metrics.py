@@ -65,6 +65,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
     yield from _snapshots(observer.node)
     yield from _migrations(observer.node)
     yield from _operations(observer.node)
+    yield from _messages(info)
     yield from _backups(info)
     yield from _standby(info)
 
@@ -309,6 +310,14 @@ def _operations(node: Node) -> Iterator[Family]:
     yield labelled(
         "redraft_operation_remaining_seconds", "The longest time left; 0 if unknown.", "operation", times
     )
+
+
+def _messages(info: Mapping[str, object]) -> Iterator[Family]:
+    for field, description in (
+        ("pubsub_messages_dropped", "Messages and keyspace events that did not reach a subscribed node."),
+        ("keyspace_event_gaps", "Gaps in the keyspace events, after which subscribers were disconnected."),
+    ):
+        yield single(f"redraft_{field}_total", description, number_of(info[field]))
 
 
 def _standby(info: Mapping[str, object]) -> Iterator[Family]:

@@ -58,6 +58,10 @@ class Subscriber(Protocol):
         """Deliver an encoded message.  The implementation must not subscribe or unsubscribe."""
         ...
 
+    def close(self) -> None:
+        """Close the subscriber's connection, which ends its subscriptions."""
+        ...
+
 
 Subscribers = dict[Subscriber, None]
 """The subscribers of one name, in order of subscription."""
@@ -114,6 +118,10 @@ class Channels:
     def count(self, kind: ChannelKind, name: bytes) -> int:
         """Return the number of local subscribers of a channel or pattern."""
         return len(self.subscribers[kind].get(name, ()))
+
+    def for_key_events(self, kind: ChannelKind) -> Iterable[bytes]:
+        """Return the subscribed channels or patterns that might match those of keyspace notifications."""
+        return filter(_FOR_KEY_EVENTS[kind].match, self.subscribers[kind])
 
     def publish(self, channel: bytes, message: bytes) -> int:
         """Send a message to a channel's subscribers, including patterns, and return their number."""

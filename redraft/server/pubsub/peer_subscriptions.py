@@ -63,11 +63,16 @@ class PeerSubscriptions:
         publisher: Publisher,
         reactor: Reactor,
         takes_all: Callable[[], bool],
+        *,
+        is_member: Callable[[int], bool],
     ) -> None:
         self._channels, self._questions, self._reactor = channels, questions, reactor
         self._publisher, self._takes_all = publisher, takes_all
         self._peers: dict[int, _Peer] = {}
         self._silent: set[int] = set()
+        self._is_member = is_member
+        self._unreachable: dict[int, tuple[dict[int, set[bytes]], Patterns]] = {}
+        """The last known subscriptions of the members whose links have closed."""
         self._counts: dict[int, dict[bytes, dict[int, int]]] = {kind: {} for kind in ChannelKind}
         """Maps kind, name and peer to a number of subscribers, which is never 0."""
         self._patterns: Patterns | None = None
@@ -111,6 +116,14 @@ class PeerSubscriptions:
                     found[peer] = found.get(peer, 0) + count
         return found
 
+    def count_unreachable(self, message: Published) -> None:
+        """Count a message as dropped for each peer that subscribed to it when its link closed."""
+        for names, patterns in self._unreachable.values():
+            if message.shard:
+                self._publisher.missed += message.channel in names[ChannelKind.SHARD]
+            elif message.channel in names[ChannelKind.CHANNEL] or list(patterns.matching(message.channel)):
+                self._publisher.missed += 1
+
     def received(self, peer: int, message: Subscribed) -> None:
         """Record a peer's subscriber counts, and send it the recent messages that it may have missed."""
         self._linked(peer)
@@ -150,6 +163,7 @@ class PeerSubscriptions:
 
     def _linked(self, peer: int) -> None:
         if peer not in self._peers:
+            self._unreachable.pop(peer, None)
             everything = {
                 kind: dict(zip(names, map(len, names.values()), strict=True))
                 for kind, names in self._channels.subscribers.items()
@@ -159,6 +173,9 @@ class PeerSubscriptions:
 
     def _forget(self, peer: int) -> None:
         if peer in self._peers:
+            last = {kind: names.copy() for kind, names in self._peers[peer].names.items()}
+            if any(last.values()):
+                self._unreachable[peer] = last, Patterns(last[ChannelKind.PATTERN])
             for kind, names in self._peers[peer].names.items():
                 self._set_counts(peer, ((kind, name, 0) for name in list(names)))
             del self._peers[peer]
@@ -172,6 +189,10 @@ class PeerSubscriptions:
             self._changed_ms = min(self._changed_ms, self._publisher.note_arrivals())
             self.releases.append(connection.withhold())
             self._reactor.wake()
+
+    def when_known(self, then: Callable[[], None]) -> None:
+        """Call a function once the peers know the subscriptions that have just changed."""
+        self.releases.append(then)
 
     def owed(self, peer: int, late: CatchUp) -> list[Published]:
         """Return the messages in a peer's catch-up that this node's subscribers have missed."""
@@ -197,6 +218,7 @@ class PeerSubscriptions:
 
     def review_peers(self) -> None:
         """Detect silent peers, and send the backlog of subscriber counts on new or congested links."""
+        self._unreachable = {peer: last for peer, last in self._unreachable.items() if self._is_member(peer)}
         self._silent = {
             peer
             for peer, known in self._peers.items()

@@ -394,10 +394,17 @@ class Services:
 
         self.channels = Channels()
         self.peer_subscriptions = PeerSubscriptions(
-            self.channels, node.questions, node.publisher, reactor, lambda: bool(self.rdb_sync.replicas)
+            self.channels,
+            node.questions,
+            node.publisher,
+            reactor,
+            lambda: bool(self.rdb_sync.replicas),
+            is_member=lambda peer: any(each.node_id == peer for each in node.members),
         )
         self.tracking = TrackingTable(lambda: clients.config.tracking_table_max_keys)
-        self.key_events = KeyEvents(node, self.channels, self.tracking, self.publish)
+        self.key_events = KeyEvents(
+            node, self.channels, self.tracking, self.publish, self.peer_subscriptions.when_known
+        )
 
         self.command_logs = CommandLogs(node)
         self.latency_events, self.monitors = LatencyEvents(node), Monitors(node)
@@ -493,6 +500,7 @@ class Services:
         """Send a message to the subscribers on all nodes, and return the number of local receivers."""
         peers = self.peer_subscriptions.peers_for(message.channel, shard=message.shard)
         self.node.publisher.publish(message, peers)
+        self.peer_subscriptions.count_unreachable(message)
         return self.published(message)
 
     def published(self, message: Published) -> int:

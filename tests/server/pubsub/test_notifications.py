@@ -9,7 +9,11 @@ from operator import itemgetter
 
 import pytest
 
+from redraft.replica.state import change_recorder
+from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.state import Place
 from tests.support.commands.oracle import Oracle, read_reply
+from tests.support.node.groups import put
 from tests.support.redis_server import is_newer
 from tests.support.server.harness import Site
 from tests.support.server.key_events import EVENT
@@ -120,3 +124,77 @@ def test_many_messages_arrive_as_if_published_one_by_one(site, proto):
     channels.publish_many(messages)
     site.tick(20)
     assert client.read() == 2 * expected != b""
+
+
+# ---- gaps.  Node 4 has no replica of group 1, which node 1 leads. ----
+
+
+@pytest.fixture
+def four():
+    with ServedCluster(size=4, notify_keyspace_events="E$", controller=False) as served:
+        yield served
+
+
+def cut_off(served, duration_ms, *words):
+    for other in (1, 2, 3):
+        served.cluster.partition(4, other)
+    served.client().call(*words)
+    served.run(duration_ms)
+    served.cluster.heal()
+    served.run(1500)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cause", ["partition", "congestion", "size", "merge"])
+def test_a_gap_disconnects_those_who_may_have_missed_an_event(four, cause, monkeypatch):
+    spared = {"news", "__keys", "__keyspace@0__:b", "[ab]*", "news*"}
+    for name in (*spared, "__keyevent@0__:set", "*", "__key*__:set"):
+        four.client(4).call("PSUBSCRIBE" if "*" in name else "SUBSCRIBE", name)
+    if cause == "partition":
+        cut_off(four, 6000, "SET", "b", 1)
+    elif cause == "merge":
+        for other in (1, 2, 3):
+            four.cluster.partition(4, other)
+        four.client().call("SET", "b", 1)
+        put(four.cluster, MergeGroups(1, 2))
+        cut_off(four, 20_000, "PING")
+    else:
+        if cause == "size":
+            monkeypatch.setattr(change_recorder, "CHANGES_BYTES_MAX", 1)
+        else:
+            four.cluster.nodes[1].change_feed.has_room = lambda _peer: False
+        four.client().call("SET", "b", 1)
+        assert four.client(4 if cause == "size" else 1).info("pubsub_messages_dropped") == "1"
+    assert {
+        name.decode() for names in four.fronts[4].channels.subscribers.values() for name in names
+    } == spared
+    assert four.client(4).info("keyspace_event_gaps") == "1"
+
+
+@pytest.mark.slow
+def test_subscribers_stay_connected_while_no_event_is_lost(four):
+    client, feed = four.client(2), four.cluster.nodes[1].change_feed
+    feed.has_room = lambda _peer: False
+    client.call("SET", "b", "before anybody subscribes")
+    feed.has_room = lambda _peer: True
+    four.run(6000)
+    (listener := four.client(4)).call("PSUBSCRIBE", "*")
+    cut_off(four, 1000, "SET", "b", 1)
+    cut_off(four, 6000, "PING")
+    four.run(6000)
+    client.call("FLUSHALL")
+    four.restart(1)
+    for command in (Place(1, (1, 2)), Place(1, (3, 1, 2)), SplitGroup(1), MergeGroups(1, 2)):
+        put(four.cluster, command)
+        four.run(3000)
+    client.call("SET", "b", 2)
+    four.run(300)
+    assert events(listener) == ["__keyevent@0__:set b"] * 2
+
+
+def test_messages_for_a_node_that_is_cut_off_are_counted(four):
+    four.client(4).call("PSUBSCRIBE", "n*")
+    for channel in ("news", "other"):
+        cut_off(four, 0, "PUBLISH", channel, "x")
+    assert four.client().call("PUBLISH", "news", "x") == 1
+    assert four.client().info("pubsub_messages_dropped") == "1"
