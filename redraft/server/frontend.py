@@ -297,6 +297,13 @@ class FrontEnd(Services):
         """Resend the commands at the end of a request that their group has refused."""
         self.redirects.refused(request, replies)
 
+    def _update_restrictions(self) -> None:
+        if (
+            self.pause.is_on
+        ):  # The commands of a wave are past all checks, and must not start during the pause.
+            self.fast_path.waves.flush()
+        super()._update_restrictions()
+
     def _on_new_leaders(self) -> None:
         subscriptions.end_migrated(self)
 

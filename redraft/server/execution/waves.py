@@ -72,6 +72,12 @@ class Waves:
         if self.arrived and self._unanswered < CLIENTS_MIN:
             self._wait_until(self._due_ms())
 
+    def flush(self) -> None:
+        """Submit the waiting wave now, if there is one."""
+        if self.arrived:
+            self._node.timers.cancel(self._end_wait)
+            self._end_wait()
+
     def _due_ms(self) -> float:
         """Return when the wave should go, unless more clients arrive or are answered."""
         if self._unanswered >= CLIENTS_MIN and self.arrived < ARRIVED_PER_MISSING * self._unanswered:
