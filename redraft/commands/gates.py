@@ -312,3 +312,5 @@ LOCATED_FOUNDING: Final[Peers] = RELEASE_0_7
 """A new cluster's first topology has the founders' localities, and replicas that are placed by them."""
 EVICTION_ROOM_REPORTS: Final[Peers] = RELEASE_0_7
 """A node's load report says how much more it can store before it evicts keys."""
+SIGNED_STREAM_COUNTS: Final[Replay] = RELEASE_0_7
+"""XINFO wraps `entries-added` and `lag` around to signed 64-bit integers, as Redis does."""

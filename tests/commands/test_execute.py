@@ -9,6 +9,7 @@ import pytest
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import context
 from redraft.commands.context import Context
+from redraft.commands.gates import SIGNED_STREAM_COUNTS
 from redraft.commands.strings import string_commands
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.replica.state import execute
@@ -296,3 +297,19 @@ def test_commands_that_repeat_values_have_a_limit(ctx: Context, monkeypatch: pyt
     ctx.begin(now_ms=NOW_MS, write=True, version=1)
     for line in commands:
         assert len(ask(ctx, line)) > 20_000, line
+
+
+@pytest.mark.parametrize(
+    ("semantics", "count"), [(SIGNED_STREAM_COUNTS - 1, 2**63), (SIGNED_STREAM_COUNTS, -(2**63))]
+)
+def test_xinfo_wraps_its_counts_around(ctx: Context, semantics: int, count: int) -> None:
+    ctx.semantics = semantics
+    for line in (
+        b"XADD s 1-1 f v",
+        b"XSETID s 1-1 ENTRIESADDED %d" % (2**63 - 1),
+        b"XGROUP CREATE s g 1-1 ENTRIESREAD 0",
+        b"XADD s 2-1 f v",
+    ):
+        ask(ctx, line.decode())
+    assert b"lag\r\n:%d\r\n" % count in ask(ctx, "XINFO GROUPS s")
+    assert ask(ctx, "XINFO STREAM s FULL").count(b":%d\r\n" % count) == 2

@@ -14,7 +14,7 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
 from redraft.commands.errors import subcommand_syntax
-from redraft.commands.gates import NACKED_COUNT
+from redraft.commands.gates import NACKED_COUNT, SIGNED_STREAM_COUNTS
 from redraft.commands.reply import NIL, array, bulk, help_text, integer, mapping
 from redraft.commands.streams.consumer_group import (
     NEVER,
@@ -26,7 +26,7 @@ from redraft.commands.streams.consumer_group import (
 )
 from redraft.commands.streams.idempotence import Producers
 from redraft.commands.streams.stream import UNKNOWN, Stream, entries_reply, entry_reply
-from redraft.commands.streams.stream_id import id_reply
+from redraft.commands.streams.stream_id import id_reply, signed
 from redraft.commands.streams.stream_trim import node_count
 
 _DEFAULT_COUNT: Final[Format] = 10
@@ -67,7 +67,7 @@ def xinfo_stream(ctx: Context, args: list[bytes]) -> bytes:
         (b"radix-tree-nodes", integer(nodes + 1)),
         (b"last-generated-id", id_reply(stream.last_id)),
         (b"max-deleted-entry-id", id_reply(stream.max_deleted_id)),
-        (b"entries-added", integer(stream.entries_added)),
+        (b"entries-added", _counter(ctx, stream.entries_added)),
         (b"recorded-first-entry-id", id_reply(stream.first_id)),
     ]
     if stream.follows_redis_8:
@@ -153,11 +153,15 @@ def _delivery(ctx: Context, pending: PendingEntry) -> tuple[bytes, bytes]:
     )
 
 
+def _counter(ctx: Context, count: int) -> bytes:
+    return integer(signed(count) if ctx.semantics >= SIGNED_STREAM_COUNTS else count)
+
+
 def _progress(ctx: Context, group: ConsumerGroup) -> Pairs:
     lag, nil = group.lag(), NIL[ctx.proto]
     return [
         (b"entries-read", integer(group.entries_read) if group.entries_read != UNKNOWN else nil),
-        (b"lag", integer(lag) if lag is not None else nil),
+        (b"lag", _counter(ctx, lag) if lag is not None else nil),
     ]
 
 
