@@ -446,7 +446,7 @@ class Commit:
 
         The groups' leaders then finish the transaction.
         """
-        if self._retries.waited_ms > self._node.config.request_timeout_ms:
+        if self._retries.waited_ms > self._node.config.capped_request_timeout_ms:
             self._enter(CommitPhase.ABANDONED)
             self._steps.active.remove(self._id)
             raise AbortError(error(NO_QUORUM))

@@ -81,7 +81,7 @@ class Retries:
     @property
     def is_late(self) -> bool:
         """Whether the request has waited for longer than `leader_wait_ms`, and should give up."""
-        return self.waited_ms > self._node.config.leader_wait_ms
+        return self.waited_ms > self._node.config.capped_leader_wait_ms
 
     @property
     def waits_for_locks(self) -> bool:
@@ -113,7 +113,9 @@ class Retries:
         self.conflicts += 1
         if isinstance(conflict, ReservedError) and self.waited_ms > RESERVED_MS_MAX:
             self.has_priority = True
-        ran_too_long = self._runs >= SCRIPT_TRIES_MIN and self._ran_ms > self._node.config.leader_wait_ms
+        ran_too_long = (
+            self._runs >= SCRIPT_TRIES_MIN and self._ran_ms > self._node.config.capped_leader_wait_ms
+        )
         if not (self.is_late or ran_too_long):
             return None
         if isinstance(conflict, LockedError) and not ran_too_long:

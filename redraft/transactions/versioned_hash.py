@@ -71,7 +71,7 @@ class VersionedHash(Generic[_Record]):
 
     def change(self, edit: Callable[[dict[bytes, _Record]], object]) -> None:
         """Change the records atomically.  `edit` is called again if another change came first."""
-        end_ms = self._node.request_clock_ms() + self._node.config.request_timeout_ms
+        end_ms = self._node.request_clock_ms() + self._node.config.capped_request_timeout_ms
         subject = self._key.partition(b"}")[2].decode()
         while self._node.request_clock_ms() < end_ms:
             before = self.current()

@@ -24,6 +24,7 @@ from redraft.base.limits import (
     PORT_MAX,
     PRIMARY_PORT_OFFSET,
     REPLICA_PORT_OFFSET,
+    REQUEST_WAIT_MS_MAX,
     SECRET_BYTES_MAX,
     SECRET_BYTES_MIN,
     SENTINEL_REPLICA_PORT_OFFSET,
@@ -106,6 +107,25 @@ class Config(Settings):
         if self.tls_port:
             fill(self, "tls_primary_port", self.tls_primary_port or self.tls_port + PRIMARY_PORT_OFFSET)
             fill(self, "tls_replica_port", self.tls_replica_port or self.tls_port + REPLICA_PORT_OFFSET)
+
+    @property
+    def capped_request_timeout_ms(self) -> int:
+        """The `request_timeout_ms` that is in effect."""
+        return min(self.request_timeout_ms, REQUEST_WAIT_MS_MAX)
+
+    @property
+    def capped_leader_wait_ms(self) -> int:
+        """The `leader_wait_ms` that is in effect."""
+        return min(self.leader_wait_ms, REQUEST_WAIT_MS_MAX)
+
+    @property
+    def cap_warnings(self) -> list[str]:
+        """A sentence for each setting whose value is accepted, but too large to take full effect."""
+        return [
+            f"{name} is {value}, but a command waits for at most {REQUEST_WAIT_MS_MAX} ms"
+            for name in ("request_timeout_ms", "leader_wait_ms")
+            if (value := getattr(self, name)) > REQUEST_WAIT_MS_MAX
+        ]
 
     @property
     def host(self) -> str:

@@ -559,7 +559,7 @@ class Settings(SecuritySettings):
         MILLISECONDS,
         CONSENSUS,
         """How long a command can go unanswered before it fails with `-TIMEOUT`. The outcome of such a command
-        is unknown.""",
+        is unknown. A value above 120000 acts as 120000.""",
         low=100,
         live=True,
     )
@@ -568,7 +568,7 @@ class Settings(SecuritySettings):
         MILLISECONDS,
         CONSENSUS,
         """How long a command waits for its group to have a leader before it fails with `-CLUSTERDOWN`. Such a
-        command was not executed. The value must be at most `request_timeout_ms`.""",
+        command was not executed. The value must be at most `request_timeout_ms`, and has the same cap.""",
         low=0,
         live=True,
     )

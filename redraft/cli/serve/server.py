@@ -99,7 +99,7 @@ def server(
     load = partial(load_config, flags, file=file or config_file, environ=os.environ)
     limit_arenas(on_disk=config.engine != "hash")
     start_logging(config)
-    for note in config.notes:
+    for note in (*config.notes, *config.cap_warnings):
         log.warning("%s", note)
     try:
         check_readable(config.dir, config.dir)

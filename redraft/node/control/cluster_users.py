@@ -177,7 +177,7 @@ class ClusterUsers:
         context = self._context
         if context.semantics < CLUSTER_USERS:
             raise CommandError(not_upgraded(b"acl"))
-        deadline_ms = context.request_clock.patient_ms() + context.config.request_timeout_ms
+        deadline_ms = context.request_clock.patient_ms() + context.config.capped_request_timeout_ms
         while context.request_clock.patient_ms() < deadline_ms:
             acl = self.acl
             before = {user.name: user for user in acl.users}

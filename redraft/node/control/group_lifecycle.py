@@ -123,7 +123,7 @@ class GroupLifecycle:
         ]
         self._empty_since_ms = {group: known.get(group, now_ms) for group in empty}
         config = self._services.context.config
-        wait_ms = config.leader_wait_ms + config.request_timeout_ms + FORGET_AFTER_MS
+        wait_ms = config.capped_leader_wait_ms + config.capped_request_timeout_ms + FORGET_AFTER_MS
         for number, since_ms in self._empty_since_ms.items():
             if now_ms - since_ms >= wait_ms:
                 self._client.put(ForgetGroup(number))

@@ -235,7 +235,7 @@ class Expiry:
             # Progress restarts the timeout, because KEYS may need many entries even with a healthy leader.
             if replica.expired_count != removed:
                 read.submitted_ms, removed = now_ms(), replica.expired_count
-            if now_ms() - read.submitted_ms > self._node.context.config.leader_wait_ms:
+            if now_ms() - read.submitted_ms > self._node.context.config.capped_leader_wait_ms:
                 return False
             if has_applied and (watch is None or watch.is_set):
                 return True

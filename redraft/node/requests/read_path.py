@@ -388,7 +388,7 @@ class ReadPath:
         if any(self._is_stuck_at_sibling(batch, now_ms) for batch in queue.forwarded.values()):
             self._bypass_until_ms = now_ms + BYPASS_MS
             queue.reset()
-        queue.time_out(now_ms, config.leader_wait_ms, unserved)
+        queue.time_out(now_ms, config.capped_leader_wait_ms, unserved)
         self.execute()  # A ready batch may have been queued behind a batch that timed out.
         if queue.unconfirmed and now_ms - queue.unconfirmed[0].since_ms > config.election_timeout_ms:
             self._ask_again()  # A leader drops read index requests when it transfers leadership.
@@ -415,7 +415,7 @@ class ReadPath:
         The sibling may have died, hung, fallen behind or lost contact with the leader.
         """
         config = self._node.context.config
-        is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.leader_wait_ms) / 2
+        is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.capped_leader_wait_ms) / 2
         return bool(batch.sibling) and (is_late or not self._node.links.link_id(batch.sibling))
 
 

@@ -156,7 +156,7 @@ class WritePath:
         """Fail the writes that have waited too long, and acknowledge replies so the group can drop them."""
         config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
         self._retry_postponed()
-        proposals.time_out(now_ms, config.leader_wait_ms, config.request_timeout_ms, unserved)
+        proposals.time_out(now_ms, config.capped_leader_wait_ms, config.capped_request_timeout_ms, unserved)
         for batch in proposals.inflight.values():
             if batch.is_undecided and route is not None:
                 batch.is_undecided = False

@@ -369,7 +369,7 @@ class BlockedClient(LightTask):
         if self._refusals > QUICK_TRIES_MAX:
             for group, slots in locked.items():
                 self._coordinator.lock_waits.keep_free(group, slots)
-        is_late = reply != REFUSED or node.now_ms() - self._refused_ms > node.config.leader_wait_ms
+        is_late = reply != REFUSED or node.now_ms() - self._refused_ms > node.config.capped_leader_wait_ms
         if is_late and self._owes_try():
             self._final_reply = reply if reply != REFUSED else error(KEYS_KEPT_LOCKED) if locked else TRYAGAIN
 

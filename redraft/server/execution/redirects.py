@@ -173,7 +173,7 @@ class _Redirection(LightTask):
             self._request.submitted_ms = node.request_clock_ms()
         # Waiting for large replies neither times a command out nor gives it priority.
         waited_ms = 0 if first.reply == POSTPONED or first.group == JOINED else self._waited_ms()
-        if waited_ms > node.config.leader_wait_ms:
+        if waited_ms > node.config.capped_leader_wait_ms:
             cause = self._locks.cause(first.group, slots, keys) if is_locked else TRYAGAIN
             for command in pending:
                 command.reply = cause
@@ -190,7 +190,7 @@ class _Redirection(LightTask):
             )
             if first.reply.startswith(NOT_EXECUTED):
                 self._failed_ms += self._waited_ms()
-                self._failure = first.reply if self._failed_ms >= node.config.leader_wait_ms else b""
+                self._failure = first.reply if self._failed_ms >= node.config.capped_leader_wait_ms else b""
             self._request.submitted_ms = node.request_clock_ms()
 
     def _waited_ms(self) -> float:

@@ -226,7 +226,7 @@ def _wait_for_migrations(connection: Session, is_done: Callable[[], bool]) -> No
 
     while not is_done():
         wait_until(lambda: is_done() or leaderless())
-        if not wait_until(lambda: is_done() or not leaderless(), node.config.request_timeout_ms):
+        if not wait_until(lambda: is_done() or not leaderless(), node.config.capped_request_timeout_ms):
             raise CommandError(_NOT_SPREAD % f"group {leaderless()[0]} has no leader")
 
 

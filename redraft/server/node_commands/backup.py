@@ -165,7 +165,9 @@ def _histories_before_switch(node: NodeApi, groups: list[int]) -> dict[int, Hist
 def apply_topology_log(node: NodeApi) -> None:
     """Wait until this node has applied all acknowledged entries of the topology group."""
     index = _read_indexes(node, [TOPOLOGY_GROUP])[TOPOLOGY_GROUP]
-    if not wait_until(lambda: node.applied_index(TOPOLOGY_GROUP) >= index, node.config.request_timeout_ms):
+    if not wait_until(
+        lambda: node.applied_index(TOPOLOGY_GROUP) >= index, node.config.capped_request_timeout_ms
+    ):
         raise CommandError("TRYAGAIN This node has not caught up with the topology")
 
 

@@ -135,7 +135,7 @@ def _promoted(expected: list[str], role: ClusterRole) -> ClusterRole:
 
 
 def _wait(node: NodeApi, condition: Callable[[], bool]) -> None:
-    if not wait_until(condition, node.config.request_timeout_ms):
+    if not wait_until(condition, node.config.capped_request_timeout_ms):
         raise CommandError("TIMEOUT This node has not caught up with the cluster's role. Repeat the command")
 
 

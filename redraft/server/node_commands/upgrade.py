@@ -37,7 +37,7 @@ def upgrade(connection: Session, args: list[bytes]) -> Value:
         apply_topology_log(node)
     if action == HOLD and has_switched():
         raise CommandError(f"ERR There is nothing to hold: the cluster has switched to {__version__}")
-    if action == FINISH and not wait_until(has_switched, node.config.request_timeout_ms):
+    if action == FINISH and not wait_until(has_switched, node.config.capped_request_timeout_ms):
         raise CommandError(f"TIMEOUT {FINISHING}")
     return OK
 

@@ -467,6 +467,9 @@ class Services:
 
     def reconfigure(self, config: Config) -> None:
         """Apply changed settings to the front end and the node."""
+        for warning in config.cap_warnings:
+            if warning not in self.config.cap_warnings:
+                logging.getLogger("redraft.server").warning("%s", warning)
         self.clients.config = config
         self.node.reconfigure(config)
         self.tracking.trim()

@@ -316,6 +316,16 @@ def test_dropped_group_is_kept_while_requests_may_be_under_way() -> None:
     assert all(disk.group(number).hard_state != HardState() for disk in cluster.disks.values())
 
 
+def test_dropped_group_is_forgotten_however_long_the_timeouts_are(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.base.configuration.config.REQUEST_WAIT_MS_MAX", 2000)
+    cluster = begun(request_timeout_ms=2**64 - 1, leader_wait_ms=2**63)
+    assert len(cluster.nodes[1].context.config.cap_warnings) == 2
+    number = put(cluster, CreateGroup())
+    comes_to(cluster, 1, number)
+    put(cluster, DropGroup(number))
+    assert cluster.run(WITHIN_MS, until=gone_from(cluster, number))
+
+
 class Clumsy(MemoryStorage):
     """Storage whose files can't be opened for a while."""
 
