@@ -12,7 +12,12 @@ groups:
           runbook_url: docs/operating/runbooks.md#node-down
 
       - alert: RedraftMajorityDown
-        expr: avg by (job) (up{job=~"redraft.*"}) <= 0.5
+        # Service discovery may drop the nodes that are down: some of them, all of a job, or all there are.
+        expr: >-
+          avg by (job) (up{job=~"redraft.*"}) <= 0.5
+          or max by (job) ((sum without (peer) (redraft_peer_up) + 1) / redraft_nodes) <= 0.5
+          or (count by (job) (last_over_time(up{job=~"redraft.*"}[1h])) unless on (job) up)
+          or absent_over_time(up{job=~"redraft.*"}[1h])
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -26,6 +31,14 @@ groups:
         annotations:
           summary: "{{ $value }} groups of {{ $labels.job }} have no leader."
           runbook_url: docs/operating/runbooks.md#quorum-lost
+
+      - alert: RedraftGroupAtRisk
+        expr: max by (job, group, loss) (redraft_group_at_risk)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} would not survive the loss of a {{ $labels.loss }}."
+          runbook_url: docs/operating/runbooks.md#group-at-risk
 
       - alert: RedraftGroupSetAside
         expr: count by (job, group, entry, cmd) (redraft_group_set_aside)
@@ -129,8 +142,19 @@ groups:
           summary: "Node {{ $labels.peer }} is {{ $value }} entries behind."
           runbook_url: docs/operating/runbooks.md#node-slow
 
+      - alert: RedraftApplyLagging
+        expr: max without (group) (redraft_group_unapplied_entries) > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has yet to apply {{ $value }} entries."
+          runbook_url: docs/operating/runbooks.md#node-slow
+
       - alert: RedraftFrequentElections
-        expr: increase(redraft_leader_changes_total[15m]) / count without (group) (redraft_group_term) > 4
+        # The mean over a node's groups would hide a single unstable one.
+        expr: >-
+          increase(redraft_leader_changes_total[15m]) / count without (group) (redraft_group_term) > 4
+          or max without (group) (changes(redraft_group_term[15m])) > 4
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -161,6 +185,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses some requests: {{ $labels.reason }}."
           runbook_url: docs/operating/runbooks.md#requests-refused
+
+      # This also covers the states that come and go between scrapes, and limits on single requests.
+      - alert: RedraftRequestsFailing
+        expr: sum by (job, err) (increase(redis_errors_total{job=~"redraft.*", err=~"OOM|MISCONF|CLUSTERDOWN|TIMEOUT|TRYAGAIN|BUSY"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients of {{ $labels.job }} keep getting {{ $labels.err }} errors."
+          runbook_url: docs/operating/runbooks.md#requests-refused
+
+      - alert: RedraftMessagesDropped
+        expr: increase(redraft_pubsub_messages_dropped_total[10m]) > 0 or increase(redraft_keyspace_event_gaps_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost pub/sub messages or keyspace events."
+          runbook_url: docs/operating/runbooks.md#messages-dropped
 
       - alert: RedraftCertificateExpiring
         expr: 0 < redraft_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -194,7 +234,7 @@ groups:
           runbook_url: docs/internals/slot-migration.md
 
       - alert: RedraftArchiveBehind
-        expr: redraft_archive_lag_seconds > 300 or redraft_archive_last_status == 0
+        expr: redraft_archive_lag_seconds > 300 or redraft_archive_last_status == 0 or increase(redraft_archive_holes_total[1h]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.topology.cluster_map import Member, initial_map
+from redraft.topology.cluster_map import Member, initial_groups, initial_map
 from redraft.topology.placement import place_replicas, preferred_leader
 from redraft.topology.slots import SLOTS, contiguous_ranges, owner_table, ranges_of
 
@@ -57,3 +57,16 @@ def test_initial_map_is_the_same_on_every_node() -> None:
     assert one == initial_map("c", members, groups=3, replication_factor=3)
     assert [group.voters for group in one.groups] == [(1, 2, 3), (2, 3, 1), (3, 1, 2)]
     assert set(one.group_of_slot) == {1, 2, 3}
+
+
+@pytest.mark.parametrize("zones", ["aabbcc", "abcabcabc", "aabbccdd", "aaabbbcccdddeee"])
+def test_founders_in_equal_zones_get_equal_shares(zones: str) -> None:
+    groups = initial_groups(tuple(range(len(zones))), len(zones), 3, tuple(f"zone={each}" for each in zones))
+    assert {len({zones[voter] for voter in group.voters}) for group in groups} == {3}
+    assert set(Counter(voter for group in groups for voter in group.voters).values()) == {3}
+
+
+def test_first_placement_by_locality_never_changes() -> None:
+    """Nodes of all releases derive it again at every start."""
+    groups = initial_groups((1, 2, 3, 4, 5, 6), 6, 3, tuple(f"zone={each}" for each in "aabbcc"))
+    assert ["".join(map(str, each.voters)) for each in groups] == ["153", "264", "325", "416", "531", "642"]

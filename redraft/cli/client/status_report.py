@@ -101,7 +101,8 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
         for group in report.groups:
             known = groups.get(group.id)
             if known is None or (group.role == "leader" and group.term >= known.term):
-                groups[group.id] = group
+                risks = group.risks or (known.risks if known else [])
+                groups[group.id] = msgspec.structs.replace(group, risks=risks)
         migrations |= {each.id: each for each in report.migrations if each.phase and each.id in migrations}
     for group in (each for report in (first, *others) for each in report.groups if each.snapshot_sending):
         sending = group.snapshot_sending | groups[group.id].snapshot_sending

@@ -170,9 +170,11 @@ def all_replicas_filled_at_once() -> Iterator[None]:
 
 @mutation("each group keeps a slot when slots are gathered")
 def gathering_takes_the_last_slot() -> Iterator[None]:
-    def migration(kind: DecisionKind, slots: Any, source: GroupRecord, target: GroupRecord) -> Any:
+    def migration(
+        cluster: Any, kind: DecisionKind, slots: Any, source: GroupRecord, target: GroupRecord
+    ) -> Any:
         return original(
-            kind, slots_in(source.slots) if kind is DecisionKind.GATHER else slots, source, target
+            cluster, kind, slots_in(source.slots) if kind is DecisionKind.GATHER else slots, source, target
         )
 
     original = layout._migration

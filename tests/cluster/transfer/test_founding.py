@@ -14,7 +14,7 @@ from redraft.node.startup.data_directory import cluster_of
 from tests.support import contents
 from tests.support.backup.founding import founders, refusal, wait_for_line
 from tests.support.backup.past_states import now_ms, time_after
-from tests.support.cluster.harness import Cluster
+from tests.support.cluster.harness import HOST, Cluster
 from tests.support.cluster.operator import done, status
 from tests.support.cluster.wait import wait_until
 
@@ -261,3 +261,24 @@ def test_an_emptied_node_and_further_processes_join_without_reading_the_backup(o
     with founders(tmp_path / "machine", old[0], "--processes", "2", size=1) as machine:
         wait_until(lambda: len(status(machine, machine.nodes[0])["nodes"]) == 2, timeout_s=60, what="a join")
         check_data(machine, 0, old)
+
+
+@pytest.mark.parametrize(("maxmemory", "is_spread"), [("5000000", True), ("3600000", False)])
+def test_founders_load_by_locality_unless_a_zone_lacks_the_room(tmp_path, maxmemory, is_spread):
+    (tmp_path / "old").mkdir()
+    with Cluster(tmp_path / "old", size=1) as source:
+        source.client(0).mset({f"key:{number}": "x" * 10_000 for number in range(400)})
+        assert run(["backup", str(tmp_path / "backup"), "--at", f"{HOST}:{source.nodes[0].port}"]) == 0
+    cluster = founders(tmp_path / "new", tmp_path / "backup", "--maxmemory", maxmemory, size=4)
+    for node, zone in zip(cluster.nodes, "aabc", strict=True):
+        node.process.command += ["--locality", f"zone={zone}"]
+    with cluster:
+        assert cluster.client(0).dbsize() == 400
+        wait_until(
+            lambda: is_spread != any(each["risks"] for each in status(cluster, cluster.nodes[0])["groups"]),
+            timeout_s=60,
+            what="the risks are known",
+        )
+        report = status(cluster, cluster.nodes[0])
+        crowded = {each["id"] for each in report["nodes"] if each["locality"] == "zone=a"}
+        assert is_spread != any(crowded <= set(each["voters"]) for each in report["groups"])

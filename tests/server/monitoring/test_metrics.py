@@ -2,11 +2,18 @@
 
 import json
 import re
+from io import StringIO
 from pathlib import Path
 
+import msgspec
 import pytest
 import yaml
+from rich.console import Console
 
+from redraft.base.address import Address
+from redraft.cli.admin.controller import ControllerReport, print_controller_report
+from redraft.cli.client.status_report import read_report
+from redraft.cli.client.status_view import print_report
 from redraft.server.monitoring import exposition
 from redraft.server.monitoring.exposition import render
 from redraft.server.monitoring.metrics import process_up
@@ -171,3 +178,22 @@ def test_no_counter_falls_whatever_happens_to_the_groups():
         assert 2 not in cluster.nodes[2].replicas
         assert 3 not in cluster.nodes[1].replicas
         assert before[1, "expired_keys"] == 8, "what expired before a replica came here doesn't count"
+
+
+def test_status_controller_and_metrics_name_the_same_groups_at_risk(site):
+    assert "\nredraft_group_at_risk" not in site.text()
+    for front, zone in zip(site.fronts.values(), "aab", strict=True):
+        front.reconfigure(front.config.changed(locality=f"zone={zone}"))
+    site.run(2000)
+    assert all(site.metrics()["redraft_group_at_risk", group, "zone"] for group in "0123")
+    client, address = site.client(site.cluster.leader(0)), Address("host", 1)
+    console = Console(file=(output := StringIO()), width=500)
+    print_report(read_report(client.call("REDRAFT", "STATUS"), address), address, console)
+    print_controller_report(
+        msgspec.json.decode(client.call("REDRAFT", "CONTROLLER"), type=ControllerReport), console
+    )
+    assert output.getvalue().count("Groups 0 (topology), 1, 2, 3 would not survive the loss of zone=a") == 2
+    assert "nothing to do" not in output.getvalue()
+    site.cluster.crash(3)
+    site.run(3000)
+    assert site.metrics()["redraft_group_at_risk", "1", "node"]

@@ -179,6 +179,7 @@ def test_subscribers_stay_connected_while_no_event_is_lost(four):
     feed.has_room = lambda _peer: True
     four.run(6000)
     (listener := four.client(4)).call("PSUBSCRIBE", "*")
+    four.run(100)
     cut_off(four, 1000, "SET", "b", 1)
     cut_off(four, 6000, "PING")
     four.run(6000)
