@@ -196,7 +196,7 @@ groups:
           runbook_url: docs/operating/runbooks.md#requests-refused
 
       - alert: RedraftMessagesDropped
-        expr: increase(redraft_pubsub_messages_dropped_total[10m]) > 0 or increase(redraft_keyspace_event_gaps_total[10m]) > 0
+        expr: increase(redraft_pubsub_messages_dropped_total[10m]) > 0 or increase(redraft_pubsub_event_gaps_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has lost pub/sub messages or keyspace events."

@@ -38,7 +38,7 @@ CAUSES = {
     "RequestsFailing": [f'redis_errors_total err="{code}" 0+1x40' for code in ("OOM", "MISCONF", "TIMEOUT")],
     "MessagesDropped": [
         "redraft_pubsub_messages_dropped_total 0+1x40",
-        "redraft_keyspace_event_gaps_total 0x35 1x5",
+        "redraft_pubsub_event_gaps_total 0x35 1x5",
     ],
     "CertificateExpiring": ["redraft_certificate_expiry_timestamp_seconds 86400x40"],
     "CertificateExpired": ["redraft_certificate_expiry_timestamp_seconds 600 stale"],

@@ -168,7 +168,7 @@ def test_a_gap_disconnects_those_who_may_have_missed_an_event(four, cause, monke
     assert {
         name.decode() for names in four.fronts[4].channels.subscribers.values() for name in names
     } == spared
-    assert four.client(4).info("keyspace_event_gaps") == "1"
+    assert four.client(4).info("pubsub_event_gaps") == "1"
 
 
 @pytest.mark.slow
