@@ -8,7 +8,7 @@ several processes.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -24,6 +24,7 @@ from redraft.storage.keyspace.group_votes import LOCKING, Phase
 from redraft.topology.cluster_map import Group, Member
 from redraft.topology.machines import by_machine
 from redraft.topology.records import NodeRecord
+from redraft.topology.risks import Risk
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SHOWN_LOCKS_MAX: Final = 16
@@ -46,6 +47,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
     """
     context, cluster, moving = node.context, node.topology.cluster, set(node.topology.reconfiguring)
     groups = [each for each in cluster.groups if not own or each.group_id in node.replicas]
+    risks = node.controller.risk_finder()
     return {
         "node": context.node_id,
         "hex_id": cluster.member(context.node_id).hex_id,
@@ -66,7 +68,8 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         **({} if own else _members_status(node)),
         **_reads_status(node),
         "groups": [],
-        "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving),
+        "topology": _group_status(node, node.gateways[TOPOLOGY_GROUP].group, moving, risks),
+        "postponed": list(node.controller.held),
         "moves": _migrations_status(node),
         "set_aside": [
             {
@@ -81,16 +84,16 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         ],
         "operations": msgspec.to_builtins(node.operations.current()),
         "next_move": node.topology.current.next_migration_id,
-    }, (_group_status(node, group, moving) for group in groups)
+    }, (_group_status(node, group, moving, risks) for group in groups)
 
 
 def _reads_status(node: NodeParts) -> dict[str, Any]:
     """Count the reads that the node's replicas have answered, and those among them that needed no round."""
-    appliers = [each.applier for group, each in node.replicas.items() if group != TOPOLOGY_GROUP]
+    counts = node.hosted.counts()
     return {
         "read_mode": node.context.config.read_mode,
-        "reads": sum(each.reads for each in appliers),
-        "local_reads": sum(each.local_reads for each in appliers),
+        "reads": counts["reads"],
+        "local_reads": counts["local_reads"],
     }
 
 
@@ -173,7 +176,9 @@ def _node_status(node: NodeParts, member: Member, record: NodeRecord | None, lea
     }
 
 
-def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, Any]:
+def _group_status(
+    node: NodeParts, group: Group, moving: set[int], risks: Callable[[int], list[Risk]]
+) -> dict[str, Any]:
     replica = node.replicas.get(group.group_id)
     record = node.topology.records.get(group.group_id)
     status: dict[str, Any] = {
@@ -181,6 +186,7 @@ def _group_status(node: NodeParts, group: Group, moving: set[int]) -> dict[str, 
         "slots": [list(pair) for pair in group.slots],
         "voters": list(group.voters),
         "moving": group.group_id in moving,
+        "risks": msgspec.to_builtins(risks(group.group_id)),
         "dropping": record is not None and record.dropping,
         "leader": node.reachability.leader_of(group.group_id),
     }
@@ -234,13 +240,15 @@ def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
 def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
     """Return INFO's fields by section: sums over the replicas here, and a line per group under `raft`."""
     replicas = {group: replica for group, replica in node.replicas.items() if group != TOPOLOGY_GROUP}
+    counts: dict[str, object] = {**node.hosted.counts()}
+    del counts["reads"]
     raft: dict[str, object] = {
         "raft_node_id": node.context.node_id,
         "raft_groups": len(node.topology.cluster.groups),
         "raft_groups_led": sum(replica.leads for replica in replicas.values()),
         "raft_peers_connected": sum(1 for _peer in node.links.by_peer),
         "raft_read_rounds": node.read_rounds.count,
-        "raft_local_reads": sum(replica.applier.local_reads for replica in replicas.values()),
+        "raft_local_reads": counts.pop("local_reads"),
         "raft_clock_offset_ms": round(0 - node.heartbeat.wall_offset_ms, 1),
     }
     for group_id, replica in replicas.items():
@@ -266,7 +274,8 @@ def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
             "aof_last_write_status": "err" if node.health.is_full else "ok",
             **node.archiver.info(),
         },
-        **statistics.info_sections(replicas.values()),
+        "stats": counts,
+        "keyspace": statistics.keyspace_section(replicas.values()),
         "replication": node.context.role.info(node.heartbeat.wall_ms()),
         "raft": raft,
     }

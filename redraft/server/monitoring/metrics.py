@@ -65,6 +65,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
     yield from _snapshots(observer.node)
     yield from _migrations(observer.node)
     yield from _operations(observer.node)
+    yield from _messages(info)
     yield from _backups(info)
     yield from _standby(info)
 
@@ -222,6 +223,10 @@ def _groups(node: Node) -> Iterator[Family]:
         if node_id == node.context.node_id
     ]
     yield Family(name, "gauge", "1 for a replica that stopped at an entry which crashes the node.", samples)
+    name, risks = "redraft_group_at_risk", node.controller.risk_finder()
+    exposed = sorted({(group, risk.loss) for group in node.replicas for risk in risks(group)})
+    samples = [Sample(name, {"group": str(group), "loss": loss}, 1) for group, loss in exposed]
+    yield Family(name, "gauge", "1 for a group that would not survive the loss of a node or zone.", samples)
     for name, description, read in _BY_REPLICA:
         values = {group: read(replica) for group, replica in node.replicas.items()}
         yield labelled(f"redraft_group_{name}", description, "group", values)
@@ -305,6 +310,14 @@ def _operations(node: Node) -> Iterator[Family]:
     yield labelled(
         "redraft_operation_remaining_seconds", "The longest time left; 0 if unknown.", "operation", times
     )
+
+
+def _messages(info: Mapping[str, object]) -> Iterator[Family]:
+    for field, description in (
+        ("pubsub_messages_dropped", "Messages and keyspace events that did not reach a subscribed node."),
+        ("pubsub_event_gaps", "Gaps in the keyspace events, after which subscribers were disconnected."),
+    ):
+        yield single(f"redraft_{field}_total", description, number_of(info[field]))
 
 
 def _standby(info: Mapping[str, object]) -> Iterator[Family]:

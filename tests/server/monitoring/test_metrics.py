@@ -2,14 +2,25 @@
 
 import json
 import re
+from io import StringIO
 from pathlib import Path
 
+import msgspec
 import pytest
 import yaml
+from rich.console import Console
 
+from redraft.base.address import Address
+from redraft.cli.admin.controller import ControllerReport, print_controller_report
+from redraft.cli.client.status_report import read_report
+from redraft.cli.client.status_view import print_report
 from redraft.server.monitoring import exposition
 from redraft.server.monitoring.exposition import render
 from redraft.server.monitoring.metrics import process_up
+from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.state import Place
+from tests.support.node.groups import put
+from tests.support.server.watched_cluster import WatchedCluster
 
 ROOT = Path(__file__).resolve().parents[3]
 RULES = yaml.safe_load((ROOT / "deploy/prometheus-alerts.yml").read_bytes())["groups"][0]["rules"]
@@ -115,3 +126,74 @@ def test_every_node_knows_the_age_of_the_last_verified_backup(site):
             assert 1 <= int(site.client(node).info("backup_age_seconds")) - age_s <= 6
     assert "\nredraft_backup_age_seconds 5" in site.text()
     assert client.call("DBSIZE") == 0
+
+
+def counters(site):
+    """Return all cumulative series and INFO fields of all nodes."""
+    found = {}
+    for node, observer in site.observers.items():
+        for series, value in re.findall(
+            r"(?m)^(\w+_(?:total|bucket|sum|count)\b\S*) (\S+)$", site.text(node)
+        ):
+            found[node, series] = float(value)
+        for field, value in observer.info("default").items():
+            if re.match(r"total_|expired_|evicted_|keyspace_|raft_\w*read", field):
+                found[node, field] = value
+    return found
+
+
+@pytest.mark.slow
+def test_no_counter_falls_whatever_happens_to_the_groups():
+    with WatchedCluster(size=4, controller=False, read_mode="lease") as site:
+        cluster, clients = site.cluster, [site.client(node) for node in site.fronts]
+        for client in clients:
+            for key in "abc":
+                for command in ("GET %s", "SET %s 1 PX 50", "GET %s", "HSETEX {%s}h PX 50 FIELDS 1 f v"):
+                    client.call(*(command % key).split())
+            site.run(300)
+
+        def install_snapshot():
+            for other in (1, 2, 4):
+                cluster.partition(3, other)
+            for _ in range(3):
+                clients[0].call("SET", "b", "x")
+            for node in (1, 2):
+                assert clients[node - 1].call("SAVE") == "OK"
+                replica = cluster.nodes[node].replicas[1]
+                replica.raft.log.compact(replica.applier.applied_index)
+            cluster.heal()
+
+        for change, wait_ms in (
+            (install_snapshot, 3000),
+            (lambda: put(cluster, Place(2, (1, 3, 4))), 3000),
+            (lambda: put(cluster, SplitGroup(1)), 3000),
+            (lambda: put(cluster, MergeGroups(3, 1)), 20_000),
+            (clients[3].sock.close, 100),
+        ):
+            before = counters(site)
+            change()
+            site.run(wait_ms)
+            assert [name for name, now in counters(site).items() if now < before.get(name, now)] == []
+        assert before[3, "redraft_snapshots_installed_total"]
+        assert 2 not in cluster.nodes[2].replicas
+        assert 3 not in cluster.nodes[1].replicas
+        assert before[1, "expired_keys"] == 8, "what expired before a replica came here doesn't count"
+
+
+def test_status_controller_and_metrics_name_the_same_groups_at_risk(site):
+    assert "\nredraft_group_at_risk" not in site.text()
+    for front, zone in zip(site.fronts.values(), "aab", strict=True):
+        front.reconfigure(front.config.changed(locality=f"zone={zone}"))
+    site.run(2000)
+    assert all(site.metrics()["redraft_group_at_risk", group, "zone"] for group in "0123")
+    client, address = site.client(site.cluster.leader(0)), Address("host", 1)
+    console = Console(file=(output := StringIO()), width=500)
+    print_report(read_report(client.call("REDRAFT", "STATUS"), address), address, console)
+    print_controller_report(
+        msgspec.json.decode(client.call("REDRAFT", "CONTROLLER"), type=ControllerReport), console
+    )
+    assert output.getvalue().count("Groups 0 (topology), 1, 2, 3 would not survive the loss of zone=a") == 2
+    assert "nothing to do" not in output.getvalue()
+    site.cluster.crash(3)
+    site.run(3000)
+    assert site.metrics()["redraft_group_at_risk", "1", "node"]
