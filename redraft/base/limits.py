@@ -15,7 +15,6 @@ from redraft.base.apply_format import (
     EXPIRE_KEYS_MAX,
     PLAIN_TRANSACTION_COMMANDS,
     TRANSACTION_REPLIES_BYTES_MAX,
-    UPLOAD_MS,
     VALUE_BYTES_MAX,
     Format,
     Local,
@@ -74,8 +73,11 @@ TLS_CONNECTION_BYTES: Final = 32 * KIB
 TLS_HANDSHAKE_BYTES: Final = 48 * KIB
 CONNECTIONS_BYTES_MIN: Final = 2 * MIB
 """The memory that connections may use even on a full node, so that operators and health checks get in."""
-REQUEST_WAIT_MS_MAX: Final = 120_000
-"""The cap on `request_timeout_ms` and on `leader_wait_ms`.  A dropped group is kept for their sum."""
+REQUEST_WAIT_MS_MAX: Final = 3_600_000
+"""The cap on `request_timeout_ms` and on `leader_wait_ms`.  A dropped group is kept for their sum.
+
+An upload may expire during a long wait.  That is detected, and the upload is repeated.
+"""
 REFUSING_MS: Final = 60_000
 """How long a node reports that it has refused a connection or a login, so that no scrape misses it."""
 ACCEPTS_PER_TURN: Final = 256
@@ -323,4 +325,3 @@ assert PIPELINE_COMMANDS_MAX <= PLAIN_TRANSACTION_COMMANDS, "plain ones from the
 assert EXPIRE_KEYS_ON_DISK <= EXPIRE_KEYS_MAX
 assert 2 * TRANSACTION_BYTES_MAX <= REQUEST_BYTES_MAX, "a transaction fits into an entry like any request"
 assert DIAL_BACKOFF_FIRST_MS <= DIAL_BACKOFF_LAST_MS
-assert 2 * REQUEST_WAIT_MS_MAX < UPLOAD_MS // 2, "an upload outlasts the wait for its next part"

@@ -298,9 +298,8 @@ class FrontEnd(Services):
         self.redirects.refused(request, replies)
 
     def _update_restrictions(self) -> None:
-        if (
-            self.pause.is_on
-        ):  # The commands of a wave are past all checks, and must not start during the pause.
+        if self.pause.is_on:
+            # The commands of a wave are past all checks, and must not start during the pause.
             self.fast_path.waves.flush()
         super()._update_restrictions()
 

@@ -559,7 +559,7 @@ class Settings(SecuritySettings):
         MILLISECONDS,
         CONSENSUS,
         """How long a command can go unanswered before it fails with `-TIMEOUT`. The outcome of such a command
-        is unknown. A value above 120000 acts as 120000.""",
+        is unknown. A value above an hour acts as an hour.""",
         low=100,
         live=True,
     )

@@ -134,7 +134,7 @@ def _head(report: ControllerReport) -> Text:
         return Text(f"controller inactive on node {report.node}; the active one is not known", style="yellow")
     off = f" except {', '.join(report.off)}" if report.off else ""
     state = ("on" + off, "green") if report.on else ("off", "yellow")
-    has_work = report.plan or report.held or report.risks or report.remaining.get("moves")
+    has_work = report.plan or report.held or report.remaining.get("moves")
     idle = "" if has_work else "; nothing to do"
     return Text.assemble("controller ", state, f", runs on node {report.node}{idle}")
 

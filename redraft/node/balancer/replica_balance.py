@@ -40,7 +40,8 @@ def drain(cluster: ClusterState) -> RuleResult:
     for node in cluster.draining:
         stuck = 0
         for record in sorted(cluster.hosted.get(node, ()), key=lambda each: each.voters[0] != node):
-            takers = cluster.takers_with_headroom(record, node)
+            # A cache is always full, so a drain that evicted nothing would never end.
+            takers = cluster.takers_with_headroom(record, node) or cluster.takers(record, node)
             target = _target(cluster, record, node, takers) if cluster.is_stable(record) else 0
             if target and cluster.can_move(record, node, target):
                 decisions.append(_move_drained(cluster, record, node, target))

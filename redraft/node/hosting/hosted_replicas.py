@@ -79,9 +79,9 @@ class HostedReplicas:
         self._review_incidents()
         self._failure = ""
         self.installed_count = 0
+        """The number of received snapshots that this node has installed."""
         self._carried: Counter[str] = Counter()
         """The counts of the states that have left, minus those with which states have arrived."""
-        """The number of received snapshots that this node has installed."""
         self.before_release: Callable[[Replica], None] = unwired
         """Called before a replica's state is replaced or dropped, so that readers can release it."""
         self.before_log_loss: Callable[[Replica], None] = unwired

@@ -193,7 +193,7 @@ def test_status_controller_and_metrics_name_the_same_groups_at_risk(site):
         msgspec.json.decode(client.call("REDRAFT", "CONTROLLER"), type=ControllerReport), console
     )
     assert output.getvalue().count("Groups 0 (topology), 1, 2, 3 would not survive the loss of zone=a") == 2
-    assert "nothing to do" not in output.getvalue()
+    assert "nothing to do" in output.getvalue(), "no move can help three nodes in two zones"
     site.cluster.crash(3)
     site.run(3000)
     assert site.metrics()["redraft_group_at_risk", "1", "node"]
