@@ -270,6 +270,7 @@ class NodeParts:
             prefetcher=self.prefetcher,
             adopted_index=self.topology.adopted_index,
             index_health=self.index_health,
+            submit_job=partial(store.worker.submit, lane=Lane.SENDING),
         )
         self.splits = SplitDriver(
             context,

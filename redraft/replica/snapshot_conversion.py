@@ -10,7 +10,7 @@ entries.  `SnapshotLoader` fills an empty applier.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -22,6 +22,7 @@ from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Chunk, Engine, Rows
+from redraft.storage.engine.store_format import CHECKPOINT_KEY, DiskReadView, metadata_in
 from redraft.storage.engine.value_record import collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
@@ -40,6 +41,7 @@ from redraft.storage.snapshot.format import (
     SnapshotCorruptionError,
     TransactionsState,
 )
+from redraft.storage.stores.disk_store import StoreView
 
 PAGE_ROWS: Final = 1000
 PAGE_BYTES: Final = 4 << 20
@@ -86,6 +88,8 @@ class SnapshotBuilder:
         self.keys_read = 0
         self._engine = engine
         self._view = engine.open_read_view()
+        if isinstance(self._view, DiskReadView):
+            self._view.check_counts(_importing(items))
         self._is_open = True
         self._encoder = Encoder()
         self._blocks = self._encoder.items(items.pop(0) for _ in range(len(items)))  # This frees each item.
@@ -301,6 +305,19 @@ def stored_ownership(items: Iterable[Item]) -> SlotOwnership | None:
     """Return the slot ownership among snapshot items, or None if absent, without reading any keys."""
     second = next(islice(items, 1, None), None)
     return SlotOwnership.decode(second.state) if isinstance(second, OwnershipState) else None
+
+
+def _importing(items: Iterable[Item]) -> Container[int]:
+    ownership = stored_ownership(items)
+    return () if ownership is None else ownership.importing
+
+
+def checked_view(view: StoreView, slots: Iterable[int] | None = None) -> DiskReadView:
+    """Return a read view of a store's checkpoint that raises StoreCorruptionError if data is missing."""
+    importing = _importing(_decode(metadata_in(view, CHECKPOINT_KEY)))
+    checked = DiskReadView(view, slots)
+    checked.check_counts(importing)
+    return checked
 
 
 def encode_checkpoint(applier: Applier, group: int, term: int, configuration: bytes) -> bytes:

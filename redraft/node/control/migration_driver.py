@@ -38,6 +38,7 @@ from redraft.commands.errors import OVER_MEMORY
 from redraft.commands.gates import RESUMABLE_MIGRATIONS
 from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.topology_client import TopologyClient
+from redraft.node.hosting.slot_check import check_slots
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
@@ -51,10 +52,17 @@ from redraft.replica.state.migration.imported_keys import (
     key_by_key,
     shift_deadlines,
 )
-from redraft.replica.state.migration.migration_commands import ACCEPTED, LOCKED, MigrationStatus, SourceState
+from redraft.replica.state.migration.migration_commands import (
+    ACCEPTED,
+    INCOMPLETE,
+    LOCKED,
+    MigrationStatus,
+    SourceState,
+)
 from redraft.replica.state.migration.slot_copier import AHEAD_BYTES
 from redraft.replica.state.migration.slot_copy import SlotCopy, decode_progress
 from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.snapshot.worker import Submit as SubmitJob
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
 from redraft.topology.slots import format_ranges
@@ -132,7 +140,9 @@ class SlotMigration:
         budget: TokenBucket,
         prefetcher: Prefetcher,
         index_health: IndexHealth,
+        submit_job: SubmitJob,
     ) -> None:
+        self._submit_job = submit_job
         self._index_health = index_health
         self._context = context
         self._replicas = replicas
@@ -208,6 +218,8 @@ class SlotMigration:
         self._clock_offset_ms = (progress or self.replica.applier).clock_offset_ms
         self._check_clock()
         copy = self.copy = self.replica.begin_copy(record, progress)
+        if self.replica.disk is not None:
+            copy.require_checks()
         self._total_keys, self._copied_keys = copy.total_keys, copy.keys
         self._began_ms, self._sent_bytes, self._sent_items = self._context.now_ms(), 0, 0
         if self._attempt > 1 and (progress is None or copy.repeated_slots):
@@ -232,6 +244,7 @@ class SlotMigration:
             # A list or stream that grows faster than it is copied would keep the first pass from ending.
             if copy.changed > max(self._sent_items, FREEZE_OPERATIONS_MAX):
                 outrun_ms = min(outrun_ms, now_ms())
+            self._check_store(copy)
             self._send_or_wait(copy, outrun_ms)
         self._phase = Phase.CATCH_UP
         if self._index_health.applies:
@@ -249,6 +262,16 @@ class SlotMigration:
                 if reply != LOCKED:
                     return int(reply[1:-2])
         return None
+
+    def _check_store(self, copy: SlotCopy) -> None:
+        """Check the next slots before any of their keys is sent, since a new leader trusts what was sent."""
+        if slots := copy.slots_to_check():
+            assert self.replica.disk is not None
+            try:
+                check_slots(self.replica.disk, slots, self._submit_job)
+            except OSError as failure:
+                raise _AttemptError(f"the store can't be read: {failure.strerror or failure}") from failure
+            copy.note_checked(slots)
 
     def _await_indexes(self, copy: SlotCopy, outrun_ms: float) -> None:
         """Keep sending changes until the target's replicas have indexed the copied documents."""
@@ -274,7 +297,7 @@ class SlotMigration:
         self._phase, self._frozen_ms = Phase.FROZEN, self._context.now_ms()
         while copy.changed:
             self._send(copy, IMPORT_BYTES)
-        state = msgspec.msgpack.encode(SourceState(clock_ms, copy.collections_made))
+        state = msgspec.msgpack.encode(SourceState(clock_ms, copy.collections_made, copy.count_keys()))
         return (
             self._put(self.record.target, "ACCEPT", self._attempt, self._import_number, state).reply
             == ACCEPTED
@@ -401,6 +424,7 @@ class SlotMigration:
     def _check(self, subcommand: str, answer: Answer) -> None:
         if answer.reply == error(OVER_MEMORY):
             self._next_import_ms, self._starts_over = self._context.now_ms() + FULL_MS, True
+        self._starts_over |= answer.reply == error(INCOMPLETE)
         if not answer.is_done:
             raise _AttemptError(f"{subcommand} failed with {answer.reply.decode(errors='replace').strip()}")
 

@@ -22,6 +22,7 @@ from redraft.node.runtime.questions import Question
 from redraft.node.startup.known_members import KnownMembers
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
+from redraft.storage.snapshot.worker import Submit
 from redraft.topology.records import MigrationRecord
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -44,7 +45,9 @@ class MigrationScheduler:
         prefetcher: Prefetcher,
         adopted_index: Callable[[], int],
         index_health: IndexHealth,
+        submit_job: Submit,
     ) -> None:
+        self._submit_job = submit_job
         self._index_health = index_health
         self._prefetcher = prefetcher
         self._adopted_index = adopted_index
@@ -98,6 +101,7 @@ class MigrationScheduler:
                     budget=self._budget,
                     prefetcher=self._prefetcher,
                     index_health=self._index_health,
+                    submit_job=self._submit_job,
                 )
         # A deposed leader may still be copying when it hears of the acceptance.
         copying = [each.record for each in running.values() if each.copy is not None]

@@ -1,4 +1,4 @@
-"""Verifies the checksums in a copy of a store by reading all of its data in the worker thread.
+"""Verifies the checksums and counts in a copy of a store by reading all of its data in the worker thread.
 
 Store files are sent verbatim, so only this check finds a block that the sender's or receiver's disk has
 corrupted.  It reads from the disk instead of the page cache, and leaves little in that cache.
@@ -18,6 +18,7 @@ from redraft.base.limits import MIB
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.transfer_directories import TransferDirectories
 from redraft.node.runtime.scheduler import defer
+from redraft.replica.snapshot_conversion import checked_view
 from redraft.storage.snapshot.file_tree import FileTree, opened
 from redraft.storage.snapshot.worker import ignore
 from redraft.storage.stores.disk_store import SentStore
@@ -36,7 +37,7 @@ def check_copy(
 
     Must be called from a task.  Raises StoreCorruptionError or OSError.
     """
-    steps = store.verify_copy(path, is_own=is_own)
+    steps = store.verify_copy(path, is_own=is_own, check=lambda view: checked_view(view).chunks_of)
     defer(partial(directories.submit, steps.close, ignore))
     room = 0
     while True:

@@ -14,7 +14,7 @@ import msgspec
 
 from redraft.simulation.world.disk_tree import SimulatedFileTree
 from redraft.simulation.world.memory_store import MemoryStore
-from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, StoreCorruptionError, Write
+from redraft.storage.stores.disk_store import PARTIAL_SUFFIX, CheckRows, StoreCorruptionError, Write
 
 MANIFEST = "MANIFEST"
 TABLES_MAX = 6
@@ -30,7 +30,11 @@ class FileStore(MemoryStore):
     __slots__ = ("_files", "_number", "_open", "_path", "_tables", "file_format")
 
     def __init__(
-        self, files: SimulatedFileTree, path: Path, file_format: str, open_store: Callable[[Path], object]
+        self,
+        files: SimulatedFileTree,
+        path: Path,
+        file_format: str,
+        open_store: Callable[[Path], MemoryStore],
     ) -> None:
         """Open the store, or raise StoreCorruptionError or OSError.  `open_store` verifies its copies."""
         super().__init__()
@@ -108,8 +112,11 @@ class FileStore(MemoryStore):
     def resume_compactions(self) -> None:
         """Do nothing, because this store never pauses its compactions."""
 
-    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
-        self._open(self._path if is_own else path)
+    def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
+        store = self._open(self._path if is_own else path)
+        take = check(store)
+        take(list(store.range(b"", b"\xff\xff")))
+        take([])
         yield 0
 
     def copy_to(self, path: Path) -> None:

@@ -6,7 +6,14 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from redraft.storage.stores.disk_store import KeyRange, Page, PageRequest, Write, take_page
+from redraft.storage.stores.disk_store import (
+    KeyRange,
+    Page,
+    PageRequest,
+    StoreCorruptionError,
+    Write,
+    take_page,
+)
 
 
 class MemoryStore:
@@ -62,6 +69,9 @@ class MemoryStore:
 
     def view(self) -> MemoryStore:
         return MemoryStore(self._items)
+
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return StoreCorruptionError(f"The store is damaged: {why}.")
 
     def recover(self, room_bytes: int = 0) -> None:
         """Do nothing, because an in-memory store has no errors to recover from."""

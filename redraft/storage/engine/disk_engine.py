@@ -30,6 +30,7 @@ from redraft.accel.by_slot import SlotNumbers, by_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import Local
 from redraft.base.limits import SCAN_DELETED_MAX
+from redraft.base.read_gate import ReadGate
 from redraft.storage.engine.checkpoint_batch import CheckpointBatch
 from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.storage.engine.disk_member_map import DiskMemberMap
@@ -117,6 +118,9 @@ class DiskEngine(LayeredStore, Engine):
         self.cache_bytes_max = self.memtable_bytes_max
         LayeredStore.__init__(self, store, self.cache_bytes_max)
         Engine.__init__(self, self.table)
+        if (store.get(CHECKPOINT_KEY) is None) != (store.get(STATE_KEY) is None):
+            with closing(store.view()) as view:
+                raise view.damaged("its checkpoint is incomplete")
         self.durable_index = 0
         """The index of the last log entry in the newest checkpoint on disk."""
         self.sizes: SlotNumbers = SlotNumbers(self.state.slot_sizes)
@@ -127,6 +131,9 @@ class DiskEngine(LayeredStore, Engine):
         self._batch: CheckpointBatch | None = None
         """The checkpoint in progress, or None."""
         self._read_view: DiskReadView | None = None
+        self._worker_views: set[StoreView] = set()
+        self.gate = ReadGate()
+        """Keeps the engine open while a thread uses a view from `open_worker_view`."""
         self._new_tombstones: list[bytes] = []
         """The prefixes that were deleted since the newest checkpoint began."""
         self._tombstones = deque(tombstones_in(store))
@@ -541,7 +548,7 @@ class DiskEngine(LayeredStore, Engine):
 
         Runs in the node's thread while no worker uses the engine.  Raises StorageFailedError.
         """
-        if self._read_view is None:
+        if not self.has_read_view:
             self.store.recover(self._batch.size if self._batch is not None else 0)
 
     def write_checkpoint(self) -> None:
@@ -660,7 +667,18 @@ class DiskEngine(LayeredStore, Engine):
     @property
     def has_read_view(self) -> bool:
         """Whether a read view is open, so that the store must stay open too."""
-        return self._read_view is not None
+        return self._read_view is not None or bool(self._worker_views)
+
+    def open_worker_view(self) -> StoreView:
+        """Open a view of the store beside the read view, which another thread reads inside `gate`."""
+        self._worker_views.add(view := self.store.view())
+        return view
+
+    def close_worker_view(self, view: StoreView) -> None:
+        """Close a view in the thread that has read it.  Raises OSError if `close` has done that."""
+        with self.gate:
+            view.close()
+            self._worker_views.remove(view)
 
     def open_read_view(self) -> DiskReadView:
         """Open a view of the newest checkpoint, which does not include the memtable."""
@@ -674,6 +692,9 @@ class DiskEngine(LayeredStore, Engine):
             self._read_view = None
 
     def close(self) -> None:
+        self.gate.close()
+        while self._worker_views:
+            self._worker_views.pop().close()
         self.close_read_view()
         self._release_copies()
         self.member_cache.clear()  # Its entries refer back to it.

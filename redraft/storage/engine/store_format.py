@@ -33,12 +33,15 @@ neither reads nor writes heads.
 from __future__ import annotations
 
 import struct
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
 
 from redraft.base.apply_format import Format, Local
-from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk
+from redraft.storage.engine.count_check import CountCheck
+from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk, Rows
 from redraft.storage.engine.value_record import BODY_AT, EXPIRING, SELF_CONTAINED
 from redraft.storage.stores.disk_store import StoreView, prefix_end
 
@@ -51,6 +54,7 @@ _ID: Final = struct.Struct(">Q")
 SLOT_BYTES: Final[Format] = _PREFIX.size - 1
 """The length of the prefix that a slot's keys, members and deadlines share."""
 KEY_AT: Final[Format] = _PREFIX.size + POSITION_BYTES
+_DATA_END: Final = b"\xff"
 TOMBSTONE: Final = b"\xffj"
 CHECKPOINT_KEY: Final = b"\xffc"
 STATE_KEY: Final = b"\xffs"
@@ -95,6 +99,13 @@ def tombstones_in(view: StoreView) -> list[bytes]:
     return [key[len(TOMBSTONE) :] for key, _ in view.range(TOMBSTONE, prefix_end(TOMBSTONE))]
 
 
+def metadata_in(view: StoreView, key: bytes) -> bytes:
+    """Return a value that every checkpoint has.  Raises StoreCorruptionError."""
+    for _, value in view.range(key, key + b"\0"):
+        return value
+    raise view.damaged("its checkpoint is incomplete")
+
+
 class EngineState(msgspec.Struct, array_like=True):
     """The metadata of a disk engine, which is stored with each checkpoint."""
 
@@ -122,7 +133,7 @@ class EngineState(msgspec.Struct, array_like=True):
     @classmethod
     def of(cls, view: StoreView) -> EngineState:
         """Return the state of the checkpoint that a view shows."""
-        return cls.decode(dict(view.range(STATE_KEY, prefix_end(STATE_KEY)))[STATE_KEY])
+        return cls.decode(metadata_in(view, STATE_KEY))
 
     def version(self, slot: int) -> int:
         """Return a slot's version, which increases each time the slot is deleted."""
@@ -136,22 +147,52 @@ class EngineState(msgspec.Struct, array_like=True):
 class DiskReadView:
     """Implements `redraft.storage.engine.interface.ReadView`: shows the newest checkpoint in the store."""
 
-    __slots__ = ("_items", "_state", "_tombstones", "_view")
+    __slots__ = ("_check", "_items", "_ranges", "_sizes", "_state", "_tombstones", "_view")
 
-    def __init__(self, view: StoreView) -> None:
+    def __init__(self, view: StoreView, slots: Iterable[int] | None = None) -> None:
+        """Show the whole checkpoint, or only some slots."""
         self._view = view
-        self._state = EngineState.of(view)
+        self._state = state = EngineState.of(view)
         self._tombstones = set(tombstones_in(view))
-        self._items = view.range(b"", b"\xff")
+        self._check: CountCheck | None = None
+        self._sizes, self._ranges = state.slot_sizes, [(b"", _DATA_END)]
+        if slots is not None:
+            self._sizes = {slot: self._sizes[slot] for slot in slots if slot in self._sizes}
+            prefixes = sorted(map(state.prefix, self._sizes))
+            self._ranges = [(prefix, prefix_end(prefix[:SLOT_BYTES])) for prefix in prefixes]
+        self._items = self._rows_from(b"")
+
+    def _rows_from(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        read = self._view.range
+        return chain.from_iterable(read(max(low, start), high) for low, high in self._ranges if start < high)
+
+    def check_counts(self, importing: Container[int]) -> None:
+        """Make reading raise StoreCorruptionError before its end if keys or members are missing."""
+        self._check = CountCheck(self._sizes, importing, self._view.damaged)
 
     def read(self, keys_max: int) -> list[Chunk]:
+        rows, bytes_left = [], VIEW_BYTES_MAX
+        for row in islice(self._items, keys_max):
+            rows.append(row)
+            if (bytes_left := bytes_left - len(row[1])) < 0:
+                break
+        if (chunks := self.chunks_of(rows)) or not rows:
+            return chunks
+        # Reading through a huge hidden map could outlast the receiver's timeout.
+        map_end, slot, _, _ = self._map_of(rows[-1][0])
+        self._items = self._rows_from(map_end)
+        return [Chunk(slot, [], [])]
+
+    def chunks_of(self, rows: Rows) -> list[Chunk]:
+        """Return the keys and members in the store's next rows.  An empty list means that none are left."""
         chunks: list[Chunk] = []
         keys: list[bytes] = []
         records: list[bytes] = []
-        left, bytes_left = keys_max, VIEW_BYTES_MAX
-        map_end, slot, name_at = b"", 0, 0
-        for key, value in self._items:
+        map_end, name_at = b"", 0
+        for key, value in rows:
             if key >= map_end:
+                if key >= _DATA_END:
+                    break
                 map_end, slot, number, name_at = self._map_of(key)
                 if name_at:
                     keys, records = [], []
@@ -159,12 +200,10 @@ class DiskReadView:
             if name_at:
                 keys.append(key[name_at:])
                 records.append(value)
-                bytes_left -= len(value)
-            left -= 1
-            if not left or bytes_left < 0:
-                if not chunks:  # Reading through a huge hidden map could outlast the receiver's timeout.
-                    self._items = self._view.range(map_end, b"\xff")
-                return chunks or [Chunk(slot, [], [])]
+        if self._check is not None:
+            self._check.add(chunks)
+            if not rows:
+                self._check.finish()
         return chunks
 
     def _map_of(self, key: bytes) -> tuple[bytes, int, int, int]:

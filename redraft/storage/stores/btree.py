@@ -34,6 +34,7 @@ from redraft.storage.stores.disk_store import (
     KeyRange,
     Page,
     PageRequest,
+    StoreCorruptionError,
     Write,
     allocate_file,
     new_directory,
@@ -250,7 +251,15 @@ class BTreeStore:
         with target.open("wb") as file, _errors(self._path):
             shutil.copymode(self._path / DATA, target)
             self._env.copyfd(file.fileno(), compact=True)
+        self._check_rows(pages["entries"])
         fsync_path(target)
+
+    def _check_rows(self, expected: int) -> None:
+        """Compare the rows in the tree's pages with the number in its root, without reading their values."""
+        with _errors(self._path), self._env.begin() as txn:
+            found = sum(1 for _ in txn.cursor().iternext(values=False))
+        if found != expected:
+            raise note_damage(self._path, f"{DATA} has {found} rows instead of {expected}")
 
     def switch_to_copy(self) -> BinaryIO:
         """Replace the tree with its compacted copy.  A crash leaves one of the two intact.
@@ -337,6 +346,9 @@ class BTreeView:
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return _range(self._txn, self._path, low, high, self._checked, reverse=reverse)
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return note_damage(self._path, why)
+
     def close(self) -> None:
         self._txn.abort()
 
@@ -383,7 +395,11 @@ def _walk(txn: Any, path: Path, low: bytes, high: bytes, *, reverse: bool) -> It
     end = high if len(high) <= PLAIN_BYTES_MAX else high[:PLAIN_BYTES_MAX] + b"\xff" * (_DIGEST_BYTES + 2)
     with _errors(path):
         found = _backward(txn, end) if reverse else _forward(txn, first)
+        last = end if reverse else b""
         for stored, value in found:
+            if stored >= last if reverse else stored <= last:
+                raise note_damage(path, f"key {stored[:40]!r} is out of order in {DATA}")
+            last = stored
             if stored < first if reverse else stored >= end:
                 return
             if stored >= low or len(stored) > PLAIN_BYTES_MAX:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -122,8 +122,15 @@ class StoreView(Protocol):
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys in [low, high) and their values, in order."""
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        """Mark the store as damaged, and return the error to raise."""
+
     def close(self) -> None:
         """Release the view."""
+
+
+CheckRows = Callable[[StoreView], Callable[[list[tuple[bytes, bytes]]], object]]
+"""Begins the check of a store.  The result takes all its rows in order, and finally an empty list."""
 
 
 class DiskStore(Protocol):
@@ -232,7 +239,7 @@ class SentStore(DiskStore, Protocol):
     def resume_compactions(self) -> None:
         """End one `pause_compactions`.  This runs in a worker between writes, possibly after `close`."""
 
-    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+    def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
         """Read all keys and values of a closed store of this format; yield the bytes of each short step.
 
         Runs in a worker, and changes none of its files.  Raises StoreCorruptionError and OSError.  `is_own`

@@ -16,7 +16,7 @@ import errno
 import functools
 import importlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,7 +41,7 @@ from redraft.accel.library_syncs import hurry_compactions, redirect_syncs, unloc
 from redraft.base.files import fsync_path
 from redraft.base.read_gate import ReadGate
 from redraft.storage.stores.disk_store import (
-    PAGE_BYTES_MAX,
+    CheckRows,
     KeyRange,
     Page,
     PageRequest,
@@ -331,7 +331,7 @@ class RocksDBStore:
     def resume_compactions(self) -> None:
         self._compactions.resume()
 
-    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+    def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
         """Verify a copy's checksums by iterating over it, since rocksdict has no verification call."""
         blamed, access = self._path if is_own else path, AccessType.read_only()
         cache = Cache(VERIFIED_CACHE_BYTES)
@@ -344,7 +344,7 @@ class RocksDBStore:
             if ".sst" in str(error) or ".blob" in str(error):
                 raise note_damage(blamed, str(error.__cause__)) from error
             return
-        steps = _read_all(db)
+        steps = _read_all(db, blamed, check)
         try:
             while True:
                 with _errors(blamed, of_copy=not is_own), unlocked_syncs(reads_too=True):
@@ -425,30 +425,35 @@ class RocksDBView:
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return _range(lambda: self._iterator, self._path, low, high, reverse=reverse)
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return note_damage(self._path, why)
+
     def close(self) -> None:
         self._iterator = None
 
 
-def _read_all(db: Rdict) -> Generator[int, None, None]:
-    """Read all keys and values of a store, keep none, and yield the bytes of each step."""
+def _read_all(db: Rdict, blamed: Path, check: CheckRows) -> Generator[int, None, None]:
+    """Pass all keys and values of a store to a check, and yield the bytes of each step."""
     options: Any = ReadOptions()
     options.fill_cache(False)
     options.set_readahead_size(READAHEAD_BYTES)
     iterator: Any = db.iter(options)
+    take = check(RocksDBView(iterator, blamed))
     iterator.seek_to_first()
     while iterator.valid():
         # `items` is faster than an iterator's methods, but ends silently at an error, which the seek finds.
-        key, count = iterator.key(), -1
+        key = iterator.key()
         rows: Any = db.items(from_key=key, read_opt=options)
-        while count:
-            count = 0
-            for key, value in islice(rows, VERIFIED_ROWS):
-                count += len(key) + len(value)
-                if count >= PAGE_BYTES_MAX:
-                    break
-            yield count
+        page = [(key, iterator.value())]
+        next(rows, None)
+        while page:
+            take(page)
+            key = page[-1][0]
+            yield sum(map(len, chain.from_iterable(page)))
+            page, _ = take_page(rows, VERIFIED_ROWS, [])
         iterator.seek(key + b"\0")
     iterator.status()
+    take([])
 
 
 def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:

@@ -28,7 +28,7 @@ Only `redraft recover` writes these, with the semantics of release 0.4:
 
 The commands are idempotent.  A command that is invalid in the current state changes nothing and returns one
 of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack array with the source's
-clock and its `collections_made`, both as of FREEZE or later.
+clock, its `collections_made` and the number of keys in the slots, all as of FREEZE or later.
 
 RESUME and `progress` need the semantics of release 0.3.  The target stores the `progress` of the last import
 (`redraft.replica.state.migration.slot_copy`).  If it has none, RESUME starts over and returns an empty
@@ -54,7 +54,7 @@ from redraft.base.apply_format import CLAIM_MS
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
-from redraft.commands.gates import RESUMABLE_MIGRATIONS, SLOT_RECOVERY
+from redraft.commands.gates import COUNTED_MIGRATIONS, RESUMABLE_MIGRATIONS, SLOT_RECOVERY
 from redraft.commands.reply import OK, bulk, integer, simple
 from redraft.replica.state.migration.imported_keys import (
     adopt_keys,
@@ -85,6 +85,7 @@ GAP: Final = b"MOVE gap"
 DECIDED: Final = b"MOVE decided"
 """The error for a step of a migration that the target has already accepted, refused or closed."""
 UNFIT: Final = b"MOVE refused: the slots are not this group's, or are on another way"
+INCOMPLETE: Final = b"MOVE incomplete: the copy has another number of keys than the source"
 MALFORMED: Final = b"MOVE malformed"
 
 
@@ -93,6 +94,8 @@ class SourceState(msgspec.Struct, array_like=True, frozen=True):
 
     clock_ms: int
     collections_made: int
+    keys: int | None = None
+    """The number of keys in the slots.  Releases before 0.7 omit it, and ignore it."""
 
 
 class MigrationStatus(msgspec.Struct, frozen=True):
@@ -251,6 +254,8 @@ def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
     known = ownership.incoming.get(number)
     if known is None or (known.attempt, known.number) != (attempt, count) or known.index == keyspace.index:
         raise CommandError(GAP)
+    if ctx.semantics >= COUNTED_MIGRATIONS and source.keys not in {None, keyspace.count(known.counts)}:
+        raise CommandError(INCOMPLETE)
     del ownership.incoming[number]
     ownership.decided[number] = ImportDecision(True, *adopt_keys(keyspace, known))
     ownership.owned = sorted((*ownership.owned, *known.slots))

@@ -55,12 +55,14 @@ class Cursor(msgspec.Struct, array_like=True):
 class SlotCopier:
     """Makes one pass over a migration's slots, and turns their keys into import operations."""
 
-    __slots__ = ("_keyspace", "_may_wait", "_read_keys", "_tracker", "cursor", "missed")
+    __slots__ = ("_keyspace", "_may_wait", "_read_keys", "_tracker", "cursor", "missed", "unchecked")
 
     def __init__(self, keyspace: Keyspace, tracker: WriteTracker, cursor: Cursor) -> None:
         self._keyspace = keyspace
         self._tracker = tracker
         self.cursor = cursor
+        self.unchecked: set[int] = set()
+        """The slots at which the copier stops, because the store has yet to be checked for losses there."""
         self._may_wait = True
         self.missed: NotCachedError | None = None
         """The cache miss that ended the last step, extended with the pages to read ahead, or None."""
@@ -72,6 +74,12 @@ class SlotCopier:
         cursor = self.cursor
         return not cursor.waiting and cursor.low is None and cursor.collection is None
 
+    @property
+    def next_slot(self) -> int:
+        """The slot that the copier reads next, unless it has finished."""
+        cursor = self.cursor
+        return cursor.waiting[0][0] if cursor.low is None and cursor.collection is None else cursor.slot
+
     def step(self, keys_max: int, bytes_max: int, *, may_wait: bool = True) -> list[Operation]:
         """Return import operations for at most `keys_max` keys and members, and about `bytes_max` bytes.
 
@@ -82,7 +90,7 @@ class SlotCopier:
         budget, cursor = CopyQuota(keys_max, bytes_max), self.cursor
         operations: list[Operation] = []
         slots_left = STEP_SLOTS_MAX
-        while not budget.spent and not self.finished:
+        while not budget.spent and not self.finished and self.next_slot not in self.unchecked:
             if cursor.collection is not None:
                 self._continue_collection(operations, budget)
             elif cursor.low is not None:

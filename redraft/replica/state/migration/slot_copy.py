@@ -16,6 +16,8 @@ the cursor, and resends what has changed after that index:
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from redraft.replica.state.migration.imported_keys import Operation
@@ -25,6 +27,10 @@ from redraft.replica.state.migration.write_tracker import WriteTracker
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import ranges_of, slots_in
+
+CHECKED_KEYS: Final = 50_000
+CHECKED_BYTES: Final = 16 << 20
+"""The store is checked ahead of the copy, in whole slots with about this many bytes or CHECKED_KEYS keys."""
 
 
 class Progress(msgspec.Struct, array_like=True, frozen=True):
@@ -59,8 +65,35 @@ class SlotCopy:
         self.repeated_slots = len(self._outdated)
         self.keys = keyspace.count(tracker.slots - ({cursor.slot} if cursor.low is not None else set()))
         """The approximate number of keys that the initial pass has copied."""
-        self.total_keys = keyspace.count(history.slots)
+        self.total_keys = self.count_keys()
         self._copier = SlotCopier(keyspace, tracker, cursor)
+        if progress is None:
+            history.checked.clear()
+
+    def require_checks(self) -> None:
+        """Copy no slot that has keys now before `note_checked` has named it."""
+        history = self._history
+        self._copier.unchecked = set(filter(self._keyspace.engine.slot_size, history.slots - history.checked))
+
+    def slots_to_check(self) -> list[int]:
+        """Return the slots whose check the copy is waiting for, if any."""
+        copier, slots, keys, size = self._copier, list[int](), 0, 0
+        if not copier.finished and (first := copier.next_slot) in copier.unchecked:
+            for slot in sorted(each for each in copier.unchecked if each >= first):
+                slots.append(slot)
+                keys += self._keyspace.count((slot,))
+                size += self._keyspace.weights.of((slot,))[1]
+                if keys >= CHECKED_KEYS or size >= CHECKED_BYTES:
+                    break
+        return slots
+
+    def note_checked(self, slots: list[int]) -> None:
+        self._copier.unchecked.difference_update(slots)
+        self._history.checked.update(slots)
+
+    def count_keys(self) -> int:
+        """Return the number of keys that the source has in the slots now."""
+        return self._keyspace.count(self._history.slots)
 
     def _repeat_changed_slots(self, cursor: Cursor, index: int) -> Cursor:
         modified, started = self._keyspace.open_modified(), self._tracker.slots

@@ -29,7 +29,16 @@ _Change = tuple[int, int, Callable[..., None], tuple[Any, ...]]
 class WriteHistory:
     """A `WriteObserver` that remembers which keys and members of migrating slots were recently written."""
 
-    __slots__ = ("_bytes", "_changes", "_keyspace", "forgotten_index", "migration_id", "slots", "tracker")
+    __slots__ = (
+        "_bytes",
+        "_changes",
+        "_keyspace",
+        "checked",
+        "forgotten_index",
+        "migration_id",
+        "slots",
+        "tracker",
+    )
 
     def __init__(
         self, keyspace: Keyspace, migration_id: int, slots: Iterable[int], applied_index: int
@@ -40,6 +49,8 @@ class WriteHistory:
         self.forgotten_index = applied_index
         self.tracker: WriteTracker | None = None
         """The tracker that receives every change while this node is copying the slots, or None."""
+        self.checked: set[int] = set()
+        """The slots that were found whole in this replica's store, which a later term need not repeat."""
         self._changes: deque[_Change] = deque()
         self._bytes = 0
 
