@@ -18,6 +18,7 @@ from redraft.raft.history import History
 from redraft.search.cluster import group_query, live_index, replica_indexes, replica_keys, saved_index
 from redraft.search.cluster.live_index import LiveIndex
 from redraft.search.cluster.replica_keys import ReplicaKeys
+from redraft.search.model import words as text_words
 from redraft.server.monitoring.checks import Checks
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.support.node.engines import Mixed
@@ -211,6 +212,19 @@ def test_restart_rereads_only_changes_unless_the_file_is_unusable(monkeypatch, r
         site.restart(1)
         assert site.client().call(*SEARCH) == expected
         assert (len(set(reread)), saved(site)) == ((20, []) if fault else (2, [name]))
+
+
+def test_saved_index_is_rebuilt_for_another_stemmer(monkeypatch):
+    with ServedCluster(size=1, groups=1) as site:
+        with monkeypatch.context() as patch:
+            patch.setattr(text_words, "_stemmer", lambda _language: lambda word: word.removesuffix("s"))
+            client, _ = fill(site)
+            client.call("HSET", "d:1", "t", "boxes")
+            assert client.call("FT.SEARCH", "i", "box")[0] == 0
+            save(site)
+        assert saved(site)
+        site.restart(1)
+        assert site.client().call("FT.SEARCH", "i", "box")[0] == 1
 
 
 @pytest.mark.parametrize("words", [["FT.DROPINDEX", "i"], ["FLUSHALL"]])

@@ -4,7 +4,8 @@
     other blocks = msgpack of a list of chunks, each in the format of `marshal`
 
 A file is used only if the same release wrote it for the same definition, and the replica's history contains
-its position.  Any other file is removed, and the index is built from the keys.  Chunks are plain data.
+its position.  Its words are stemmed again, because no version number tells how a build of PyStemmer behaves.
+Any other file is removed, and the index is built from the keys.  Chunks are plain data.
 """
 
 from __future__ import annotations
@@ -90,8 +91,11 @@ def load(node: NodeApi, live: LiveIndex, pause: Callable[[], None]) -> int | Non
         if header == _header_of(live, header.position) and _is_in_history(live, header.position):
             live.index.load(chunks := _decode(blocks, pause))
             live.deadlines.load(chunks)
-            return header.position.index
-        reason = "it belongs to another release, definition or history"
+            if all(words.has_current_stems(pause) for words in live.index.texts.fields.values()):
+                return header.position.index
+            reason = "the stemmer has changed"
+        else:
+            reason = "it belongs to another release, definition or history"
     except Exception as error:  # noqa: BLE001 - the node can do without the file
         reason = repr(error)
     log.warning("rebuilding the index %r instead of loading its file: %s", live.definition.name, reason)

@@ -146,10 +146,24 @@ class FieldWords:
                 self._frequent[self.terms[number]] = number
             return number
         number = self._add_term(word)
-        is_stemmed = self.field.is_stemmed and len(word) >= STEMMED_CHARACTERS_MIN
-        if is_stemmed and (root := stem(word, self._language)) != word:
-            self.stems[number] = self.numbers.row_of(STEM_MARK + root) or self._add_term(STEM_MARK + root)
+        if root := self._stem_term(word):
+            self.stems[number] = self.numbers.row_of(root) or self._add_term(root)
         return number
+
+    def _stem_term(self, word: str) -> str | None:
+        """Return the term for a word's stem, or None if the word is indexed only as it is."""
+        is_stemmed = self.field.is_stemmed and len(word) >= STEMMED_CHARACTERS_MIN
+        return STEM_MARK + root if is_stemmed and (root := stem(word, self._language)) != word else None
+
+    def has_current_stems(self, pause: Callable[[], None]) -> bool:
+        """Return whether this process's stemmer gives every word the stem under which it is indexed."""
+        terms, stems = self.terms, self.stems
+        for page in self.numbers.pages if self.field.is_stemmed else ():
+            for term, number in zip(page.values, page.rows, strict=True):
+                if not term.startswith(STEM_MARK) and terms[stems[number]] != self._stem_term(term):
+                    return False
+            pause()
+        return True
 
     def _add_term(self, term: str) -> int:
         if self._free:
