@@ -29,6 +29,7 @@ from redraft.tools.backup.manifest import MANIFEST, read_manifest, show_time
 from redraft.tools.standby import promotion
 from redraft.tools.standby.role import role_of, tell
 from tests.support import campaign
+from tests.support.backup.bare_store import use_bare_stores
 from tests.support.backup.founding import founders
 from tests.support.backup.http_mock import http_mock
 from tests.support.backup.past_states import PastStates, WrongCopyError, now_ms, time_after
@@ -414,6 +415,7 @@ class World(ExitStack):
 
 @pytest.fixture
 def world(tmp_path, s3_url, seaweedfs, monkeypatch, capsys):
+    use_bare_stores(monkeypatch)
     with http_mock(seaweedfs.port) as front, World(tmp_path, s3_url, seaweedfs, front, capsys) as made:
         monkeypatch.setenv("AWS_ENDPOINT_URL", front.url)
         yield made

@@ -65,6 +65,7 @@ _IDENTITIES: Final = (
 """obstore asks the EC2 metadata service unless one of these sets of variables is complete."""
 _ERRNOS: Final = {
     "FileNotFoundError": errno.ENOENT,
+    "NotFoundError": errno.ENOENT,
     "AlreadyExistsError": errno.EEXIST,
     "PermissionDeniedError": errno.EACCES,
 }

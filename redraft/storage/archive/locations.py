@@ -7,6 +7,7 @@ object is below it.  Everything here blocks, may be called from any thread, and 
 
 from __future__ import annotations
 
+import errno
 import io
 import posixpath
 import re
@@ -33,8 +34,13 @@ BLOCKS_AHEAD: Final = 4
 FILES_AHEAD: Final = 12
 CACHE_BYTES_MAX: Final = 64 * MIB
 BLOCK_OVERHEAD_BYTES: Final = 4 * KIB
+ORDERED_OBJECTS_MIN: Final = 1000
+"""A listing that begins with this many objects in order is not read to its end first."""
 
 _T = TypeVar("_T")
+
+_unordered_roots: Final[set[str]] = set()
+"""The buckets that have returned a listing out of order."""
 
 
 class ObjectStat(NamedTuple):
@@ -104,27 +110,47 @@ class ObjectPath:
         """Return the objects and directories directly under this prefix."""
         found = self.request(lambda bucket: bucket.list_with_delimiter(self.key)).result()
         files = [self._at(each["path"], each) for each in found["objects"] if each["path"] != self.key]
-        return [*files, *map(self._at, found["common_prefixes"])]
+        return [*sorted(files), *map(self._at, sorted(found["common_prefixes"]))]
 
     def objects(self, after: str = "") -> Iterator[ObjectPath]:
-        """Yield the objects at any depth under this prefix whose relative names sort after `after`.
+        """Yield in order the objects at any depth under this prefix whose relative names sort after `after`.
 
-        A page of the listing is fetched only when it is needed.
+        obstore promises no order, so a listing is read whole and sorted.  Only a long one that begins in
+        order is fetched as it is needed.  It fails if that order breaks, and the next one is then read whole.
         """
         offset = (self / after).key if after else None
         listing: Iterator[Sequence[ObjectMeta]] | None = None
+        waiting: list[ObjectPath] = []
+        last, is_lazy = "", False
 
         def next_chunk(bucket: ObjectStore) -> Sequence[ObjectMeta]:
             # A listing that has failed would seem to be at its end, so a retry starts a new one.
-            nonlocal listing
-            current, listing = listing or bucket.list(self.key, offset=offset), None
+            nonlocal listing, last
+            if listing is None and not is_lazy:
+                waiting.clear()
+                last = ""
+            current, listing = (
+                listing or bucket.list(self.key, offset=last or offset, chunk_size=ORDERED_OBJECTS_MIN),
+                None,
+            )
             found = next(current, ())
             listing = current
             return found
 
         while chunk := self.request(next_chunk).result():
-            offset = chunk[-1]["path"]
-            yield from (self._at(each["path"], each) for each in chunk if each["path"] != self.key)
+            # obstore removes the final slash from the empty object that marks a folder, and so misplaces it.
+            keys = [last, *(each["path"] for each in chunk if each["size"])]
+            if keys != sorted(keys):
+                _unordered_roots.add(self.root)
+                if is_lazy:
+                    raise OSError(errno.EIO, "The store has listed its objects out of order", str(self))
+            last = chunk[-1]["path"]
+            waiting += (self._at(each["path"], each) for each in chunk if each["path"] != self.key)
+            is_lazy |= len(keys) > ORDERED_OBJECTS_MIN and self.root not in _unordered_roots
+            if is_lazy:
+                yield from waiting
+                waiting.clear()
+        yield from sorted(waiting)
 
     def open(self, _mode: Literal["rb"]) -> io.BufferedIOBase:
         """Open one version of the object.  Reading goes through a cache, so reopening is cheap."""
@@ -185,7 +211,11 @@ def with_version(path: _T) -> _T:
 def delete_files(paths: Sequence[Location]) -> None:
     """Delete local files, or objects of one bucket in batches and in any order.  They may be missing."""
     if objects := [each for each in paths if isinstance(each, ObjectPath)]:
-        objects[0].request(lambda bucket: bucket.delete([each.key for each in objects])).result()
+        try:
+            objects[0].request(lambda bucket: bucket.delete([each.key for each in objects])).result()
+        except FileNotFoundError:  # Some stores report a missing object, and obstore then drops the rest.
+            for each in objects if len(objects) > 1 else ():
+                delete_files([each])
     for path in (each for each in paths if isinstance(each, Path)):
         path.unlink(missing_ok=True)
 
@@ -236,7 +266,9 @@ class _BlockCache:
         with self._lock:
             block, counted = self._blocks.pop(key, (None, 0))
             if block is None or (block.done() and block.exception()):
-                options: GetOptions = {"range": (start, start + size), "if_match": path.stat().e_tag}
+                options: GetOptions = {"range": (start, start + size)}
+                if e_tag := path.stat().e_tag:
+                    options["if_match"] = e_tag
                 block = path.request(lambda bucket: bytes(bucket.get(path.key, options=options).bytes()))
             self._blocks[key] = (block, size + BLOCK_OVERHEAD_BYTES)
             self._bytes += size + BLOCK_OVERHEAD_BYTES - counted

@@ -21,6 +21,7 @@ from redraft.storage.archive.locations import ObjectPath, location_of
 from redraft.storage.archive.reader import Archive
 from redraft.storage.archive.writer import ArchiveWriter
 from redraft.tools.backup.manifest import BackupError
+from tests.support.backup.bare_store import use_bare_stores
 from tests.support.backup.http_mock import http_mock
 from tests.support.backup.splits import finish_splits, strings
 from tests.support.cluster.harness import HOST, Cluster, server_environment
@@ -29,6 +30,7 @@ from tests.support.object_store import environment_for, list_files
 
 @pytest.fixture
 def relay(seaweedfs, s3_url, monkeypatch):
+    use_bare_stores(monkeypatch)
     with http_mock(seaweedfs.port) as server:
         monkeypatch.setenv("AWS_ENDPOINT_URL", server.url)
         server.archive = location_of(s3_url)

@@ -134,23 +134,23 @@ def test_a_bisection_fetches_one_page_for_each_step(aws):
         text = "".join(
             f"<Contents><Key>monday/{number:08}-x.log</Key><Size>1</Size>"
             "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
-            for number in range(first, 10_000)[:100]
+            for number in range(first, 10_000)[:1000]
         )
-        more = f"<NextContinuationToken>{first + 100}</NextContinuationToken>" * (first + 100 < 10_000)
+        more = f"<NextContinuationToken>{first + 1000}</NextContinuationToken>" * (first + 1000 < 10_000)
         return 200, f"<ListBucketResult>{text}{more}</ListBucketResult>"
 
     aws.answer = page
     assert layout.last_number(location_of(URL)) == 9999
     assert len(aws.requests) < 30
-    assert len(list(layout.files_from(location_of(URL), 9750))) == 250
+    assert len(list(layout.files_from(location_of(URL), 7500))) == 2500
 
     def cut_second_page(request):
         request.is_cut = len(aws.requests) == 2
         return page(request)
 
     aws.answer, aws.requests = cut_second_page, []
-    assert [int(each.name[:8]) for each in layout.files_from(location_of(URL), 9750)] == [
-        *range(9750, 10_000)
+    assert [int(each.name[:8]) for each in layout.files_from(location_of(URL), 7500)] == [
+        *range(7500, 10_000)
     ]
 
 

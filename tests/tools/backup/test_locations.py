@@ -20,6 +20,7 @@ from redraft.tools.backup import download
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.manifest import MANIFEST, BackupError
 from redraft.tools.client import encode_command
+from tests.support.backup.bare_store import use_bare_stores
 from tests.support.backup.downloads import KEYS, filled, interrupt  # noqa: F401 - `filled` is a fixture
 from tests.support.backup.http_mock import http_mock
 from tests.support.cluster.harness import HOST, Cluster
@@ -295,7 +296,9 @@ def test_opening_a_snapshot_fetches_only_its_last_frame(source, front, monkeypat
 
 
 @pytest.mark.slow
-def test_every_command_takes_a_url(s3_url, tmp_path, capsys):
+def test_every_command_takes_a_url(s3_url, tmp_path, capsys, monkeypatch):
+    use_bare_stores(monkeypatch)
+
     def redraft(line):
         run([*line.replace("@", s3_url).split(), "--at", f"{HOST}:{nodes.nodes[0].port}"])
         return "".join(capsys.readouterr())

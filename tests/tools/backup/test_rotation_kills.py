@@ -23,6 +23,7 @@ from redraft.storage.archive.locations import ObjectPath
 from redraft.tools.backup.destinations import SCRATCH
 from redraft.tools.backup.manifest import KEEP, VERIFIED, read_manifest
 from redraft.tools.backup.rotation import Rotation
+from tests.support.backup.bare_store import BareStore
 from tests.support.backup.rotation import DAY_MS, write_backup
 
 
@@ -46,7 +47,7 @@ def without_thread(work):
 
 class SteppingStore:
     def __init__(self, world):
-        self.store, self.random = MemoryStore(), world.random
+        self.store, self.random = BareStore(MemoryStore()), world.random
 
     def __getattr__(self, name):
         step()
@@ -60,7 +61,7 @@ class SteppingStore:
     def delete(self, keys):
         for key in self.random.sample(keys, len(keys)):
             step()
-            self.store.delete(key)
+            self.store.delete([key])
 
 
 class World:
