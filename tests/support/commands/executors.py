@@ -30,7 +30,7 @@ from redraft.replica.state.prediction import predict
 from redraft.replica.state.request_slots import keys_of_requests
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.engine.value_record import collection_id, collection_size, with_id
 from redraft.storage.keyspace.group_votes import Branch, Phase, Vote
 from redraft.storage.keyspace.keyspace import Counts, Keyspace
 from redraft.storage.stores import registry
@@ -276,6 +276,7 @@ def outcome(keyspace: Keyspace, sequence: Sequenced, replies: list[bytes], made:
         for key, record in found:
             number = collection_id(record)
             members = keyspace.engine.members(slot, number).range() if number else []
+            assert not number or len(members) == collection_size(record)[0], "copies would see damage"
             keys.append((slot, key, with_id(record, number - made) if number else record, members))
     return Outcome(replies, keyspace.counts, modified, next_deadline_ms, keys)
 

@@ -1,0 +1,154 @@
+"""A store that has silently lost a key or a member passes that loss to no copy."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from redraft.commands.gates import COUNTED_MIGRATIONS
+from redraft.node.control import migration_driver
+from redraft.replica.snapshot_conversion import checked_view
+from redraft.storage.engine import count_check
+from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.store_format import CHECKPOINT_KEY, STATE_KEY
+from redraft.storage.stores import btree
+from redraft.storage.stores.disk_store import StoreCorruptionError, damage_note
+from redraft.topology.slot_migrations import BeginMigration
+from redraft.topology.state import Place
+from tests.support.node.engines import Mixed, check_equal
+from tests.support.node.groups import WITHIN_MS, comes_to, put
+
+pytestmark = pytest.mark.slow
+
+WRITES = [
+    [b"SET", b"{f}alone", b"v"],
+    [b"MSET", b"{b}key", b"v", b"{b}other", b"v"],
+    [b"SADD", b"{b}set", b"member", *(b"m%d" % each for each in range(600))],
+]
+MOVE = BeginMigration(((3000, 4000),), 1, 2)
+
+
+@pytest.fixture(params=["btree", "rocksdb"])
+def cluster(request, tmp_path):
+    settings = {"log_tail_bytes": 0}
+    with closing(Mixed(path=tmp_path, groups=2, engines=(request.param,), settings=settings)) as cluster:
+        nodes = cluster.nodes.values()
+        assert cluster.run(
+            WITHIN_MS, until=lambda: all(each.context.semantics >= COUNTED_MIGRATIONS for each in nodes)
+        )
+        cluster.elect()
+        cluster.call(1, *WRITES, write=True)
+        cluster.whole = check_equal(cluster)
+        for number, node in list(cluster.nodes.items()):  # The restart empties the caches.
+            node.snapshots.checkpoints.begin(node.replicas[1])
+            cluster.run(100)
+            cluster.crash(number)
+            cluster.start(number)
+        cluster.elect()
+        cluster.run(10_000)
+        yield cluster
+
+
+def lose(cluster, name):
+    """Delete one row of the leader's store behind its back, and return the leader's replica."""
+    replica = cluster.nodes[cluster.leader()].replicas[1]
+    store = replica.disk.store
+    (row,) = (key for key, _ in store.range(b"", b"\xff\xff") if key.endswith(name))
+    store.write([(row, None)])
+    store.refresh()
+    return replica
+
+
+def restart_when_it_stops(cluster, change):
+    leader = cluster.leader()
+    with pytest.raises(StoreCorruptionError, match="instead of"):
+        put(cluster, change), cluster.run(WITHIN_MS)
+    cluster.crash(leader)
+    cluster.start(leader)
+
+
+@pytest.mark.parametrize("name", [b"alone", b"key", b"member"])
+def test_a_new_replica_gets_all_data(cluster, name):
+    put(cluster, Place(1, (cluster.leader(), *({1, 2, 3} - {cluster.leader()}))))
+    cluster.join(1)
+    cluster.run(3000)
+    lose(cluster, name)
+    restart_when_it_stops(cluster, Place(1, (*cluster.nodes[1].topology.records[1].voters, 4)))
+    assert check_equal(cluster) == cluster.whole
+
+
+@pytest.mark.parametrize("name", [b"key", b"member"])
+def test_a_migration_moves_all_data(cluster, name):
+    lose(cluster, name)
+    restart_when_it_stops(cluster, MOVE)
+    comes_to(cluster, 1, 2)
+    assert check_equal(cluster, 2) == cluster.whole
+
+
+def test_a_key_that_is_lost_during_a_migration_is_noticed(cluster, monkeypatch):
+    def lose_after_check(*arguments):
+        monkeypatch.undo()
+        migration_driver.check_slots(*arguments)
+        lose(cluster, b"key")
+
+    monkeypatch.setattr(migration_driver, "check_slots", lose_after_check)
+    restart_when_it_stops(cluster, MOVE)
+    comes_to(cluster, 1, 2)
+    assert check_equal(cluster, 2) == cluster.whole
+
+
+def test_another_engine_gets_all_data(cluster):
+    leader = cluster.leader()
+    lose(cluster, b"member")
+    cluster.crash(leader)
+    cluster.engines = ("hash",)
+    cluster.start(leader)
+    assert check_equal(cluster) == cluster.whole
+
+
+def test_many_collections_are_counted_together(cluster, monkeypatch):
+    def read():
+        with closing(checked_view(cluster.nodes[cluster.leader()].replicas[1].disk.store.view())) as view:
+            while view.read(100):
+                pass
+
+    monkeypatch.setattr(count_check, "COLLECTIONS_MAX", 0)
+    read()
+    lose(cluster, b"member")
+    with pytest.raises(StoreCorruptionError, match="lack 1 members"):
+        read()
+
+
+@pytest.mark.parametrize("key", [CHECKPOINT_KEY, STATE_KEY])
+def test_half_a_checkpoint_is_damage(tmp_path, key):
+    with closing(DiskEngine(store := btree.BTreeStore(tmp_path))) as engine:
+        engine.checkpoint_now(b"metadata")
+        store.write([(key, None)])
+        store.refresh()
+        with pytest.raises(StoreCorruptionError):
+            DiskEngine(store)
+
+
+@pytest.mark.parametrize("use", ["defrag", "split", "scan"])
+def test_a_tree_with_a_damaged_page_is_not_copied(tmp_path, use):
+    """A leaf's header has the end of its list of rows at offset 12, and the list begins at offset 16."""
+    with closing(btree.BTreeStore(tmp_path)) as store:
+        store.write((b"row%d" % each, b"v") for each in range(5))
+        page_bytes = store._env.stat()["psize"]
+    data = bytearray((tmp_path / btree.DATA).read_bytes())
+    page = data.index(b"row0") // page_bytes * page_bytes
+    if use == "scan":
+        data[page + 20 : page + 22] = data[page + 18 : page + 20]
+    else:
+        data[page + 12] -= 2
+    (tmp_path / btree.DATA).write_bytes(data)
+    with closing(btree.BTreeStore(tmp_path)) as store:
+        uses = {
+            "defrag": store.write_copy,
+            "split": lambda: store.copy_to(tmp_path / "copy"),
+            "scan": lambda: list(store.range(b"", b"z")),
+        }
+        with pytest.raises(StoreCorruptionError):
+            uses[use]()
+    assert damage_note(tmp_path)
