@@ -46,9 +46,22 @@ void lock_again(void *thread) {
     errno = error;
 }
 
+/* RocksDB resumes by itself after a full disk, but would treat a full quota as fatal. */
+static void report_quota_as_space(ssize_t result) {
+    if (result < 0 && errno == EDQUOT) errno = ENOSPC;
+}
+
+/* RocksDB copies a file that it can't link, but most file systems without hard links answer EPERM. */
+static int link_if_supported(const char *from, const char *to) {
+    int result = link(from, to);
+    if (result < 0 && (errno == EPERM || errno == ENOSYS)) errno = EXDEV;
+    return result;
+}
+
 static int unlocked(sync_call *call, int fd) {
     void *thread = unlock_if(unlocks_in_syncs);
     int result = call(fd);
+    report_quota_as_space(result);
     lock_again(thread);
     return result;
 }
@@ -112,6 +125,7 @@ static void wait_for_rate(size_t bytes) {
  */
 static ssize_t paced_write(int fd, const void *data, size_t size) {
     ssize_t done = write(fd, data, size);
+    report_quota_as_space(done);
     if (done > 0 && (unpaced_bytes += (size_t)done) >= STEP_BYTES) {
         if (is_compaction_thread() && is_data_file(fd)) {
             if (!isinf(rate_now())) sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
@@ -207,5 +221,6 @@ void redraft_redirect_syncs(const char *path) {
     redirect_calls(path, "fsync", (any_call *)unlocked_fsync);
     redirect_calls(path, "fdatasync", (any_call *)unlocked_fdatasync);
     redirect_calls(path, "write", (any_call *)paced_write);
+    redirect_calls(path, "link", (any_call *)link_if_supported);
     redirect_calls(path, "posix_fadvise", (any_call *)advise_without_dropping);
 }

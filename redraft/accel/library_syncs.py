@@ -1,9 +1,10 @@
 """Releases the GIL while an extension module that would otherwise hold it syncs a file.
 
-`native/library_syncs.c` intercepts the module's fsync and fdatasync calls.  Every call is still made and
-returns the same result.  There is no Python equivalent: without the C extension, the GIL stays held.
+`native/library_syncs.c` intercepts the module's fsync and fdatasync calls.  Every call is still made.
+There is no Python equivalent: without the C extension, the GIL stays held.
 
-The same code throttles RocksDB's compactions, because rocksdict can't change the rate of an open store.
+The same code throttles RocksDB's compactions, because rocksdict can't change the rate of an open store.  It
+also reports a full quota and a lack of hard links with the error numbers that RocksDB can handle.
 """
 
 from __future__ import annotations

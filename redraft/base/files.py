@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shutil
@@ -11,6 +12,8 @@ from pathlib import Path
 from typing import Final
 
 DISK_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory
+NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
+"""The only errors that may be reported as a full disk."""
 
 
 def default_work_directory() -> str | None:
@@ -47,6 +50,16 @@ def replace_file(path: Path, content: bytes, *, mode: int = 0o600, draft: Path |
     fsync_path(path.parent)
 
 
+def lock_descriptor(descriptor: int) -> None:
+    """Lock an open file or directory.  Raises BlockingIOError if another process has the lock."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise
+    except OSError as error:
+        raise OSError(errno.ENOLCK, f"its file system doesn't support flock: {error.strerror}") from error
+
+
 def take_lock(path: Path, mode: int) -> int:
     """Lock a file, write this process's id into it, and return its descriptor.
 
@@ -54,7 +67,7 @@ def take_lock(path: Path, mode: int) -> int:
     """
     lock = os.open(path, os.O_RDWR | os.O_CREAT, mode)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock_descriptor(lock)
         os.ftruncate(lock, 0)
         os.pwrite(lock, b"%d\n" % os.getpid(), 0)
     except OSError:

@@ -73,6 +73,7 @@ LEADER_WENT_SILENT: Final = b"TRYAGAIN The node that was given this script stopp
 SLOT_LOCKED: Final = b"TRYAGAIN A transaction has locked a key of this command; not executed"
 KEYS_TOO_LARGE: Final = b"ERR The keys of this command are in several groups, and too large to be combined"
 UPLOAD_LOST: Final = b"TRYAGAIN The keys of this slot were deleted meanwhile; not executed"
+UNWRITABLE: Final = b"MISCONF Errors writing to the leader's disk: %b. Not executed"
 DISK_FULL: Final = (
     b"MISCONF Errors writing to the log: the disk is full. Not executed; free space on the leader's disk"
 )

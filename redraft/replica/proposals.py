@@ -19,7 +19,7 @@ import msgspec
 
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
-from redraft.commands.errors import DISK_FULL, LEADER_LOADING, NO_LEADER, NO_QUORUM, ROLE_CHANGED
+from redraft.commands.errors import DISK_FULL, LEADER_LOADING, NO_LEADER, NO_QUORUM, ROLE_CHANGED, UNWRITABLE
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
 from redraft.replica.request_batch import encode_batch, mark
 
@@ -35,6 +35,11 @@ KEPT_BYTES_MAX: Final = 64 * 1024
 Replicas keep replies in memory until a later batch acknowledges them.
 """
 KEPT_BATCHES_MAX: Final = 4
+
+
+def no_room(shortage: str) -> bytes:
+    """Return the reply of a leader that can't write.  `shortage` is the cause, or "" for a full disk."""
+    return error(UNWRITABLE % shortage.encode()) if shortage else MISCONF
 
 
 class InflightBatch(msgspec.Struct):

@@ -3,7 +3,8 @@
 A checkpoint captures the state as of the last entry applied before it began.  One is due when the memtables
 are large (`memtables`), or when `snapshot_scheduler` wants to compact the log or read a snapshot.  A
 checkpoint that fails on a full disk is retried until it succeeds, and applying pauses if too many changes
-accumulate meanwhile.  Between checkpoints, the engines incrementally delete dropped data.
+accumulate meanwhile.  An error that is no shortage, and that persists, stops the node.  Between checkpoints,
+the engines incrementally delete dropped data.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from redraft.base.errors import StorageFailedError
 from redraft.base.limits import TICK_MS
 from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.hosting.memtables import Memtables
@@ -21,6 +23,7 @@ from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.scheduler import Action, Event, sleep, wait_until
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.snapshot.worker import ignore
+from redraft.storage.wal.file_system import EXHAUSTED
 
 if TYPE_CHECKING:
     from redraft.node.requests.pending_work import PendingWork
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
 
 RETRY_MS: Final = 2000.0
 """The delay before retrying a checkpoint after a failure, such as a full disk."""
+ERRORS_MAX: Final = 4
+"""The node stops after this many attempts in a row have failed for another reason than a shortage."""
 GARBAGE_MS: Final = 50.0
 """The pause between steps of deleting dropped data, which leaves the disk free for log syncs."""
 LOG_FACTOR_MAX: Final = 4
@@ -176,23 +181,30 @@ class Checkpoints:
             self._collecting.start()
 
     def _try_until_written(self, replica: Replica, engine: DiskEngine) -> None:
-        failure = ""
+        failure, errors = "", 0
         while self.is_current(replica, engine):
             engine.recover()  # An earlier write may have failed, or the store may need to grow.
             try:
                 run_job(self.worker.submit, engine.write_checkpoint)
                 return
             except OSError as error:
-                why = error.strerror or str(error)
+                why, number = error.strerror or str(error), error.errno or 0
             if not self.is_current(replica, engine):
                 return
+            errors = 0 if number in EXHAUSTED else errors + 1
+            if errors == ERRORS_MAX:
+                raise StorageFailedError(
+                    f"A checkpoint of group {replica.group.group_id} can't be written: {why}; "
+                    "this node stops."
+                )
             if why != failure:
                 log.error(
                     "group %d: a checkpoint could not be written, will retry: %s", replica.group.group_id, why
                 )
             # A single failure doesn't imply a full disk, because LMDB may just need a larger map.
             if failure:
-                self._context.checkpoints_fail = True
+                self._context.checkpoints_fail = not errors
+                self._context.checkpoint_errno = number
                 self._context.measurements.snapshots_failed += 1
             self._on_failure(replica)
             wait_until(lambda: not self.is_current(replica, engine), RETRY_MS if failure else TICK_MS)

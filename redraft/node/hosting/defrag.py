@@ -9,6 +9,7 @@ checkpoint.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -102,7 +103,7 @@ class Defrag:
         sleep()
         wait_until(lambda: self._checkpoints.may_begin() or self._context.checkpoints_fail)
         if self._context.checkpoints_fail:
-            raise OSError("the engine can't write: free some space first")
+            raise OSError(f"the engine can't write: {os.strerror(self._context.checkpoint_errno)}")
 
     def _tree_of(self, group: int) -> tuple[DiskEngine, BTreeStore] | None:
         replica = self._replicas.get(group)

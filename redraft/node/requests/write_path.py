@@ -28,7 +28,7 @@ from redraft.node.requests.thrifty import Thrifty
 from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch, ForwardStatus
 from redraft.raft.core import Raft
 from redraft.replica.apply import BatchResult
-from redraft.replica.proposals import FENCED, MISCONF, InflightBatch
+from redraft.replica.proposals import FENCED, InflightBatch, no_room
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.request_batch import batch_identity, uses_reserve
@@ -76,7 +76,7 @@ class WritePath:
             elif self._step_aside(replica.group):
                 return False  # The batch will be sent to the next leader.
             else:
-                proposals.refuse_attempt(batch, MISCONF)
+                proposals.refuse_attempt(batch, no_room(self._node.health.shortage))
         if replica.batches:
             heartbeat = self._node.heartbeat
             deny_oom = heartbeat.is_any_over_memory(replica.group.voters)
@@ -148,7 +148,7 @@ class WritePath:
                 # Time the batch out, because resending it would count as a write under the new cluster role.
                 batch.since_ms = -inf
             elif leads and not self._node.health.has_room_for(batch.data):
-                self.proposals.refuse_attempt(batch, MISCONF)
+                self.proposals.refuse_attempt(batch, no_room(self._node.health.shortage))
             else:
                 self._send(batch, route.leader)
 
@@ -183,7 +183,7 @@ class WritePath:
         elif self._step_aside(replica.group):
             status = ForwardStatus.NOT_LEADER
         else:
-            replies = [MISCONF]
+            replies = [no_room(self._node.health.shortage)]
         self.reply(peer, incarnation, sequence, status, replies)
         return False
 

@@ -128,6 +128,7 @@ class NodeContext:
 
     __slots__ = (
         "awake",
+        "checkpoint_errno",
         "checkpoints_fail",
         "clients",
         "clock",
@@ -158,6 +159,8 @@ class NodeContext:
         self.now_ms = clock.now_ms
         self.scheduler = Scheduler(clock.now_ms)
         self.request_clock = RequestClock(clock.now_ms)
+        self.checkpoint_errno = 0
+        """The number of the error for which checkpoints last failed."""
         self.checkpoints_fail = False
         """Whether a disk engine is failing to write checkpoints (`redraft.node.hosting.checkpoints`)."""
         self.started_ms = clock.now_ms()

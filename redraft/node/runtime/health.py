@@ -6,6 +6,7 @@ Every Ping and Pong carries the result to the peers as flags.
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Mapping
 from enum import IntFlag
 from operator import attrgetter
@@ -13,6 +14,7 @@ from typing import Final
 
 from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
 from redraft.base.denial import IndexedPrefixes
+from redraft.base.files import NO_SPACE
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.stalls import Stalls
@@ -128,6 +130,13 @@ class Health:
         return not self.has_room(self._rejected_bytes)
 
     @property
+    def shortage(self) -> str:
+        """The system's error if the node has no room for lack of open files or memory, and otherwise ""."""
+        context = self._context
+        number = context.checkpoint_errno if context.checkpoints_fail else self._log.shortage_errno()
+        return os.strerror(number) if number and number not in NO_SPACE else ""
+
+    @property
     def is_loading(self) -> bool:
         """Whether this node leads a group that can't serve until its replica has applied a backlog."""
         return any(each.leads and each.clock is None for each in self._behind)
@@ -156,7 +165,9 @@ class Health:
             self._rejected_bytes = 0
         if self._disk_full != is_full:
             self._disk_full = is_full
-            if self._disk_full:
+            if is_full and self.shortage:
+                log.error("this node can't write to %s, and rejects writes: %s", config.dir, self.shortage)
+            elif is_full:
                 log.error("the disk of %s is full: this node rejects writes until space is freed", config.dir)
             else:
                 log.info("the disk of %s has space again: this node accepts writes", config.dir)

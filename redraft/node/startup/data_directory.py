@@ -47,7 +47,7 @@ import msgspec
 from redraft.base.address import Address, parse_address
 from redraft.base.configuration.process_config import PROCESSES
 from redraft.base.errors import CorruptionError, DirectoryError
-from redraft.base.files import fsync_path, take_lock
+from redraft.base.files import NO_SPACE, fsync_path, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
 from redraft.commands.gates import INCREMENTAL_TOPOLOGY
@@ -647,7 +647,8 @@ def explaining_errors(path: Path) -> Iterator[None]:
             "--dir."
         ) from None
     except OSError as error:
+        remedy = "free space" if error.errno in NO_SPACE else "repair it"
         raise DirectoryError(
-            f"Data directory {path} can't be used ({error.strerror or error}): free space, repair it, or "
+            f"Data directory {path} can't be used ({error.strerror or error}): {remedy}, or "
             "choose another with --dir."
         ) from error

@@ -13,14 +13,13 @@ Invariants:
 
 from __future__ import annotations
 
-import fcntl
 import os
 from pathlib import Path
 from typing import Final
 
 from redraft.base.configuration.process_config import PROCESSES, process_directory
 from redraft.base.errors import DirectoryError
-from redraft.base.files import fsync_path
+from redraft.base.files import fsync_path, lock_descriptor
 from redraft.node.startup.data_directory import (
     LOCK,
     cluster_of,
@@ -79,7 +78,7 @@ class MachineDirectory:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._lock = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             try:
-                fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock_descriptor(self._lock)
                 self._sweep()
             except OSError:
                 self.close()

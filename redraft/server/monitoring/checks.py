@@ -189,7 +189,8 @@ class Checks:
         if not node.users.acl.is_open and not self._may_serve(TOPOLOGY_GROUP):
             return "the node can't check logins: it does not reach a majority of the topology group"
         if is_full and self._others_have_room():
-            return "the node's disk is full"
+            shortage = self._node.health.shortage
+            return f"the node can't write: {shortage}" if shortage else "the node's disk is full"
         return f"the node is sick: {node.health.sickness}" if node.health.sickness else ""
 
     def _is_alive(self, node_id: int) -> bool:

@@ -37,8 +37,10 @@ from redraft.storage.stores.disk_store import (
     StoreCorruptionError,
     Write,
     allocate_file,
+    lacks_space,
     new_directory,
     note_damage,
+    os_error_of,
     read_failure,
     take_page,
 )
@@ -190,6 +192,9 @@ class BTreeStore:
                 _write(txn, batch)
         except OSError as error:
             self._is_full = isinstance(error.__cause__, lmdb.MapFullError)
+            # LMDB reports a short write, which is how a disk fills up, as an I/O error.
+            if error.errno == errno.EIO and lacks_space(self._path, SPARE_BYTES):
+                raise OSError(errno.ENOSPC, "No space left on device", error.filename) from error
             raise
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
@@ -441,5 +446,6 @@ def _translated(error: lmdb.Error, path: Path) -> Exception:
         | lmdb.VersionMismatchError,
     ):
         return note_damage(path, str(error))
-    full = isinstance(error, lmdb.DiskError | lmdb.MapFullError)
-    return OSError(errno.ENOSPC if full else errno.EIO, str(error), str(path))
+    if isinstance(error, lmdb.MapFullError):
+        return OSError(errno.ENOMEM, str(error), str(path))
+    return os_error_of(str(error), path)

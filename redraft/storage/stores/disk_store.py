@@ -12,15 +12,17 @@ Any number of further threads may call `get_many` and `read_page` at any time, a
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
+import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from redraft.base.apply_format import Local
 from redraft.base.errors import CorruptionError, StorageFailedError
-from redraft.base.files import fsync_path
+from redraft.base.files import NO_SPACE, fsync_path
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
@@ -59,6 +61,7 @@ class StoreCorruptionError(CorruptionError):
     """The data on disk differs from what was written.  The message names the place."""
 
 
+_SHORTAGES: Final = (*NO_SPACE, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 PARTIAL_SUFFIX: Final = ".partial"
 """The suffix of the directory in which a copy of a store is made."""
 IMMUTABLE_SUFFIXES: Final = (".sst", ".blob")
@@ -113,6 +116,25 @@ def allocate_file(path: Path, bytes_min: int) -> None:
         os.close(fd)
 
 
+def lacks_space(directory: Path, size: int) -> bool:
+    """Return whether a file would not fit.  Only an attempt can tell, since free space ignores quotas."""
+    try:
+        if shutil.disk_usage(directory).free < size:
+            return True
+        with tempfile.TemporaryFile(dir=directory) as file:
+            os.posix_fallocate(file.fileno(), 0, size)
+    except OSError as error:
+        return error.errno in NO_SPACE
+    return False
+
+
+def os_error_of(text: str, path: Path) -> OSError:
+    """Return the system's error that a library's message quotes at its end, or else an I/O error."""
+    cause = text.partition(" (os error ")[0]
+    number = next((each for each in _SHORTAGES if cause.endswith(os.strerror(each))), errno.EIO)
+    return OSError(errno.ENOSPC if "No space" in text else number, text, str(path))
+
+
 class StoreView(Protocol):
     """A consistent view of a store.
 
@@ -156,7 +178,7 @@ class DiskStore(Protocol):
         """Write a batch, whose keys are in order, atomically and durably.
 
         This is slow, so it runs in a worker.  Raises OSError; then nothing was written, and the caller may
-        retry.
+        retry.  Raises StorageFailedError if no retry can succeed.
         """
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:

@@ -12,7 +12,6 @@ iterators hold the GIL too, so they read only from the page cache (`redraft.acce
 from __future__ import annotations
 
 import contextlib
-import errno
 import functools
 import importlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -38,7 +37,8 @@ from rocksdict import (
 
 from redraft.accel import library_reads
 from redraft.accel.library_syncs import hurry_compactions, redirect_syncs, unlocked_syncs
-from redraft.base.files import fsync_path
+from redraft.base.errors import RedraftError, StorageFailedError
+from redraft.base.files import NO_SPACE, fsync_path
 from redraft.base.read_gate import ReadGate
 from redraft.storage.stores.disk_store import (
     CheckRows,
@@ -47,13 +47,19 @@ from redraft.storage.stores.disk_store import (
     PageRequest,
     StoreCorruptionError,
     Write,
+    lacks_space,
     new_directory,
     note_damage,
+    os_error_of,
     read_failure,
     take_page,
 )
 from redraft.storage.stores.file_allowance import OPEN_FILES, STORE_FILES_MIN
-from redraft.storage.stores.rocksdb_compaction import Compactions, set_compaction_options
+from redraft.storage.stores.rocksdb_compaction import (
+    COMPACTION_BYTES_MAX,
+    Compactions,
+    set_compaction_options,
+)
 
 SLICE: Final = 500
 """The number of keys written between two releases of the GIL, which takes about half a millisecond."""
@@ -90,6 +96,11 @@ CLOSING_S: Final = 3600
 
 Closing waits for the store's own compactions, which may be queued behind those of other stores.
 """
+FULL_REFUSALS: Final = 10
+"""The number of batches that a store may refuse after a full disk, before the space is checked.
+
+A node retries every 2 seconds, and RocksDB looks for space every 5.
+"""
 BATCH: Final = "batch.new"
 """The name of the SST file to which a batch is written before RocksDB ingests it."""
 
@@ -101,7 +112,7 @@ VERIFIED_ROWS: Final = 4000
 """The maximum number of rows that one step of `verify_copy` reads."""
 VERIFIED_CACHE_BYTES: Final = 1 << 20
 """The size of `verify_copy`'s private cache.  The shared cache would serve the original's blocks instead."""
-_IO_ERRORS: Final = ("IO error", "Shutdown in progress", "(os error ")
+_IO_ERRORS: Final = ("IO error", "No space", "Shutdown in progress", "(os error ")
 """The substrings that identify an I/O error in a message from RocksDB or rocksdict."""
 
 _LIBRARY: Final = importlib.import_module("rocksdict.rocksdict")
@@ -186,6 +197,7 @@ class RocksDBStore:
         "_gate",
         "_path",
         "_pause",
+        "_refusals",
         "_write_options",
         "tells_waits",
     )
@@ -205,6 +217,8 @@ class RocksDBStore:
         self._path = path
         is_new_copy = (path / "CURRENT").exists() and not (path / "LOG").exists()
         self._filled = 0
+        self._refusals = 0
+        """The number of batches in a row that RocksDB has refused because of an earlier error."""
         self._write_options = WriteOptions()
         vars_of: Any = self._write_options  # The type stub wrongly declares `disable_wal` as a method.
         vars_of.disable_wal = True
@@ -266,13 +280,34 @@ class RocksDBStore:
             try:
                 if self._write_sst(path, batch):
                     size = path.stat().st_size
-                    options = IngestExternalFileOptions()
-                    options.set_move_files(True)
-                    with self._compactions.changing:
-                        self._db.ingest_external_file([str(path)], options)
+                    self._ingest(path)
                     self._compactions.written(size)
             finally:
                 path.unlink(missing_ok=True)
+
+    def _ingest(self, path: Path) -> None:
+        """Add a batch's file to the store, or raise StorageFailedError if only a restart would help.
+
+        RocksDB resumes by itself only after ENOSPC.  A restart needs space too, so a full store waits for it.
+        """
+        options = IngestExternalFileOptions()
+        options.set_move_files(True)
+        try:
+            with _errors(self._path), self._compactions.changing:
+                self._db.ingest_external_file([str(path)], options)
+        except OSError as error:
+            if not self._compactions.is_stopped():
+                raise
+            self._refusals += 1
+            if error.errno in NO_SPACE and (
+                self._refusals % FULL_REFUSALS or lacks_space(self._path, COMPACTION_BYTES_MAX)
+            ):
+                raise
+            raise StorageFailedError(
+                f"RocksDB accepts no writes to {self._path} until a restart, because of an earlier error: "
+                f"{error.strerror}; this node stops."
+            ) from error
+        self._refusals = 0
 
     def _write_sst(self, path: Path, batch: Iterable[Write]) -> bool:
         """Write a batch to an SST file; return False if the batch is empty."""
@@ -358,7 +393,7 @@ class RocksDBStore:
                 db.close()
 
     def recover(self, room_bytes: int = 0) -> None:
-        """Do nothing, since RocksDB recovers from failed writes by itself."""
+        """Do nothing, since RocksDB either resumes by itself or `write` stops the node."""
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
         with _errors(self._path):
@@ -515,14 +550,14 @@ class _errors:  # noqa: N801 - reads like a keyword
         pass
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        if error is None or isinstance(error, OSError | StoreCorruptionError | GeneratorExit):
+        if error is None or isinstance(error, OSError | RedraftError | GeneratorExit):
             return
         text = str(error)
         if "Corruption" in text or "No such file" in text:
             raise note_damage(self._path, text) from error
-        if "No space" in text:
-            raise OSError(errno.ENOSPC, text, str(self._path)) from error
+        if "while link file" in text:
+            text = f"a hard link can't be created: {text}"
         if any(each in text for each in _IO_ERRORS) or isinstance(error, DbClosedError):
-            raise OSError(errno.EIO, text, str(self._path)) from error
+            raise os_error_of(text, self._path) from error
         if self._of_copy and isinstance(error, Exception):
             raise note_damage(self._path, text) from error

@@ -323,14 +323,14 @@ class Compactions:
             if not self._clean(RECLAIMED_GARBAGE_SHARE if reclaims else GARBAGE_SHARE):
                 break
             yield
-        has_failed = reclaims and (self._is_stopped() or self._number("background-errors") > errors)
+        has_failed = reclaims and (self.is_stopped() or self._number("background-errors") > errors)
         with self._state:
             self._failed = has_failed
             if not self._failed:
                 self._reclaimed = request
 
-    def _is_stopped(self) -> bool:
-        """Return whether a full disk has stopped RocksDB's compactions, which rocksdict does not report."""
+    def is_stopped(self) -> bool:
+        """Return whether an error has stopped RocksDB's compactions, which rocksdict does not report."""
         try:
             self._db.flush(True)
         except Exception:  # noqa: BLE001 - rocksdict has no class for its errors

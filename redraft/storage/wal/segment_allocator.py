@@ -53,6 +53,7 @@ class SegmentAllocator:
     ) -> None:
         self.spare: Spare | None = None
         self.full = False
+        self.full_errno = 0
         self.failure: OSError | None = None
         self._files = files
         self._directory = directory
@@ -142,7 +143,7 @@ class SegmentAllocator:
             if error.errno in EXHAUSTED:
                 if not self.full:
                     log.warning("the next log segment can't be created yet: %s", error.strerror)
-                self.full = True
+                self.full_errno, self.full = error.errno, True
             else:
                 self.failure = error
         else:

@@ -203,6 +203,10 @@ class WriteAheadLog:
         """Return whether an entry that releases locks fits, using a quarter of the full-disk reserve."""
         return self._has_room(size, self._options.reserve_bytes * 3 // 4)
 
+    def shortage_errno(self) -> int:
+        """Return the number of the error for which the next segment can't be created yet, or 0."""
+        return self._allocator.full_errno if self._allocator.full else 0
+
     def free_bytes(self) -> int | None:
         """Return the free space of the log's disk, or None if it cannot be determined."""
         try:

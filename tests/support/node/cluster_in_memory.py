@@ -188,6 +188,9 @@ class Disk:
     def has_room(self, size: int) -> bool:
         return not self.full and size <= self.room
 
+    def shortage_errno(self) -> int:
+        return 0
+
     def free_bytes(self) -> int | None:
         return None
 

@@ -1,0 +1,59 @@
+"""Only a lack of space is reported as a full disk."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from redraft.base.errors import DirectoryError, StorageFailedError
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.machine_directory import MachineDirectory
+from tests.support.node.engines import Mixed
+
+
+def fail(number, *_arguments):
+    raise OSError(number, os.strerror(number))
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with closing(Mixed(path=tmp_path, size=1, engines=("btree",))) as cluster:
+        cluster.elect()
+        yield cluster
+
+
+def fail_checkpoints(cluster, monkeypatch, number):
+    node = cluster.nodes[1]
+    monkeypatch.setattr(node.replicas[1].disk.store, "write", partial(fail, number))
+    node.snapshots.checkpoints.begin(node.replicas[1])
+    cluster.run(10_000)
+
+
+@pytest.mark.parametrize(("number", "cause"), [(errno.EDQUOT, "is full"), (errno.EMFILE, "open files")])
+def test_a_shortage_is_named_and_outlasted(cluster, monkeypatch, caplog, number, cause):
+    fail_checkpoints(cluster, monkeypatch, number)
+    assert cause.encode() in cluster.call(1, [b"SET", b"k", b"v"], write=True)[0]
+    assert ("is full" in caplog.text) == (number == errno.EDQUOT)
+    monkeypatch.undo()
+    cluster.run(3000)
+    assert cluster.call(1, [b"SET", b"k", b"v"], write=True) == [b"+OK\r\n"]
+
+
+def test_another_lasting_error_stops_the_node(cluster, monkeypatch, caplog):
+    with pytest.raises(StorageFailedError, match="Read-only"):
+        fail_checkpoints(cluster, monkeypatch, errno.EROFS)
+    assert "is full" not in caplog.text
+
+
+@pytest.mark.parametrize("lock", [DataDirectory.open, MachineDirectory])
+@pytest.mark.parametrize("number", [errno.ENOSYS, errno.EPERM])
+def test_a_file_system_without_locks_is_named(tmp_path, monkeypatch, lock, number):
+    monkeypatch.setattr(fcntl, "flock", partial(fail, number))
+    with pytest.raises(DirectoryError, match="support flock") as raised:
+        lock(tmp_path)
+    assert "free space" not in str(raised.value)

@@ -1,0 +1,113 @@
+"""A store names the cause of a failed write, and then either resumes or stops its node."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import lmdb
+import pytest
+
+from redraft.accel.native import NATIVE
+from redraft.storage.stores import btree
+from tests.support.storage.syscall_recorder import TREE, compiled
+
+BEGINNING = """
+import ctypes, errno, sys
+from pathlib import Path
+from redraft.base.errors import StorageFailedError
+from redraft.storage.stores import rocksdb
+from tests.support.cluster.wait import wait_until
+
+fail, path = ctypes.CDLL(None).fail_calls, Path(sys.argv[1])
+store = rocksdb.RocksDBStore(path / "store")
+
+def write():
+    try:
+        store.write([(b"k", b"v")])
+    except OSError as error:
+        return f"{errno.errorcode[error.errno]} {error.strerror}"
+    except StorageFailedError as error:
+        return f"stopped {error}"
+    return "written"
+
+def fail_a_compaction(number):
+    write(), write()
+    fail(b".sst", number, 0)
+    store._db.compact_range(None, None)
+    fail(b"", 0, 0)
+"""
+needs_c = pytest.mark.skipif(NATIVE is None, reason="only the C extension can change RocksDB's errors")
+
+
+@pytest.fixture
+def run(tmp_path):
+    def run(*lines, **variables):
+        library = compiled(tmp_path, Path(__file__).with_name("failing_calls.c"))
+        return subprocess.check_output(
+            [sys.executable, "-c", "\n".join((BEGINNING, *lines, "store.close()")), tmp_path],
+            env=os.environ | {"LD_PRELOAD": str(library), "PYTHONPATH": str(TREE)} | variables,
+            text=True,
+            timeout=60,
+        )
+
+    return run
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EMFILE])
+def test_rocksdb_stops_after_an_error_from_which_it_does_not_resume(run, number):
+    outcome = run(f"fail_a_compaction({number})", "print(write())")
+    assert outcome.startswith("stopped")
+    assert os.strerror(number) in outcome
+
+
+@needs_c
+def test_rocksdb_resumes_after_a_full_quota(run):
+    run(
+        "rocksdb.FULL_REFUSALS = 1 << 30",
+        "fail_a_compaction(errno.EDQUOT)",
+        "wait_until(lambda: write() == 'written', 'a write')",
+    )
+
+
+def test_rocksdb_that_needs_a_restart_waits_for_space(run):
+    outcomes = run(
+        "fail_a_compaction(errno.EDQUOT)",
+        "for rocksdb.COMPACTION_BYTES_MAX in 1 << 60, 1:",
+        "    print(*sorted({write().split()[0] for _ in range(rocksdb.FULL_REFUSALS)}))",
+        REDRAFT_PURE="1",
+    )
+    assert outcomes.splitlines() == ["EDQUOT", "EDQUOT stopped"]
+
+
+@needs_c
+def test_rocksdb_works_without_hard_links(run):
+    copy = "store.copy_to(path / 'copy'); store.close(); store = rocksdb.RocksDBStore(path / 'copy')"
+    assert run("fail(b'', 0, errno.EPERM)", "write()", copy, "print(store.get(b'k'))") == "b'v'\n"
+
+
+def test_rocksdb_without_the_c_extension_names_hard_links(run):
+    assert run("fail(b'', 0, errno.EPERM)", "print(write())", REDRAFT_PURE="1").startswith("EIO a hard link")
+
+
+@pytest.mark.parametrize(
+    ("error", "spare_bytes", "number"),
+    [
+        (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EDQUOT)}"), 1, errno.EDQUOT),
+        (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EIO)}"), 1, errno.EIO),
+        (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EIO)}"), 1 << 60, errno.ENOSPC),
+        (lmdb.MapFullError("mdb_put: MDB_MAP_FULL"), 1, errno.ENOMEM),
+    ],
+)
+def test_btree_tells_a_full_disk_from_other_errors(tmp_path, monkeypatch, error, spare_bytes, number):
+    def batch():
+        yield b"k", b"v"
+        raise error
+
+    monkeypatch.setattr(btree, "SPARE_BYTES", spare_bytes)
+    with closing(btree.BTreeStore(tmp_path)) as store, pytest.raises(OSError, match=rf"Errno {number}\]"):
+        store.write(batch())
