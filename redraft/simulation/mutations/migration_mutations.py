@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from math import inf
 from typing import Any
 
 import msgspec
@@ -31,6 +33,11 @@ from redraft.topology import map_builder
 from redraft.topology import state as topology_state
 from redraft.topology.records import GroupRecord, Topology
 from redraft.topology.slots import slots_in
+
+
+def _uncounted() -> AbstractContextManager[None]:
+    """Let a target accept any number of keys, because a wrong copy would otherwise be made again."""
+    return replaced(migration_commands, COUNTED_MIGRATIONS=inf)
 
 
 @mutation("a group refuses commands on slots that it does not own, or that are frozen")
@@ -99,25 +106,25 @@ def outdated_migration_attempt_accepted() -> Iterator[None]:
 
 @mutation("an attempt that starts over does so without the keys of the last one")
 def migration_retry_keeps_imported_keys() -> Iterator[None]:
-    with replaced(migration_commands, drop_imported=lambda _keyspace, _incoming: None):
+    with _uncounted(), replaced(migration_commands, drop_imported=lambda _keyspace, _incoming: None):
         yield
 
 
 @mutation("a leader that continues a copy sends again what was written after the target's progress")
 def resumed_migration_misses_writes() -> Iterator[None]:
-    with replaced(WriteHistory, replay=lambda _history, _tracker, _index: None):
+    with _uncounted(), replaced(WriteHistory, replay=lambda _history, _tracker, _index: None):
         yield
 
 
 @mutation("a leader without a history of the writes copies changed slots again")
 def resumed_migration_trusts_a_short_history() -> Iterator[None]:
-    with replaced(SlotCopy, _repeat_changed_slots=lambda _copy, cursor, _index: cursor):
+    with _uncounted(), replaced(SlotCopy, _repeat_changed_slots=lambda _copy, cursor, _index: cursor):
         yield
 
 
 @mutation("the progress of a copy names no entry whose writes are not all sent")
 def migration_progress_ahead_of_its_writes() -> Iterator[None]:
-    with replaced(WriteTracker, sent_index=property(lambda tracker: tracker._keyspace.index)):
+    with _uncounted(), replaced(WriteTracker, sent_index=property(lambda tracker: tracker._keyspace.index)):
         yield
 
 

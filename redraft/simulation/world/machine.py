@@ -736,6 +736,7 @@ class _WatchedLog:
         "has_reserved_room",
         "has_room",
         "progress",
+        "shortage_errno",
         "uncache",
     )
 
@@ -750,6 +751,7 @@ class _WatchedLog:
         self.has_reserved_room = process.log.has_reserved_room
         self.has_room = process.log.has_room
         self.progress = process.log.progress
+        self.shortage_errno = process.log.shortage_errno
         self.uncache = process.log.uncache
 
     def flush(self) -> int:

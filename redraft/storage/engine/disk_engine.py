@@ -119,8 +119,7 @@ class DiskEngine(LayeredStore, Engine):
         LayeredStore.__init__(self, store, self.cache_bytes_max)
         Engine.__init__(self, self.table)
         if (store.get(CHECKPOINT_KEY) is None) != (store.get(STATE_KEY) is None):
-            with closing(store.view()) as view:
-                raise view.damaged("its checkpoint is incomplete")
+            raise store.damaged("its checkpoint is incomplete")
         self.durable_index = 0
         """The index of the last log entry in the newest checkpoint on disk."""
         self.sizes: SlotNumbers = SlotNumbers(self.state.slot_sizes)

@@ -318,6 +318,9 @@ class BTreeStore:
         with _errors(self._path):
             self._read = self._env.begin()
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return note_damage(self._path, why)
+
     def view(self) -> BTreeView:
         with _errors(self._path):
             return BTreeView(self._env.begin(), self._path, self._checked)

@@ -155,14 +155,11 @@ CheckRows = Callable[[StoreView], Callable[[list[tuple[bytes, bytes]]], object]]
 """Begins the check of a store.  The result takes all its rows in order, and finally an empty list."""
 
 
-class DiskStore(Protocol):
+class DiskStore(StoreView, Protocol):
     """A key-value store with ordered keys, in a directory of its own."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
-
-    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in [low, high) and their values, in order."""
 
     @property
     def tells_waits(self) -> bool:

@@ -411,6 +411,9 @@ class RocksDBStore:
     def refresh(self) -> None:
         """Do nothing, since RocksDB's reads always see all writes."""
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return note_damage(self._path, why)
+
     def view(self) -> RocksDBView:
         options: Any = ReadOptions()  # The type stub lacks the argument of `fill_cache`.
         options.fill_cache(False)  # A view is read once, and would evict blocks that clients use.

@@ -282,7 +282,7 @@ def test_rocksdb_reports_a_missing_file_as_damage(path: Path) -> None:
 # ---- full disks ----
 
 
-def test_btree_reports_a_full_tree_as_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_btree_reports_a_full_map_as_a_lack_of_memory(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The batch is not written, the old data stays, and no damage is noted; there is room after `recover`."""
     monkeypatch.setattr(btree, "MAP_BYTES_MIN", 1 << 20)
     store = BTreeStore(path)
@@ -290,7 +290,7 @@ def test_btree_reports_a_full_tree_as_a_full_disk(path: Path, monkeypatch: pytes
     batch = [(b"%06d" % number, b"x" * 1000) for number in range(2000)]
     with pytest.raises(OSError, match="MAP_FULL") as error:
         store.write(batch)
-    assert error.value.errno == errno.ENOSPC
+    assert error.value.errno == errno.ENOMEM
     store.refresh()
     assert dict(store.range(b"", END)) == {b"k": b"v"}
     write_and_refresh(store, {b"k": b"w"})

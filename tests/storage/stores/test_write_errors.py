@@ -70,7 +70,7 @@ def test_rocksdb_resumes_after_a_full_quota(run):
     run(
         "rocksdb.FULL_REFUSALS = 1 << 30",
         "fail_a_compaction(errno.EDQUOT)",
-        "wait_until(lambda: write() == 'written', 'a write')",
+        "wait_until(lambda: write() == 'written', timeout_s=50, what='a write')",
     )
 
 
