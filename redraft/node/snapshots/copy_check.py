@@ -37,7 +37,7 @@ def check_copy(
 
     Must be called from a task.  Raises StoreCorruptionError or OSError.
     """
-    steps = store.verify_copy(path, is_own=is_own, check=lambda view: checked_view(view).chunks_of)
+    steps = store.verify_copy(path, is_own=is_own, check=lambda view: checked_view(view).take)
     defer(partial(directories.submit, steps.close, ignore))
     room = 0
     while True:

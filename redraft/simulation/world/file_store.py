@@ -115,8 +115,9 @@ class FileStore(MemoryStore):
     def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
         store = self._open(self._path if is_own else path)
         take = check(store)
-        take(list(store.range(b"", b"\xff\xff")))
-        take([])
+        rows = dict(store.range(b"", b"\xff\xff"))
+        take(list(rows), list(rows.values()))
+        take([], [])
         yield 0
 
     def copy_to(self, path: Path) -> None:

@@ -25,9 +25,17 @@ class CountCheck:
     """Takes the chunks of a checkpoint in the store's order: slot by slot, and keys before members."""
 
     def __init__(
-        self, slot_sizes: Mapping[int, int], importing: Container[int], damaged: Callable[[str], Exception]
+        self,
+        slot_sizes: Mapping[int, int],
+        importing: Container[int],
+        damaged: Callable[[str], Exception],
+        key_at: int,
     ) -> None:
-        """Collections in `importing` slots may be incomplete.  `damaged` returns the error to raise."""
+        """Collections in `importing` slots may be incomplete.  `damaged` returns the error to raise.
+
+        `key_at` is the length of the prefix that the chunks' keys have in the store.
+        """
+        self._shown = slice(key_at, key_at + SHOWN_KEY_BYTES)
         self._unread, self._importing, self._damaged = dict(slot_sizes), importing, damaged
         self._begin_slot(-1)
 
@@ -56,7 +64,7 @@ class CountCheck:
             if number := collection_id(record):
                 size, _bytes = collection_size(record)
                 if len(self._members) < COLLECTIONS_MAX:
-                    self._collections[number], self._members[number] = (key[:SHOWN_KEY_BYTES], size), 0
+                    self._collections[number], self._members[number] = (key[self._shown], size), 0
                 else:
                     self._other_members += size
 

@@ -33,17 +33,18 @@ neither reads nor writes heads.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Container, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import Final
 
 import msgspec
 
 from redraft.base.apply_format import Format, Local
 from redraft.storage.engine.count_check import CountCheck
-from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk, Rows
+from redraft.storage.engine.interface import KEYS, POSITION_BYTES, Chunk
 from redraft.storage.engine.value_record import BODY_AT, EXPIRING, SELF_CONTAINED
-from redraft.storage.stores.disk_store import StoreView, prefix_end
+from redraft.storage.stores.disk_store import StoreView, prefix_end, take_columns
 
 DEADLINES: Final[Format] = (1 << 64) - 2
 """The pseudo collection id that stands for the expiry times of a slot."""
@@ -168,53 +169,44 @@ class DiskReadView:
 
     def check_counts(self, importing: Container[int]) -> None:
         """Make reading raise StoreCorruptionError before its end if keys or members are missing."""
-        self._check = CountCheck(self._sizes, importing, self._view.damaged)
+        self._check = CountCheck(self._sizes, importing, self._view.damaged, KEY_AT)
 
     def read(self, keys_max: int) -> list[Chunk]:
-        rows, bytes_left = [], VIEW_BYTES_MAX
-        for row in islice(self._items, keys_max):
-            rows.append(row)
-            if (bytes_left := bytes_left - len(row[1])) < 0:
-                break
-        if (chunks := self.chunks_of(rows)) or not rows:
+        keys, values, _size = take_columns(self._items, keys_max, VIEW_BYTES_MAX)
+        chunks = []
+        for slot, stored, records, number in map(msgspec.structs.astuple, self.take(keys, values)):
+            name_at = _PREFIX.size + _ID.size if number else KEY_AT
+            chunks.append(Chunk(slot, [key[name_at:] for key in stored], records, number))
+        if chunks or not keys:
             return chunks
         # Reading through a huge hidden map could outlast the receiver's timeout.
-        map_end, slot, _, _ = self._map_of(rows[-1][0])
+        map_end, slot, _, _ = self._map_of(keys[-1])
         self._items = self._rows_from(map_end)
         return [Chunk(slot, [], [])]
 
-    def chunks_of(self, rows: Rows) -> list[Chunk]:
-        """Return the keys and members in the store's next rows.  An empty list means that none are left."""
-        chunks: list[Chunk] = []
-        keys: list[bytes] = []
-        records: list[bytes] = []
-        map_end, name_at = b"", 0
-        for key, value in rows:
-            if key >= map_end:
-                if key >= _DATA_END:
-                    break
-                map_end, slot, number, name_at = self._map_of(key)
-                if name_at:
-                    keys, records = [], []
-                    chunks.append(Chunk(slot, keys, records, number))
-            if name_at:
-                keys.append(key[name_at:])
-                records.append(value)
+    def take(self, keys: list[bytes], values: list[bytes]) -> list[Chunk]:
+        """Check the store's next rows, or none at its end.  Return those shown, with their prefixes."""
+        chunks, first = [], 0
+        while first < len(keys) and keys[first] < _DATA_END:
+            map_end, slot, number, is_shown = self._map_of(keys[first])
+            end = bisect_left(keys, map_end, first + 1)
+            if is_shown:
+                chunks.append(Chunk(slot, keys[first:end], values[first:end], number))
+            first = end
         if self._check is not None:
             self._check.add(chunks)
-            if not rows:
+            if not keys:
                 self._check.finish()
         return chunks
 
-    def _map_of(self, key: bytes) -> tuple[bytes, int, int, int]:
-        """Return the end, slot and id of a stored key's map, and the offset of its names or 0 to skip it."""
+    def _map_of(self, key: bytes) -> tuple[bytes, int, int, bool]:
+        """Return the end, slot and id of a stored key's map, and whether the view shows it."""
         version, slot, kind = _PREFIX.unpack_from(key)
-        prefix, number, name_at = key[: _PREFIX.size], KEYS, KEY_AT
+        prefix, number = key[: _PREFIX.size], KEYS
         if kind == b"m":
-            (number,), name_at = _ID.unpack_from(key, _PREFIX.size), _PREFIX.size + _ID.size
-            prefix = key[:name_at]
+            prefix, (number,) = key[: _PREFIX.size + _ID.size], _ID.unpack_from(key, _PREFIX.size)
         is_shown = kind != b"e" and version == self._state.version(slot) and prefix not in self._tombstones
-        return prefix_end(prefix), slot, number, name_at if is_shown else 0
+        return prefix_end(prefix), slot, number, is_shown
 
     def close(self) -> None:
         self._items = iter(())

@@ -17,6 +17,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -55,6 +56,20 @@ def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tu
         if len(taken) >= rows_max or size >= PAGE_BYTES_MAX:
             return taken, False
     return taken, True
+
+
+def take_columns(
+    rows: Iterable[tuple[bytes, bytes]], rows_max: int, bytes_max: int
+) -> tuple[list[bytes], list[bytes], int]:
+    """Return the next keys, their values and the size of both.  The last row may exceed `bytes_max`."""
+    keys, values, size = [], [], 0
+    for key, value in islice(rows, rows_max):
+        keys.append(key)
+        values.append(value)
+        size += len(key) + len(value)
+        if size > bytes_max:
+            break
+    return keys, values, size
 
 
 class StoreCorruptionError(CorruptionError):
@@ -151,8 +166,8 @@ class StoreView(Protocol):
         """Release the view."""
 
 
-CheckRows = Callable[[StoreView], Callable[[list[tuple[bytes, bytes]]], object]]
-"""Begins the check of a store.  The result takes all its rows in order, and finally an empty list."""
+CheckRows = Callable[[StoreView], Callable[[list[bytes], list[bytes]], object]]
+"""Begins the check of a store.  The result takes its keys and values in order, and finally empty lists."""
 
 
 class DiskStore(StoreView, Protocol):

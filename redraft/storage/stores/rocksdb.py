@@ -15,7 +15,7 @@ import contextlib
 import functools
 import importlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,6 +41,7 @@ from redraft.base.errors import RedraftError, StorageFailedError
 from redraft.base.files import NO_SPACE, fsync_path
 from redraft.base.read_gate import ReadGate
 from redraft.storage.stores.disk_store import (
+    PAGE_BYTES_MAX,
     CheckRows,
     KeyRange,
     Page,
@@ -52,6 +53,7 @@ from redraft.storage.stores.disk_store import (
     note_damage,
     os_error_of,
     read_failure,
+    take_columns,
     take_page,
 )
 from redraft.storage.stores.file_allowance import OPEN_FILES, STORE_FILES_MIN
@@ -481,17 +483,18 @@ def _read_all(db: Rdict, blamed: Path, check: CheckRows) -> Generator[int, None,
     while iterator.valid():
         # `items` is faster than an iterator's methods, but ends silently at an error, which the seek finds.
         key = iterator.key()
-        rows: Any = db.items(from_key=key, read_opt=options)
-        page = [(key, iterator.value())]
-        next(rows, None)
-        while page:
-            take(page)
-            key = page[-1][0]
-            yield sum(map(len, chain.from_iterable(page)))
-            page, _ = take_page(rows, VERIFIED_ROWS, [])
+        items: Any = db.items(from_key=key, read_opt=options)
+        next(items, None)
+        keys, values = [key], [iterator.value()]
+        size = len(key) + len(values[0])
+        while keys:
+            take(keys, values)
+            key = keys[-1]
+            yield size
+            keys, values, size = take_columns(items, VERIFIED_ROWS, PAGE_BYTES_MAX)
         iterator.seek(key + b"\0")
     iterator.status()
-    take([])
+    take([], [])
 
 
 def _read_page(db: Rdict, request: PageRequest, *, wait: bool, tells_waits: bool) -> Page:

@@ -335,13 +335,13 @@ def test_copy_of_a_store_is_verified(tmp_path: Path, suffix: str, is_own: bool) 
         store.bulk_load((b"%05d" % key, rng.randbytes(size)) for key, size in enumerate(sizes))
         store.finish_bulk_load()
         store.copy_to(copy)
-        assert sum(store.verify_copy(copy, is_own=is_own, check=lambda _view: len)) == sum(sizes) + 5 * len(
+        assert sum(store.verify_copy(copy, is_own=is_own, check=lambda _view: zip)) == sum(sizes) + 5 * len(
             sizes
         )
         assert all(store.get(b"%05d" % key) for key in range(len(sizes)))  # now its blocks are cached
         flip_bit(largest(copy.glob(f"*{suffix}")))
         with pytest.raises(StoreCorruptionError):
-            sum(store.verify_copy(copy, is_own=is_own, check=lambda _view: len))
+            sum(store.verify_copy(copy, is_own=is_own, check=lambda _view: zip))
     assert bool(damage_note(own)) == is_own
 
 
