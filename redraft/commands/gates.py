@@ -314,3 +314,5 @@ EVICTION_ROOM_REPORTS: Final[Peers] = RELEASE_0_7
 """A node's load report says how much more it can store before it evicts keys."""
 SIGNED_STREAM_COUNTS: Final[Replay] = RELEASE_0_7
 """XINFO wraps `entries-added` and `lag` around to signed 64-bit integers, as Redis does."""
+COUNTED_MIGRATIONS: Final[Replay] = RELEASE_0_7
+"""The target of a migration accepts the slots only if it has as many keys in them as the source."""

@@ -19,7 +19,7 @@ import msgspec
 
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
-from redraft.commands.errors import DISK_FULL, LEADER_LOADING, NO_LEADER, NO_QUORUM, ROLE_CHANGED
+from redraft.commands.errors import DISK_FULL, LEADER_LOADING, NO_LEADER, NO_QUORUM, ROLE_CHANGED, UNWRITABLE
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
 from redraft.replica.request_batch import encode_batch, mark
 
@@ -27,7 +27,6 @@ CLUSTERDOWN: Final = error(NO_LEADER)
 STILL_LOADING: Final = error(LEADER_LOADING)
 TIMEOUT: Final = error(NO_QUORUM)
 MISCONF: Final = error(DISK_FULL)
-FILES_LOST: Final = error(b"MISCONF Files in the leader's data directory have been deleted; not executed")
 FENCED: Final = error(ROLE_CHANGED)
 
 KEPT_BYTES_MAX: Final = 64 * 1024
@@ -36,6 +35,11 @@ KEPT_BYTES_MAX: Final = 64 * 1024
 Replicas keep replies in memory until a later batch acknowledges them.
 """
 KEPT_BATCHES_MAX: Final = 4
+
+
+def no_room(shortage: str) -> bytes:
+    """Return the reply of a leader that can't write.  `shortage` is the cause, or "" for a full disk."""
+    return error(UNWRITABLE % shortage.encode()) if shortage else MISCONF
 
 
 class InflightBatch(msgspec.Struct):

@@ -35,10 +35,13 @@ from redraft.storage.stores.disk_store import (
     KeyRange,
     Page,
     PageRequest,
+    StoreCorruptionError,
     Write,
     allocate_file,
+    lacks_space,
     new_directory,
     note_damage,
+    os_error_of,
     read_failure,
     take_page,
 )
@@ -193,6 +196,9 @@ class BTreeStore:
                 _write(txn, batch)
         except OSError as error:
             self._is_full = isinstance(error.__cause__, lmdb.MapFullError)
+            # LMDB reports a short write, which is how a disk fills up, as an I/O error.
+            if error.errno == errno.EIO and lacks_space(self._path, SPARE_BYTES):
+                raise OSError(errno.ENOSPC, "No space left on device", error.filename) from error
             raise
         self._record_end()
 
@@ -262,7 +268,15 @@ class BTreeStore:
         with target.open("wb") as file, _errors(self._path):
             shutil.copymode(self._path / DATA, target)
             self._env.copyfd(file.fileno(), compact=True)
+        self._check_rows(pages["entries"])
         fsync_path(target)
+
+    def _check_rows(self, expected: int) -> None:
+        """Compare the rows in the tree's pages with the number in its root, without reading their values."""
+        with _errors(self._path), self._env.begin() as txn:
+            found = sum(1 for _ in txn.cursor().iternext(values=False))
+        if found != expected:
+            raise note_damage(self._path, f"{DATA} has {found} rows instead of {expected}")
 
     def switch_to_copy(self) -> BinaryIO:
         """Replace the tree with its compacted copy.  A crash leaves one of the two intact.
@@ -318,6 +332,9 @@ class BTreeStore:
         with _errors(self._path):
             self._read = self._env.begin()
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return note_damage(self._path, why)
+
     def view(self) -> BTreeView:
         with _errors(self._path):
             return BTreeView(self._env.begin(), self._path, self._checked)
@@ -350,6 +367,9 @@ class BTreeView:
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return _range(self._txn, self._path, low, high, self._checked, reverse=reverse)
+
+    def damaged(self, why: str) -> StoreCorruptionError:
+        return note_damage(self._path, why)
 
     def close(self) -> None:
         self._txn.abort()
@@ -397,7 +417,11 @@ def _walk(txn: Any, path: Path, low: bytes, high: bytes, *, reverse: bool) -> It
     end = high if len(high) <= PLAIN_BYTES_MAX else high[:PLAIN_BYTES_MAX] + b"\xff" * (_DIGEST_BYTES + 2)
     with _errors(path):
         found = _backward(txn, end) if reverse else _forward(txn, first)
+        last = end if reverse else b""
         for stored, value in found:
+            if stored >= last if reverse else stored <= last:
+                raise note_damage(path, f"key {stored[:40]!r} is out of order in {DATA}")
+            last = stored
             if stored < first if reverse else stored >= end:
                 return
             if stored >= low or len(stored) > PLAIN_BYTES_MAX:
@@ -439,5 +463,6 @@ def _translated(error: lmdb.Error, path: Path) -> Exception:
         | lmdb.VersionMismatchError,
     ):
         return note_damage(path, str(error))
-    full = isinstance(error, lmdb.DiskError | lmdb.MapFullError)
-    return OSError(errno.ENOSPC if full else errno.EIO, str(error), str(path))
+    if isinstance(error, lmdb.MapFullError):
+        return OSError(errno.ENOMEM, str(error), str(path))
+    return os_error_of(str(error), path)

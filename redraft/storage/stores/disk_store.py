@@ -12,15 +12,18 @@ Any number of further threads may call `get_many` and `read_page` at any time, a
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
-from collections.abc import Generator, Iterable, Iterator, Sequence
+import tempfile
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
 from redraft.base.apply_format import Local
 from redraft.base.errors import CorruptionError, StorageFailedError
-from redraft.base.files import fsync_path
+from redraft.base.files import NO_SPACE, fsync_path
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
@@ -55,10 +58,25 @@ def take_page(rows: Iterable[tuple[bytes, bytes]], rows_max: int, taken: list[tu
     return taken, True
 
 
+def take_columns(
+    rows: Iterable[tuple[bytes, bytes]], rows_max: int, bytes_max: int
+) -> tuple[list[bytes], list[bytes], int]:
+    """Return the next keys, their values and the size of both.  The last row may exceed `bytes_max`."""
+    keys, values, size = [], [], 0
+    for key, value in islice(rows, rows_max):
+        keys.append(key)
+        values.append(value)
+        size += len(key) + len(value)
+        if size > bytes_max:
+            break
+    return keys, values, size
+
+
 class StoreCorruptionError(CorruptionError):
     """The data on disk differs from what was written.  The message names the place."""
 
 
+_SHORTAGES: Final = (*NO_SPACE, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 PARTIAL_SUFFIX: Final = ".partial"
 """The suffix of the directory in which a copy of a store is made."""
 IMMUTABLE_SUFFIXES: Final = (".sst", ".blob")
@@ -113,6 +131,25 @@ def allocate_file(path: Path, bytes_min: int) -> None:
         os.close(fd)
 
 
+def lacks_space(directory: Path, size: int) -> bool:
+    """Return whether a file would not fit.  Only an attempt can tell, since free space ignores quotas."""
+    try:
+        if shutil.disk_usage(directory).free < size:
+            return True
+        with tempfile.TemporaryFile(dir=directory) as file:
+            os.posix_fallocate(file.fileno(), 0, size)
+    except OSError as error:
+        return error.errno in NO_SPACE
+    return False
+
+
+def os_error_of(text: str, path: Path) -> OSError:
+    """Return the system's error that a library's message quotes at its end, or else an I/O error."""
+    cause = text.partition(" (os error ")[0]
+    number = next((each for each in _SHORTAGES if cause.endswith(os.strerror(each))), errno.EIO)
+    return OSError(errno.ENOSPC if "No space" in text else number, text, str(path))
+
+
 class StoreView(Protocol):
     """A consistent view of a store.
 
@@ -122,18 +159,22 @@ class StoreView(Protocol):
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys in [low, high) and their values, in order."""
 
+    def damaged(self, why: str) -> StoreCorruptionError:
+        """Mark the store as damaged, and return the error to raise."""
+
     def close(self) -> None:
         """Release the view."""
 
 
-class DiskStore(Protocol):
+CheckRows = Callable[[StoreView], Callable[[list[bytes], list[bytes]], object]]
+"""Begins the check of a store.  The result takes its keys and values in order, and finally empty lists."""
+
+
+class DiskStore(StoreView, Protocol):
     """A key-value store with ordered keys, in a directory of its own."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
-
-    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in [low, high) and their values, in order."""
 
     @property
     def tells_waits(self) -> bool:
@@ -149,7 +190,7 @@ class DiskStore(Protocol):
         """Write a batch, whose keys are in order, atomically and durably.
 
         This is slow, so it runs in a worker.  Raises OSError; then nothing was written, and the caller may
-        retry.
+        retry.  Raises StorageFailedError if no retry can succeed.
         """
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
@@ -235,7 +276,7 @@ class SentStore(DiskStore, Protocol):
     def resume_compactions(self) -> None:
         """End one `pause_compactions`.  This runs in a worker between writes, possibly after `close`."""
 
-    def verify_copy(self, path: Path, *, is_own: bool) -> Generator[int, None, None]:
+    def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
         """Read all keys and values of a closed store of this format; yield the bytes of each short step.
 
         Runs in a worker, and changes none of its files.  Raises StoreCorruptionError and OSError.  `is_own`
