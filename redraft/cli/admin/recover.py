@@ -21,6 +21,7 @@ from redraft.node.hosting.quorum_recovery import (
     lost_slots,
     missing_groups,
     recover,
+    restore_topology,
 )
 from redraft.node.startup.data_directory import DataDirectory, explaining_errors
 from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
@@ -108,6 +109,9 @@ def _examine_all(
                     continue
                 log = opened.enter_context(closing(_open_log(directory, accept_loss=accept_loss)))
                 store = SnapshotStore(directory.snapshots_path, OsFileSystem(), worker)
+                if accept_loss and directory.identity.is_older_copy:
+                    with explaining_errors(directory.path):
+                        restore_topology(directory, first, topology, log.group(TOPOLOGY_GROUP), store)
                 plan = examine(directory, first, topology, log, store, _checkpoints(directory))
                 survivors.append(Survivor(directory, plan, log))
         except CorruptionError as error:

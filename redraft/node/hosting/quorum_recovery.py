@@ -35,7 +35,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.limits import MIB
 from redraft.commands.gates import SLOT_RECOVERY
 from redraft.commands.semantics import OLDEST
-from redraft.node.hosting.engine_conversion import open_engine_at
+from redraft.node.hosting.engine_conversion import open_engine_at, write_snapshot
 from redraft.node.hosting.recovered_slots import Holding, SlotRepair, plan_repair
 from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.data_directory import DataDirectory
@@ -46,6 +46,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
 from redraft.replica.request_batch import decode_header, decode_split, encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import (
+    SnapshotBuilder,
     checkpoint_header,
     checkpoint_ownership,
     load_snapshot,
@@ -102,6 +103,30 @@ class Survivor(NamedTuple):
     directory: DataDirectory
     plan: RecoveryPlan
     log: WriteAheadLog
+
+
+def restore_topology(
+    directory: DataDirectory,
+    initial: InitialCluster,
+    topology: Topology,
+    view: GroupLog,
+    store: SnapshotStore,
+) -> None:
+    """Write a saved topology into its group's snapshot, if the log has lost the entries that led to it.
+
+    Going back to the log's topology would reuse the ids of groups that may still have files here.  Raises
+    CorruptionError or OSError.
+    """
+    if TOPOLOGY_GROUP in store.damaged:
+        return
+    _align_log(view, TOPOLOGY_GROUP, store, None, directory)
+    if max(view.last_index, 1) < topology.epoch:
+        applier = TopologyApplier(initial.topology, None)
+        _replay(applier, TOPOLOGY_GROUP, view, store)
+        applier.store(applier.topology, topology)
+        applier.applied_index = topology.epoch
+        term, voters = view.term(view.last_index) or 1, Configuration((initial.node_id,)).encode()
+        write_snapshot(SnapshotBuilder(applier, TOPOLOGY_GROUP, term, voters), 1, store)
 
 
 def examine(

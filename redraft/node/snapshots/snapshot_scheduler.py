@@ -267,6 +267,7 @@ class SnapshotScheduler:
         for group, snapshot in self._store.newest.items():
             if snapshot.path == path and (replica := self._replicas.get(group)) is not None:
                 if self._may_make() and self._is_free(replica):
+                    self._store.restore_directory()
                     self.make(replica)
                 return
 

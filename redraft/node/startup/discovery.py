@@ -181,7 +181,8 @@ def _why_waiting(bootstrap: Bootstrap, failures: _Failures) -> str:
     if bootstrap.is_joining:
         return (
             "waiting for a member to answer: this node knows that a cluster exists, so it does not bootstrap "
-            "another one. If that cluster is gone for good, empty the data directories of all nodes"
+            "another one. If that cluster is gone for good, empty the data directories of all nodes, but "
+            "save any `former-*` folders first: `redraft recover` may still get the data out of them"
         )
     if stages.unlisted:
         return (

@@ -70,6 +70,10 @@ class SnapshotStore:
             else:
                 self.other_names.append(name)
 
+    def restore_directory(self) -> None:
+        """Have the directory created again before the next file is written, in case it was deleted."""
+        self.worker.submit(lambda: self.files.make_directory(self.directory), ignore)
+
     def create(self, group: int, index: int) -> FileWriter:
         """Begin to write a snapshot of a group; once it is finished, `add` makes it known to the store."""
         writer = FileWriter(self.files, self.worker.submit, SYNC_BYTES)

@@ -295,14 +295,33 @@ def test_node_whose_files_are_deleted_is_neither_ready_nor_safe_to_stop(scene, s
             )
 
 
-@pytest.mark.parametrize(("size", "engine"), cases((1, "hash")))
-def test_deleted_snapshots_are_written_again(scene):
+@pytest.mark.parametrize(("size", "engine", "kind"), cases((1, "hash", "*.snap"), (1, "hash", "snapshots")))
+def test_deleted_snapshots_are_written_again(scene, kind):
     cluster, victim = scene.cluster, scene.victim
     cluster.start()
     with cluster.client(victim) as client:
         client.save()
-    damage("*.snap", "deleted", victim.directory, [])
+    damage(kind, "deleted", victim.directory, [])
     wait_until(lambda: "all its files again" in victim.process.tail(), timeout_s=READY_S, what="the repair")
     cluster.kill(victim)
     cluster.restart(victim)
     scene.read_all(victim)
+
+
+def test_loss_can_be_accepted_if_it_includes_changes_of_the_topology(tmp_path):
+    values = {f"key:{each}": b"kept" for each in range(50)}
+    with Cluster(tmp_path, size=1, groups=1) as cluster:
+        (node,) = cluster.nodes
+        with cluster.client(node) as client:
+            client.mset(values)
+        shutil.copytree(node.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("*.new"))
+        cluster.admin(node, "group", "split", "1").check_returncode()
+        cluster.terminate(node)
+        damage("log", "older", node.directory, [tmp_path / "copy"])
+        line = [sys.executable, "-m", "redraft", "recover", "--dir", str(node.directory)]
+        subprocess.run(
+            [*line, "--accept-loss", "--lose-groups", "--yes"], env=cluster.environment, check=True
+        )
+        cluster.restart(node)
+        with cluster.client(node) as client:
+            assert client.mget(list(values)) == list(values.values())
