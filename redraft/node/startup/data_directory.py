@@ -302,6 +302,8 @@ class DataDirectory:
             saved = msgspec.json.decode((self.path / REVISION).read_bytes(), type=Revision)
             if saved.hex_id == own.hex_id:
                 newest = max(own, saved)
+            elif not own.saves:  # A release before 0.7 has replaced the node, and left its mark behind.
+                self.log_end_path.unlink()
         is_older_copy = self.identity.is_older_copy or own < newest
         self.update(incarnation=newest.incarnation + 1, is_older_copy=is_older_copy)
 

@@ -266,3 +266,19 @@ def test_former_node_is_deleted_only_if_its_own_cluster_has_removed_it(
         directory.save(msgspec.structs.replace(directory.identity, cluster_id=cluster_id))
         directory.delete_former_nodes(msgspec.structs.replace(topology, nodes=nodes))
     assert kept.exists() == (kept / "log" / "file").exists() == is_kept
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_mark_outlasts_an_older_release_unless_that_replaced_the_node(
+    tmp_path: Path, is_replaced: bool
+) -> None:
+    """Releases before 0.7 don't move the mark away with the log that it describes."""
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        directory.log_end_path.touch()
+    identity = data_directory.new_identity() if is_replaced else directory.identity
+    (tmp_path / IDENTITY).write_bytes(
+        data_directory._encode(msgspec.structs.replace(identity, incarnation=2, saves=0))
+    )
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        assert not directory.identity.is_older_copy
+        assert directory.log_end_path.exists() != is_replaced
