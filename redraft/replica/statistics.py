@@ -18,6 +18,11 @@ def used_bytes(replica: Replica) -> int:
     return replica.applier.keyspace.used_bytes
 
 
+def kept_bytes(replica: Replica) -> int:
+    """Return the size of a replica's keys on any engine, except those that are being split off."""
+    return replica.applier.keyspace.kept_bytes
+
+
 def volatile_bytes(replica: Replica) -> int:
     """Return the size of the keys with an expiry time, assuming that they are of average size."""
     keyspace = replica.applier.keyspace

@@ -68,6 +68,9 @@ class Headroom:
         """Return whether a replica can move between two nodes."""
         if not self._limits:
             return True
+        is_ordered = self._facts.keeps_spread and self._facts.nodes[target].evicts_after is not None
+        if is_ordered and source in self._processes[target] and not self._slots[target]:
+            return True  # A cache stays full, so an idle process of the same machine would never get room.
         size, slots = self._sizes[record.group_id], slot_count(record.slots)
         if self._has_room(target, size) and self._keeps_shares(source, target, size, slots):
             return True

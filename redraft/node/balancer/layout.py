@@ -48,6 +48,8 @@ MIGRATIONS_MAX: Final = 2
 A process's share of `maxmemory` grows only after slots have arrived, so it has no room for many migrations at
 once.
 """
+TINY_PART: Final = 0.001
+"""The fraction of `maxmemory` that a full cache may evict to merge a group, if an operator asks to spread."""
 SHARE_TOLERANCE: Final = 0.1
 """The fraction by which a small group's slots may differ from an equal share and still count as spread."""
 
@@ -199,17 +201,27 @@ def _split_evenly(cluster: ClusterState, wanted: int) -> RuleResult:
         group = record.group_id
         if not record.slots:
             return RuleResult([Decision(kind, DropGroup(group), f"group {group} has no slots: drop it")])
-        if slot_count(record.slots) == 1 and cluster.sizes[group] < small and _has_room(cluster):
+        if slot_count(record.slots) == 1 and cluster.sizes[group] < small:
             slot = record.slots[0][0]
             near = min(cluster.main_groups, key=lambda each: min(abs(last - slot) for _, last in each.slots))
             reason = f"group {group} has only one slot: merge it into group {near.group_id}"
-            if cluster.headroom.reserve(record, record.slots, near):
+            if _may_merge(cluster, record, near):
                 return RuleResult([Decision(kind, MergeGroups(group, near.group_id), reason)])
     if not is_uneven:
         return RuleResult()
     why = "no group is small enough" if _has_room(cluster) else "there is too little memory or disk space"
     held = f"group {largest.group_id} can't be split at controller-groups-max, and {why} for a merge"
     return RuleResult((), [held])
+
+
+def _may_merge(cluster: ClusterState, record: GroupRecord, target: GroupRecord) -> bool:
+    """Return whether a group fits into another.  A cache stays full, so it makes room for a tiny one."""
+    size, facts = cluster.sizes[record.group_id], cluster.facts
+    if size <= TINY_PART * facts.maxmemory and all(
+        each.evicts_after is not None for each in facts.nodes.values()
+    ):
+        return size <= cluster.room_of(target)
+    return _has_room(cluster) and cluster.headroom.reserve(record, record.slots, target)
 
 
 # ---- choosing the layout ----

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from enum import IntFlag
-from operator import attrgetter
 from typing import Final
 
 from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
@@ -98,7 +97,7 @@ class Health:
         """Maps groups whose local indexes are not ready to a voter whose indexes are."""
         self._context = context
         self._replicas = replicas
-        self._stored_bytes = context.awake.total(attrgetter("stored_bytes"))
+        self._stored_bytes = context.awake.total(statistics.kept_bytes)
         self._used_bytes = context.awake.total(statistics.used_bytes)
         self._disk_full = False
         self._behind: list[Replica] = []

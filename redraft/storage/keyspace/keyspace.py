@@ -245,8 +245,11 @@ class Keyspace:
     @property
     def used_bytes(self) -> int:
         """The estimated memory use of the keys.  A disk engine counts only its memtable."""
-        if self.engine.on_disk:
-            return self.engine.dirty_bytes
+        return self.engine.dirty_bytes if self.engine.on_disk else self.kept_bytes
+
+    @property
+    def kept_bytes(self) -> int:
+        """The `stored_bytes` without the slots that are being split off, which count in the new group."""
         if self._split_off_bytes is None:
             outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
             slots = [slot for each in outgoing if each.split is not None for slot in each.slots]

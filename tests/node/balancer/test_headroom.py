@@ -7,6 +7,7 @@ from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.thresholds import Thresholds
+from redraft.topology.group_changes import MergeGroups
 from redraft.topology.records import MigrationRecord
 from tests.node.balancer.simulated_cluster import rotated, topology_of
 from tests.support.server.served_cluster import ServedCluster
@@ -97,3 +98,38 @@ def test_a_move_to_another_zone_waits_for_room(policy):
         small.reconfigure(small.config.changed(maxmemory=300_000))
         served.run(5000)
         assert served.cluster.nodes[4].replicas[1].key_count == 20
+
+
+def test_splitting_a_full_cache_evicts_nothing():
+    with ServedCluster(groups=1, maxmemory=250_000, maxmemory_policy="allkeys-lru") as served:
+        client = served.client()
+        for key in range(20):
+            client.call("SET", key, "x" * 10_000)
+        client.call("REDRAFT", "SPLIT-GROUP", 1)
+        served.run(3000)
+        assert served.cluster.nodes[1].replicas[2].key_count
+        assert client.call("DBSIZE") == 20
+
+
+@pytest.mark.parametrize(("size", "merges"), [(MB / 100, True), (MB, False)])
+def test_spreading_a_full_cache_merges_only_a_tiny_group(size, merges):
+    facts = facts_of([(1, 2, 3)] * 5)
+    ranges = [(0, 4095), (4096, 8191), (8192, 12287), (12288, 16382), (16383, 16383)]
+    groups = (
+        replace(each, slots=(slots,)) for each, slots in zip(facts.topology.groups, ranges, strict=True)
+    )
+    facts = ClusterFacts(
+        replace(facts.topology, groups=tuple(groups)),
+        {node: NodeFacts(node, memory_full=True, evicts_after=0) for node in facts.nodes},
+        {**facts.groups, 5: GroupFacts(5, 1, bytes=size)},
+        maxmemory=120 * MB,
+        keeps_spread=True,
+    )
+    assert (MergeGroups(5, 4) in [each.action for each in make_plan(facts, LIMITS).decisions]) == merges
+
+
+@pytest.mark.parametrize("is_ordered", [False, True])
+def test_a_full_cache_uses_an_idle_process_only_when_told_to_spread(is_ordered):
+    facts = with_nodes(facts_of([(3,), (3,)], evicts_after=29 * MB), "stored_machine", "abcc")
+    facts = replace(facts, maxmemory=58 * MB, keeps_spread=is_ordered)
+    assert ClusterState(facts, LIMITS).headroom.fits(facts.topology.groups[0], 3, 4) == is_ordered
