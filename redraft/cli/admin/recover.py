@@ -130,8 +130,8 @@ def _open_log(directory: DataDirectory, *, accept_loss: bool) -> WriteAheadLog:
     try:
         return WriteAheadLog.open(directory.log_path, mark=directory.log_end_path)
     except LogEndLostError as error:
-        if not accept_loss:
-            raise CorruptionError(f"{error}. Recover another node, or add --accept-loss.") from error
+        if not accept_loss:  # Leaving the process out, like a damaged one, could lose whole groups.
+            raise DirectoryError(f"{error}. Recover another node, or add --accept-loss.") from error
         click.secho(f"{error}.", fg="red", err=True)
     with explaining_errors(directory.path):
         # Opening the log erases the evidence, and the node must stay barred unless the recovery is completed.

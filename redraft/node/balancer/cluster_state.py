@@ -92,6 +92,12 @@ class ClusterState:
             if node.node_id not in drained and node.dead_ms <= 0 and not node.memory_full
         }
         """The nodes that can accept replicas: responsive, not draining and not full, but possibly busy."""
+        self.takes_leaders = self.usable | {
+            node.node_id
+            for node in present
+            if node.node_id not in drained and node.dead_ms <= 0 and node.evicts_after is not None
+        }
+        """The nodes that can become preferred leaders.  A cache stays full, and leading adds no keys."""
         self.unloaded = {node.node_id for node in present if node.cpu < busy}
         loads = [node.cpu for node in present if node.dead_ms <= 0]
         self.mean_cpu = sum(loads) / len(loads) if loads else 0.0

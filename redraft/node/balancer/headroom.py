@@ -100,11 +100,16 @@ class Headroom:
             self._bytes[node] += size
         return not full
 
+    @property
+    def awaits_reports(self) -> bool:
+        """Whether a migration has just ended, so that the nodes may have more room than is assumed."""
+        return bool(self._unreported)
+
     def held(self) -> list[str]:
         """Return a message for operators if some move didn't fit."""
         if not self._refused:
             return []
-        if self._unreported:
+        if self.awaits_reports:
             return ["moves wait for the nodes to report their memory."]
         return [f"a move to {listed('node', sorted(self._refused))} could exceed maxmemory."]
 

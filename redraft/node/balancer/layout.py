@@ -401,10 +401,15 @@ def _spread_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision
         if (slots := owned.intersection(range(first, end)))
     }
     keeps_slots = shares.pop(home, None)
-    if shares and keeps_slots and cluster.facts.may_gather and not cluster.is_large and _has_room(cluster):
-        for record, slots in shares.items():
-            yield from _migration(cluster, kind, slots, home, record)
-    else:
+    if not (keeps_slots and cluster.facts.may_gather and not cluster.is_large and _has_room(cluster)):
+        shares.clear()
+    steps = (
+        each for record, slots in shares.items() for each in _migration(cluster, kind, slots, home, record)
+    )
+    if (first := next(steps, None)) is not None:
+        yield first
+        yield from steps
+    elif not (shares and cluster.headroom.awaits_reports):
         yield _end_spreading(cluster)
 
 

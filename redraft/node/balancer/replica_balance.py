@@ -290,7 +290,7 @@ def _leader_chain(cluster: ClusterState) -> list[tuple[GroupRecord, int]]:
     """Return the shortest chain of (group, new leader) that evens out two nodes' leader counts."""
     leads, apart = cluster.leads, cluster.thresholds.leaders_apart
     nodes = [node for node in cluster.regular if node in cluster.alive]
-    targets = sorted(cluster.usable & cluster.unloaded, key=lambda node: (leads[node], node))
+    targets = sorted(cluster.takes_leaders & cluster.unloaded, key=lambda node: (leads[node], node))
     if not targets:
         return []
     edges = cache(partial(_leader_edges, cluster))
@@ -312,7 +312,7 @@ def _leader_edges(cluster: ClusterState, leader: int) -> dict[int, GroupRecord]:
         if record.voters[0] == leader and cluster.is_stable(record):
             for voter in record.voters[1:]:
                 leaves = leader in preferred and voter not in preferred
-                if voter not in edges and voter in cluster.usable and not leaves:
+                if voter not in edges and voter in cluster.takes_leaders and not leaves:
                     edges[voter] = record
     return edges
 

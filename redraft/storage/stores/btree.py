@@ -100,7 +100,7 @@ class BTreeStore:
         allocate_file(self._path / LOCK, LOCK_BYTES)
         self._open()
         try:
-            check_end(path / DATA, self._env.info()["last_txnid"])
+            check_end(path / DATA, self._version())
         except BaseException:
             self.close()
             raise
@@ -202,9 +202,14 @@ class BTreeStore:
             raise
         self._record_end()
 
+    def _version(self) -> int:
+        """Return a hash of the newest transaction.  Its id alone won't do, since a copy counts from 1."""
+        info = self._env.info()
+        return crc32(b"%d %d %d" % (info["last_txnid"], info["last_pgno"], self._env.stat()["entries"]))
+
     def _record_end(self) -> None:
         if self._synced:
-            record_end(self._path / DATA, self._env.info()["last_txnid"])
+            record_end(self._path / DATA, self._version())
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
         """Delete a bounded number of keys one by one, because LMDB has no range deletion."""

@@ -3,7 +3,7 @@
 The file itself can't tell, because LMDB may leave free pages at its end unwritten.  So each write leaves a
 record beside it:
 
-    record = LMDB's transaction id u64, file size u64, size without trailing zeros u64, crc u32 (big endian)
+    record = transaction's hash u64, file size u64, size without trailing zeros u64, crc u32 (big endian)
 
 Invariant: a record of the newest transaction describes the file.  It is removed durably before a write, which
 may change free pages and then fail.  Older releases leave it alone, so it then names an earlier transaction.

@@ -133,3 +133,9 @@ def test_a_full_cache_uses_an_idle_process_only_when_told_to_spread(is_ordered):
     facts = with_nodes(facts_of([(3,), (3,)], evicts_after=29 * MB), "stored_machine", "abcc")
     facts = replace(facts, maxmemory=58 * MB, keeps_spread=is_ordered)
     assert ClusterState(facts, LIMITS).headroom.fits(facts.topology.groups[0], 3, 4) == is_ordered
+
+
+def test_leaders_are_spread_over_full_caches():
+    nodes = {node: NodeFacts(node, memory_full=True, evicts_after=0) for node in (1, 2, 3, 4)}
+    plan = make_plan(replace(facts_of([(1, 2, 3)] * 4), nodes=nodes), LIMITS)
+    assert {each.kind for each in plan.decisions} == {"leaders"}
