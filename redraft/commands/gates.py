@@ -15,7 +15,14 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
+from redraft.commands.semantics import (
+    RELEASE_0_2,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    RELEASE_0_7,
+)
 
 Replay: TypeAlias = int
 """A gate that apply reads.  Old entries in logs and archives need the old branch for ever."""
@@ -298,3 +305,8 @@ DELEGATED_SNAPSHOTS: Final[Peers] = RELEASE_0_6
 """A node goes on sending a snapshot after it has lost the leadership, and the voters keep the log for it."""
 LOCKED_RANGES: Final[Peers] = RELEASE_0_6
 """A transaction on all keys names the slots that it locks as ranges, not one by one."""
+
+# ---- release 0.7 ----
+
+TIME_REPORTS: Final[Peers] = RELEASE_0_7
+"""A node tells its peers its estimate of the cluster time."""

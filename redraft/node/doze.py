@@ -54,9 +54,9 @@ class Doze:
         return self.has_skipped
 
 
-def until_next_tick_ms(heartbeat_ms: float, median_wall_ms: float) -> float:
+def until_next_tick_ms(heartbeat_ms: float, cluster_ms: float) -> float:
     """Return how long a dozing node should sleep, so that its ticks converge on those of its peers."""
     ticks = ceil(heartbeat_ms / DOZE_TICK_MS)
     period_ms, shift_ms_max = heartbeat_ms / ticks, SHIFT_MS_MAX / ticks
-    late_ms = (median_wall_ms + period_ms / 2) % period_ms - period_ms / 2
+    late_ms = (cluster_ms + period_ms / 2) % period_ms - period_ms / 2
     return period_ms - max(-shift_ms_max, min(late_ms, shift_ms_max))

@@ -30,6 +30,7 @@ from redraft.node.keys.change_feed import ChangeFeed
 from redraft.node.keys.eviction import Eviction
 from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.operations import Operations
+from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.kept_promise import keep_earlier_promises
@@ -58,7 +59,6 @@ from redraft.node.snapshots.index_files import IndexFiles
 from redraft.node.snapshots.log_archiver import LogArchiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.replica.replica import Replica
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
@@ -99,7 +99,12 @@ class NodeParts:
         self.prefetcher = Prefetcher(read_threads or store.worker, context.scheduler)
         stalls = Stalls(context, node_log, self.prefetcher.oldest_unfinished)
         self.health = health = Health(context, node_log, replicas, stalls)
-        self.heartbeat = heartbeat = Heartbeat(context, links, leaders, health, work.stepped)
+        self.clock_sync = ClockSync(
+            context, links, self.liveness, startup.metadata, lambda: self.topology.current
+        )
+        self.heartbeat = heartbeat = Heartbeat(
+            context, links, leaders, health, work.stepped, clock_sync=self.clock_sync
+        )
         self.sickness = Sickness(context, replicas, health, heartbeat)
         self.reachability = Reachability(context, links, leaders, heartbeat)
         self.raft_timers = RaftTimers(
@@ -160,9 +165,6 @@ class NodeParts:
         self.hosted.is_log_needed = self.archiver.needs_log
         self.hosted.before_log_loss = self.archiver.before_log_loss
         self.weigher = Weigher(context, self.snapshots.checkpoints)
-        self.steady_wall_clock = SteadyWallClock(
-            startup.metadata, context.now_ms, heartbeat.wall_ms, lambda: self.ready
-        )
         self.memory = MemoryBudget(
             context,
             replicas,
@@ -199,7 +201,7 @@ class NodeParts:
             read_executor=read_executor,
             prefetcher=self.prefetcher,
             step_aside=self.leader_balance.step_aside,
-            steady_wall_clock=self.steady_wall_clock,
+            clock_sync=self.clock_sync,
             change_feed=self.change_feed,
         )
         lifecycle = GroupLifecycle(gateways, services, hosted=self.hosted, loader=loader, client=client)

@@ -56,7 +56,7 @@ class RaftTimers:
         """The earliest time at which a resting follower's leader can have been silent for a full timeout."""
         self._changes = liveness.change_count
         self._wall_offset_ms = 0.0
-        """The median wall clock minus monotonic time, as of the last check of resting leaders' clocks."""
+        """The cluster time minus monotonic time, as of the last check of resting leaders' clocks."""
         context.awake.ask(self._due_ms)
 
     def tick(self, now_ms: float) -> None:
@@ -116,8 +116,7 @@ class RaftTimers:
 
     def follow_clocks(self) -> None:
         """In the groups that this node leads, remove expired keys and adjust to wall clock changes."""
-        awake, now_ms = self._context.awake, self._context.now_ms()
-        offset_ms = self._heartbeat.wall_ms() - now_ms
+        awake, offset_ms = self._context.awake, self._context.cluster_time.offset_ms
         if abs(offset_ms - self._wall_offset_ms) > AGREES_MS:
             self._wall_offset_ms = offset_ms
             for replica in [each for each in awake.resting.values() if each.leads]:
@@ -126,6 +125,8 @@ class RaftTimers:
             if replica.clock is not None:
                 self._gateways[group].expire_keys()
                 self._gateways[group].follow_wall_clocks()
+            elif replica.needs_clock:
+                self._gateways[group].start_clock(replica)
 
     # ---- rest ----
 

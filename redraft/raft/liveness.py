@@ -393,6 +393,7 @@ class Liveness:
         opened, sent_ms, sent_wall_ms = self._opened[number % ROUNDS_KEPT]
         if opened == number:
             rtt_ms = now_ms - sent_ms
+            state.wall_range_ms = message.wall_ms - now_ms, message.wall_ms + 1 - sent_ms
             offset_ms = message.wall_ms - (sent_wall_ms + rtt_ms / 2)
             if state.add_sample(sent_ms, rtt_ms, offset_ms) > CLOCK_STEP_MS:
                 self._clock_stepped = True

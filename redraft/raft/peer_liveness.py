@@ -49,6 +49,7 @@ class PeerLiveness:
         "supporters",
         "supporting",
         "wall_offset_ms",
+        "wall_range_ms",
         "withdraw_due",
         "withdrawn",
     )
@@ -93,6 +94,8 @@ class PeerLiveness:
         self.flags = 0
         self.rtt_ms = 0.0
         self.wall_offset_ms = 0.0
+        self.wall_range_ms: tuple[float, float] | None = None
+        """The bounds of the peer's wall clock minus this node's monotonic clock, as of its last reply."""
         self.busy_ms = NEVER_MS
         """The arrival time of the peer's last Busy message."""
         # ---- pending messages ----

@@ -26,7 +26,7 @@ from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, REMOTE_WAKIN
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult, Select
-from redraft.replica.group_clock import STEP_MS, GroupClock
+from redraft.replica.group_clock import NEAR_MS, GroupClock
 from redraft.replica.request_batch import (
     PAYLOAD_BATCHES_MAX,
     decode_batches,
@@ -89,6 +89,7 @@ class Replica:
         "group",
         "known_leadership",
         "lagging_indexes",
+        "last_leader",
         "opened_log",
         "proposed",
         "quiet_periods",
@@ -149,8 +150,10 @@ class Replica:
         self._random_seed = random_seed
         self._semantics = semantics
         self.known_leadership = (0, 0)
-        self._known_time: tuple[int, float] | None = None
-        """A recent (group time, local monotonic time) pair, from which a new leader can extrapolate."""
+        self.last_leader = 0
+        """The leader before the current one, or 0 if this replica has seen none."""
+        self._known_time = (0, inf)
+        """A (group time, local monotonic time) pair, from which a new leader can extrapolate."""
         self._started_index = 0
 
     @property
@@ -403,6 +406,7 @@ class Replica:
         leadership = (self.raft.term, self.raft.leader_id)
         if leadership == self.known_leadership:
             return False
+        self.last_leader = self.known_leadership[1] or self.last_leader
         self.known_leadership = leadership
         self.clock = None
         self._started_index = self.raft.last_index
@@ -411,27 +415,29 @@ class Replica:
         self.batches_bytes = 0
         return True
 
-    def start_clock(self, median_wall_ms: float, now_ms: float, steady_wall_ms: float | None = None) -> None:
-        """Start the group's clock once a new leader has applied the first entry of its term.
+    @property
+    def needs_clock(self) -> bool:
+        """Whether this node is a new leader that has applied the first entry of its term."""
+        return self.clock is None and self.leads and self.applier.applied_index >= self._started_index
 
-        `steady_wall_ms` is what the wall clock would show had it not stepped
-        (`redraft.node.startup.steady_wall_clock`).
+    def start_clock(self, unix_ms: float, steady_ms: float, now_ms: float) -> float:
+        """Start the group's clock as near to `unix_ms` as is safe, and return by how much it lags.
+
+        Two times shorten no TTL: the steady time (`redraft.node.runtime.cluster_time`), and the time of the
+        last entry plus what has passed since this node applied it.
         """
-        if self.leads and self.clock is None and self.applier.applied_index >= self._started_index:
-            applier = self.applier
-            offset_ms = applier.clock_offset_ms
-            if self._known_time is not None:
-                known_ms, since_ms = self._known_time
-                steady_wall_ms = known_ms + (now_ms - since_ms) - offset_ms
-            if steady_wall_ms is not None and median_wall_ms - steady_wall_ms > STEP_MS:
-                median_wall_ms = steady_wall_ms  # The wall clocks have stepped forward.
-            self.clock = GroupClock(applier.clock_ms, median_wall_ms, now_ms, offset_ms)
+        entry_ms, offset_ms = self.applier.clock_ms, self.applier.clock_offset_ms
+        seen_ms, since_ms = self._known_time
+        start_ms = max(steady_ms, seen_ms + (now_ms - since_ms) - offset_ms)
+        if unix_ms - start_ms <= NEAR_MS or not entry_ms:
+            start_ms = unix_ms
+        self.clock = GroupClock(entry_ms, start_ms, now_ms, offset_ms)
+        return unix_ms - start_ms
 
-    def observe_time(self, median_wall_ms: float, now_ms: float) -> None:
-        """Remember the time of the last applied entry if it is recent, in case this node becomes leader."""
-        applier = self.applier
-        if abs(applier.clock_ms - applier.clock_offset_ms - median_wall_ms) <= STEP_MS:
-            self._known_time = (applier.clock_ms, now_ms)
+    def observe_time(self, now_ms: float) -> None:
+        """Remember when the time of the last applied entry was first seen, in case this node gets to lead."""
+        if self.applier.clock_ms != self._known_time[0]:
+            self._known_time = (self.applier.clock_ms, now_ms)
 
     def delay_writes(self, cause: str, *, delays: bool) -> None:
         """Add a cause to `delays_writes`, or remove it."""
@@ -507,15 +513,15 @@ class Replica:
             step = replace(step, counts=(keyspace.count(slots), *keyspace.weights.of(slots)))
         return self.raft.propose(EntryKind.SPLIT, encode_split(clock_ms, step, self._semantics()))
 
-    def follow_wall_clocks(self, median_wall_ms: float, now_ms: float) -> bool:
+    def follow_wall_clocks(self, unix_ms: float, now_ms: float) -> bool:
         """Propose a new offset of the group's clock if wall clocks have stepped.  Returns whether it did."""
         clock, version = self.clock, self._semantics()
         if clock is None or self.raft.transferring_to or version < CLOCK_OFFSETS:
             return False
-        offset_ms = clock.new_offset(median_wall_ms, now_ms)
+        offset_ms = clock.new_offset(unix_ms, now_ms)
         if offset_ms is None:
             return False
-        clock_ms = clock.read(median_wall_ms, now_ms)
+        clock_ms = clock.read(unix_ms, now_ms)
         self.raft.propose(EntryKind.CLOCK_OFFSET, encode_clock_offset(clock_ms, offset_ms, version))
         return True
 

@@ -100,7 +100,9 @@ class Attempt:
             assert reads.locked is not None, "only locks protect a read of all keys"
             assert not reads.locked, "keys that count as locked are not checked"
         workspace.close()  # Stop sharing the replica's trees, or applying the writes would have to copy them.
-        if reads.leased and (writes or workspace.has_shown_time or reads.has_unsettled_keys()):
+        if reads.leased and (
+            writes or workspace.has_written or workspace.has_shown_time or reads.has_unsettled_keys()
+        ):
             raise UnconfirmedError
         views = {group: view for group, view in reads.views.items() if view.records}
         is_read = not (workspace.engine.is_cleared or (writes and workspace.has_written))

@@ -12,8 +12,9 @@ that writes or votes, or in a linearizable read (`redraft.transactions.attempt`)
 too, to within SCRIPT_CLOCK_LAG_MS_MAX, because the clocks of a suspended machine stand still.
 
 An attempt that seems to only read skips that read in groups for which this node holds a read lease.
-Such a *leased* view counts only if the attempt writes nothing, doesn't show the time, and reads no key that
-an unapplied entry may change (`redraft.replica.unapplied_writes`).
+Such a *leased* view has a time that is ahead.  It counts only if the attempt calls no write command, finds
+nothing expired, doesn't show the time, and reads no key that an unapplied entry may change
+(`redraft.replica.unapplied_writes`).
 """
 
 from __future__ import annotations

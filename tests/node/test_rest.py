@@ -14,7 +14,7 @@ from redraft.node.doze import DOZE_TICK_MS, QUIET_MS, SHIFT_MS_MAX, until_next_t
 from redraft.node.driver import Driver
 from redraft.node.node import Node
 from redraft.raft.core import FOLLOWER
-from redraft.replica.group_clock import SLEW_MS_MAX, STEP_LASTS_MS, GroupClock
+from redraft.replica.group_clock import NEAR_MS, STEP_LASTS_MS, GroupClock
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster, follower
 from tests.support.node.rest import resting_cluster, rests
@@ -133,7 +133,7 @@ def test_resting_group_follows_wall_clocks_that_step() -> None:
 @checks(raft_rules.WAKE_ON_CLOCK_JUMP)
 def test_clock_that_was_not_read_for_long_does_not_jump() -> None:
     clock = GroupClock(0, 1000.0, 0.0)
-    assert clock.read(1000.0 + 3_600_000 + 60_000, 3_600_000) == 1000 + 3_600_000 + SLEW_MS_MAX
+    assert clock.read(1000.0 + 3_600_000 + 60_000, 3_600_000) == 1000 + 3_600_000 + NEAR_MS
 
 
 def dozing_cluster() -> Cluster:

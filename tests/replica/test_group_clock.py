@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.replica.group_clock import SLEW, GroupClock
+from redraft.replica.group_clock import GAIN, SLEW, GroupClock
 from tests.rules import checks, raft_rules
 
 
@@ -26,7 +26,7 @@ def test_clock_goes_on_after_a_wall_clock_stepped_forward_and_back() -> None:
 def test_clock_does_not_jump_when_the_median_does() -> None:
     """A median an hour ahead is approached slowly."""
     clock = GroupClock(0, 0.0, 0.0)
-    assert clock.read(3_600_000.0, 1000.0) == 1000 * (1 + SLEW)
+    assert clock.read(3_600_000.0, 1000.0) == 1000 * (1 + GAIN)
 
 
 @checks(raft_rules.GROUP_CLOCK_IS_MONOTONIC)

@@ -206,7 +206,7 @@ class LeaderBalance:
 
     @property
     def _can_lead(self) -> bool:
-        return not (self._health.is_full or self._health.sickness) and self._is_near_median(0.0)
+        return not (self._health.is_full or self._health.sickness) and self._is_clock_right(0.0)
 
     def _is_usable(self, voter: int, group: Group) -> bool:
         """Return whether a voter is fit to lead, and no other fit voter has fewer broken links."""
@@ -228,7 +228,7 @@ class LeaderBalance:
         if voter not in raft.configuration.voters:
             return False  # The Raft configuration has not caught up with the placement.
         peer = self._liveness.peer(voter)
-        willing = not peer.flags & _UNWILLING and self._is_near_median(peer.wall_offset_ms)
+        willing = not peer.flags & _UNWILLING and self._is_clock_right(peer.wall_offset_ms)
         return willing and voter in raft.progress and bool(self._ready(raft, (voter,)))
 
     def _is_best_connected(self, voter: int, others: Iterable[int]) -> bool:
@@ -251,7 +251,7 @@ class LeaderBalance:
         offered_ms, wait_ms = last
         return self._context.now_ms() - offered_ms < (SICK_RETRY_MS if self._health.sickness else wait_ms)
 
-    def _is_near_median(self, wall_offset_ms: float) -> bool:
-        """Return whether a node's wall clock is close enough to the cluster's median for it to lead."""
+    def _is_clock_right(self, wall_offset_ms: float) -> bool:
+        """Return whether a node's wall clock is close enough to the cluster time for it to lead."""
         off_ms = abs(wall_offset_ms - self._heartbeat.wall_offset_ms)
         return off_ms <= self._context.config.clock_offset_max_ms

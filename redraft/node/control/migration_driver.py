@@ -244,7 +244,9 @@ class SlotMigration:
             sleep()  # Give imports in flight time to finish, and transactions time to unlock their keys.
             self._check_imports()
             self._check_clock()
-            if not self._unanswered and self._is_little_left(copy, copied_ms):
+            if self._context.cluster_time.groups_may_differ:
+                copied_ms = now_ms()  # The keys of the group that is behind would lose the difference.
+            elif not self._unanswered and self._is_little_left(copy, copied_ms):
                 reply = self._put(self.record.source, "FREEZE", self._attempt).reply
                 if reply != LOCKED:
                     return int(reply[1:-2])

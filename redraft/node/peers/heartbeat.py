@@ -2,7 +2,7 @@
 
 One liveness round (`redraft.raft.liveness`) is a heartbeat for every group that this node leads.  The replies
 show which peers are alive, and confirm leadership (CheckQuorum, thesis §6.2; read indexes and leases, §6.4).
-They also carry the peers' wall clocks, whose median the group clocks follow.
+They also carry the peers' wall clocks, which limit the cluster time (`clock_sync`).
 
 In a large cluster, most peers are rarely pinged (`ping_schedule`).  A peer is considered alive until it
 leaves a Ping unanswered for MISSED_MAX heartbeats, and its silence is counted from one heartbeat before that
@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from redraft.base.wiring import unwired
 from redraft.commands.gates import SPARSE_HEARTBEATS
+from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.ping_schedule import PingSchedule
@@ -71,7 +72,10 @@ class Heartbeat:
         leaders: GroupLeaders,
         health: Health,
         stepped: Callable[[Replica], None],
+        *,
+        clock_sync: ClockSync,
     ) -> None:
+        self._clock_sync = clock_sync
         self._context = context
         self._links = links
         self._leaders = leaders
@@ -102,8 +106,6 @@ class Heartbeat:
         """
         self.interval_ms: float = context.config.heartbeat_ms
         """The shortest `heartbeat_ms` of this node and its peers, so that no follower times out."""
-        self.wall_offset_ms = 0.0
-        """The median of the linked nodes' wall clocks minus this node's own."""
 
     # ---- rounds ----
 
@@ -144,6 +146,7 @@ class Heartbeat:
         self._liveness.link_up(peer, context.now_ms(), lease_ms)
         self._choose_interval()
         self.open_round((peer,))
+        self._clock_sync.report_to(peer)
 
     def _choose_interval(self) -> None:
         wanted = [link.timing.heartbeat_ms or inf for link in self._links.by_peer.values()]
@@ -171,12 +174,11 @@ class Heartbeat:
         return has_claims
 
     def beat(self, now_ms: float) -> None:
-        """Start the periodic heartbeat round, run CheckQuorum, and update the median wall clock."""
+        """Start the periodic heartbeat round, run CheckQuorum, and update the cluster time."""
         self.note_health()
-        self.open_read_round(self._schedule.take(now_ms))
+        self.open_read_round(pinged := self._schedule.take(now_ms))
         self._check_quorums(now_ms)
-        offsets = [state.wall_offset_ms for state in self._liveness.peers.values() if state.linked]
-        self.wall_offset_ms = sorted([0.0, *offsets])[len(offsets) // 2]
+        self._clock_sync.beat(pinged)
         self._report_missed(now_ms)
 
     def _report_missed(self, now_ms: float) -> None:
@@ -265,8 +267,13 @@ class Heartbeat:
         return self._liveness.lease_end_ms(replica.group.group_id, raft.configuration)
 
     def wall_ms(self) -> float:
-        """Return the median wall clock of the linked nodes."""
-        return self._context.clock.wall_ms() + self.wall_offset_ms
+        """Return the cluster time, as a Unix time."""
+        return self._context.now_ms() + self._context.cluster_time.offset_ms
+
+    @property
+    def wall_offset_ms(self) -> float:
+        """The cluster time minus this node's wall clock."""
+        return round(self.wall_ms() - self._context.clock.wall_ms(), 1)
 
     def group_clock_ms(self, replica: Replica) -> int:
         """Return the current time on the clock of a group that this node leads."""
@@ -274,7 +281,8 @@ class Heartbeat:
         context = self._context
         if context.role.is_standby:
             return replica.clock.jump_to(context.role.group_time_ms(self.wall_ms()), context.now_ms())
-        return replica.clock.read(context.clock.wall_ms() + self.wall_offset_ms, context.now_ms())
+        now_ms = context.now_ms()
+        return replica.clock.read(now_ms + context.cluster_time.offset_ms, now_ms)
 
     # ---- what is known of peers ----
 

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 
 from redraft.base.limits import APPLY_SLICE_BYTES
 from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS
+from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.holds import QueueHolds
@@ -26,7 +27,6 @@ from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.node.requests.replica_prefetch import prefetch_for
 from redraft.node.requests.write_path import WritePath
-from redraft.node.startup.steady_wall_clock import SteadyWallClock
 from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead
 from redraft.raft.core import LEADER
 from redraft.replica.proposals import CLUSTERDOWN, STILL_LOADING, Proposals
@@ -59,7 +59,7 @@ class GatewayServices(PathServices, frozen=True):
     prefetcher: Prefetcher
     step_aside: Callable[[Group], bool]
     """Transfers a group's leadership to a voter with free disk space, or returns False if there is none."""
-    steady_wall_clock: SteadyWallClock
+    clock_sync: ClockSync
     change_feed: ChangePublisher
 
 
@@ -222,15 +222,10 @@ class GroupGateway(GroupQueues):
             return False
         if applier.applied_index < replica.raft.commit_index and not replica.lagging_indexes:
             self._apply_slice(replica)
-            wall_ms, now_ms = services.heartbeat.wall_ms(), services.context.now_ms()
-            if services.context.role.is_standby:
-                wall_ms = services.context.role.group_time_ms(wall_ms)
-            else:
-                replica.observe_time(wall_ms, now_ms)
+            replica.observe_time(services.context.now_ms())
             reads = self.read_queue
             if replica.clock is None and replica.raft.role is LEADER:
-                replica.start_clock(wall_ms, now_ms, services.steady_wall_clock.read(now_ms))
-                self._work.touch(self)
+                self.start_clock(replica)
             elif (
                 self.proposals.pending
                 or replica.batches
@@ -295,6 +290,12 @@ class GroupGateway(GroupQueues):
         if not self._services.context.config.active_expire:
             return inf
         return replica.until_expiry_ms(self._services.heartbeat.group_clock_ms(replica)) - EXPIRY_MARGIN_MS
+
+    def start_clock(self, replica: Replica) -> None:
+        """Let a new leader begin to serve, if it has applied its log and knows the time."""
+        if replica.needs_clock:
+            self._services.clock_sync.start_clock(replica)
+        self._work.touch(self)
 
     def follow_wall_clocks(self) -> None:
         """If this node leads the group, realign the group's Unix time after the wall clocks have stepped."""

@@ -16,7 +16,7 @@ last known values of the resting replicas.
     leader      it loses the support of a quorum                       peers.heartbeat
     leader      its node is sick or full, or its clock is wrong        control.leader_balance
     leader      a key may expire within EXPIRY_MARGIN_MS               raft_timers
-    leader      the median wall clock moves by more than AGREES_MS     raft_timers
+    leader      the cluster time moves by more than AGREES_MS          raft_timers
 
 Invariants:
 

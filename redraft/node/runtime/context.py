@@ -10,6 +10,7 @@ from redraft.commands import semantics
 from redraft.commands.gates import EVICTION
 from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.clock import Clock
+from redraft.node.runtime.cluster_time import ClusterTime
 from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.measurements import Measurements
 from redraft.node.runtime.overload import Overload
@@ -131,6 +132,7 @@ class NodeContext:
         "checkpoints_fail",
         "clients",
         "clock",
+        "cluster_time",
         "config",
         "drains_writes",
         "incarnation",
@@ -156,6 +158,7 @@ class NodeContext:
         """The number of times that this node has started, which identifies messages from before a restart."""
         self.clock = clock
         self.now_ms = clock.now_ms
+        self.cluster_time = ClusterTime(clock.wall_ms() - clock.now_ms(), clock.now_ms())
         self.scheduler = Scheduler(clock.now_ms)
         self.request_clock = RequestClock(clock.now_ms)
         self.checkpoints_fail = False

@@ -15,7 +15,7 @@ client:
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
 ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
 ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
-requires the version of 0.6.
+requires the version of 0.6, and TimeReport that of 0.7.
 """
 
 from __future__ import annotations
@@ -183,6 +183,14 @@ class Missed(msgspec.Struct, array_like=True):
     nodes: list[int]
 
 
+class TimeReport(msgspec.Struct, array_like=True):
+    """The sender's cluster time and steady time (`redraft.node.runtime.cluster_time`), as Unix times."""
+
+    cluster_ms: float
+    steady_ms: float
+    is_settled: bool
+
+
 class ProbeRequest(msgspec.Struct, array_like=True):
     """Asks the receiver to ping these nodes, which don't answer the sender."""
 
@@ -231,6 +239,7 @@ NodeMessage: TypeAlias = (
     | LoadReport
     | AclVersion
     | Missed
+    | TimeReport
     | ProbeRequest
     | ProbeReply
     | BrokenLinks

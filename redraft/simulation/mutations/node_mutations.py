@@ -50,21 +50,16 @@ def multi_group_read_torn() -> Iterator[None]:
 
 @mutation("no read is served before an entry of the leader's term is committed (Raft §8)")
 def read_index_before_noop() -> Iterator[None]:
-    begin, start_clock = replication.begin_term, Replica.start_clock
+    begin = replication.begin_term
 
     def begin_term(state: State, now_ms: float) -> None:
         begin(state, now_ms)
         state.committed_in_term = True
 
-    def start_at_once(replica: Replica, median_wall_ms: float, now_ms: float) -> None:
-        started, replica._started_index = replica._started_index, 0
-        start_clock(replica, median_wall_ms, now_ms)
-        replica._started_index = started
-
     def changed(replica: Replica) -> bool:
         found = leadership_changed(replica)
         if found and replica.leads:
-            start_at_once(replica, 0.0, replica.raft.now_ms)
+            replica.start_clock(0.0, 0.0, replica.raft.now_ms)
         return found
 
     leadership_changed = Replica.leadership_changed
