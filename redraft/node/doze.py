@@ -6,8 +6,8 @@ client for QUIET_MS.  A dozing node ticks once per heartbeat, and does its other
 CHORES_MS.  Any input other than heartbeats and load reports ends the doze immediately, as does a silent
 leader, so no timeout fires later than on a node that is merely idle.
 
-Waking up costs more than the work itself.  Dozing nodes therefore align their ticks on the cluster's median
-wall clock, so that one wake-up handles a node's own heartbeat, the replies and its peers' heartbeats.  When a
+Waking up costs more than the work itself.  Dozing nodes therefore align their ticks on the cluster
+time, so that one wake-up handles a node's own heartbeat, the replies and its peers' heartbeats.  When a
 doze ends, the next tick comes after a random delay, so that followers don't all campaign together.
 """
 

@@ -2,7 +2,8 @@
 
 As in `redraft.transactions.reads`, each group checks that the keys are unlocked and unchanged since a log
 index that this node knew beforehand.  Here it checks key by key, so only the clients that meet a changed or
-locked key try again.  The index is that of the local replica, or of the group's last answer.
+locked key try again.  The index is that of the local replica, or of the group's last answer.  An answer's
+index counts only while the route to the leader is the same, because a recovery may rewrite the log.
 
 A *mixed* batch has reads whose groups have different voters.  It doesn't wait long for any group: the clients
 that need a late group then continue in a queue for their own groups, and the others get their replies.
@@ -17,6 +18,7 @@ from typing import Final, cast
 
 from redraft.base.wiring import unwired
 from redraft.node.node_api import NodeApi
+from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.questions import Answer, Status, send_all
 from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
@@ -39,8 +41,8 @@ class Lookups:
     def __init__(self, node: NodeApi) -> None:
         self._node, self._late = node, LateGroups(node)
         self.count: CountLookups = unwired
-        self._indexes: dict[int, int] = {}
-        """Maps each group to the log index of its last answer."""
+        self._indexes: dict[int, tuple[int, Route | None]] = {}
+        """Maps each group to the log index of its last answer, and the route at that time."""
 
     def execute(self, batch: list[Transaction], done: Done) -> None:
         """Make one attempt, and answer or retry each read."""
@@ -53,9 +55,10 @@ class Lookups:
                 keys[group] += branch.keys
                 requests[group] += branch.requests
         node.latches.wait_for_commit(chain.from_iterable(keys.values()))
-        known, is_mixed = {group: self._indexes.get(group, 0) for group in keys}, batch[0].is_mixed
+        routes, is_mixed = {group: self._route(group) for group in keys}, batch[0].is_mixed
+        known = {group: self._known_index(group, route) for group, route in routes.items()}
         lookups = {
-            group: encode_lookup(max(node.applied_index(group), known[group]), requests[group], own)
+            group: encode_lookup(known[group] or node.applied_index(group), requests[group], own)
             for group, own in keys.items()
             if not is_mixed or self._late.is_prompt(group)
         }
@@ -68,10 +71,20 @@ class Lookups:
             return
         found = {group: decode_found(each.reply) for group, each in answers.items() if each.is_bulk}
         for group, each in found.items():
-            self._indexes[group] = each.index
-            if each.index < known[group]:  # A recovery from a lost quorum has shortened the log.
+            route = self._route(group)
+            self._indexes[group] = each.index, route
+            if known[group] and route != routes[group]:
                 each.replies = [NO_REPLY] * len(requests[group])
         self._answer(batch, requests, found)
+
+    def _route(self, group: int) -> Route | None:
+        gateway = self._node.gateways.get(group)
+        return gateway.route if gateway is not None else None
+
+    def _known_index(self, group: int, route: Route | None) -> int:
+        """Return the index of a group's last answer if it is valid and the local replica's is less, or 0."""
+        index, answered_on = self._indexes.get(group, (0, None))
+        return index if route and answered_on == route and index > self._node.applied_index(group) else 0
 
     def _answer(
         self, batch: list[Transaction], requests: Mapping[int, list[bytes]], found: Mapping[int, Found]

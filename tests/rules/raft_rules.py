@@ -199,7 +199,8 @@ HOLDER_AVOIDS_UNAPPLIED_KEYS = Rule(
 )
 HOLDER_CLOCK_IS_AHEAD = Rule(
     "A holder reads at a time that the group's clock can't have passed. It reports a key as expired only "
-    "after the leader has removed it, and asks the leader for any reply that shows the time.",
+    "after the leader has removed it, and asks the leader for any reply that shows the time, and for any "
+    "script that calls a write command.",
     without_it="A key outlives its expiry at a holder, or is gone there and then found at the leader.",
     mutations=("holder-clock-stands-still",),
 )
@@ -291,9 +292,21 @@ PEERS_HEARD_AFTER_PAUSE = Rule(
 
 TIME = Section("Time")
 
+MAJORITY_MOVES_TIME = Rule(
+    "A node's monotonic clock carries the cluster time. Only a majority of all machines' wall clocks moves "
+    "it forward or back. A node that has rebooted takes it from a peer.",
+    without_it="While one node is down, one wrong clock sets the time for the other two.",
+    mutations=("median-of-linked-clocks",),
+)
+TTL_NEVER_ENDS_EARLY = Rule(
+    "A group's clock makes up a lag of over 100 ms at 1%, or by changing its offset. A new leader inherits "
+    "the lag, and no slots change hands while the groups follow a step.",
+    without_it="A lagging clock jumps to the right time, and a lock goes to a second client.",
+    mutations=("new-leader-jumps-to-cluster-time",),
+)
 GROUP_CLOCK_IS_MONOTONIC = Rule(
-    "A group's clock continues from its last entry, by monotonic time. It is slowly adjusted to the median "
-    "of the nodes' clocks. The target of a migration advances its clock to the source's.",
+    "A group's clock continues from its last entry, by monotonic time. It is slowly adjusted to the cluster "
+    "time. The target of a migration advances its clock to the source's.",
     without_it="A wall clock steps forward and back. The group's time then stands still for as long, or keys "
     "expire early.",
     mutations=("target-clock-not-advanced",),
@@ -312,7 +325,7 @@ FIELDS_EXPIRE_THROUGH_LOG = Rule(
     mutations=("hidden-fields-come-back", "field-keeps-its-first-deadline"),
 )
 CLOCK_JUMP_SETS_OFFSET = Rule(
-    "If the median wall clock jumps and stays there for ten seconds, the group's clock continues steadily, "
+    "If the cluster time jumps and stays there for ten seconds, the group's clock continues steadily, "
     "and a log entry sets its offset from Unix time. Migrated keys keep their expiry times in Unix time.",
     without_it="The wall clocks were wrong and are corrected. From then on, `EXAT` with a time an hour ahead "
     "is treated as past. Or keys set with `EX` expire immediately.",
@@ -325,7 +338,7 @@ EARLIEST_CLOCK_ACROSS_GROUPS = Rule(
     mutations=("first-key-sets-the-clock", "written-deadline-not-shifted"),
 )
 SKEWED_LEADER_STEPS_DOWN = Rule(
-    "A node whose clock differs too much from the median gives up leadership.",
+    "A node whose clock differs too much from the cluster time gives up leadership.",
     without_it="Its entries have timestamps that do not match the time on the other nodes.",
 )
 

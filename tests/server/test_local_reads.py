@@ -10,6 +10,7 @@ import pytest
 from redraft.commands.command import CommandKind
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMANDS
+from redraft.node.requests import leased_reads
 from redraft.node.requests.leased_reads import READERS_STAY_MS
 from redraft.node.transport.node_messages import ForwardRead, ReadIndexRequest
 from redraft.raft.messages import AppendEntries, LeaseRequest, Received
@@ -164,6 +165,33 @@ def test_script_that_turns_out_to_write_runs_again_with_the_leaders_time(site):
 
 
 # ---- time ----
+
+
+@checks(raft_rules.HOLDER_CLOCK_IS_AHEAD)
+@pytest.mark.parametrize(
+    "call",
+    ["'SET', KEYS[1], 1, 'NX', 'PXAT', ARGV[1]", "'HSETEX', KEYS[1], 'PXAT', ARGV[1], 'FIELDS', 1, 'f', 1"],
+)
+def test_script_stores_a_key_that_has_expired_only_by_the_holders_time(site, monkeypatch, call):
+    monkeypatch.setattr(leased_reads, "SLEW", 1000)
+    sha = site.reader.call("SCRIPT", "LOAD", f"return redis.call({call})")
+    site.get_leases()
+    expiry_ms = site.cluster.nodes[2].api.leased_view(1).clock_ms - 1
+    assert expiry_ms > site.cluster.clocks[1].wall_ms() + 1000
+    site.reader.call("EVALSHA", sha, 1, "{b}lock", expiry_ms)
+    assert site.writer.call("EXISTS", "{b}lock") == 1
+
+
+@checks(raft_rules.HOLDER_CLOCK_IS_AHEAD)
+@pytest.mark.parametrize("expire", [["PEXPIRE", "{b}h", 2000], ["HPEXPIRE", "{b}h", 2000, "FIELDS", 1, "f"]])
+def test_script_finds_what_has_expired_only_by_the_holders_time(site, monkeypatch, expire):
+    sha = site.reader.call("SCRIPT", "LOAD", "return redis.call('HEXISTS', KEYS[1], 'f')")
+    site.writer.call("HSET", "{b}h", "f", 1, "g", 2)
+    site.writer.call(*expire)
+    site.get_leases()
+    assert site.read("EVALSHA", sha, 1, "{b}h") == (1, True)
+    monkeypatch.setattr(leased_reads, "SLEW", 1000)
+    assert site.read("EVALSHA", sha, 1, "{b}h") == (1, False)
 
 
 @checks(raft_rules.HOLDER_CLOCK_IS_AHEAD)

@@ -550,7 +550,7 @@ class Settings(SecuritySettings):
         2000,
         MILLISECONDS,
         CONSENSUS,
-        """A node does not lead any group while its wall clock differs from the median of all nodes by more
+        """A node does not lead any group while its wall clock differs from the cluster's time by more
         than this.""",
         low=10,
     )

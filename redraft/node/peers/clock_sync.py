@@ -7,6 +7,7 @@ time, which stays valid until the machine reboots.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
@@ -23,6 +24,8 @@ from redraft.replica.replica import Replica
 from redraft.topology.records import Topology
 
 SAVED_ERROR_MS_MAX: Final = AGREES_MS / 2
+
+log = logging.getLogger("redraft.node")
 
 
 class ClockSync:
@@ -95,10 +98,10 @@ class ClockSync:
             if self._time.is_settled:
                 self.report_to(peer)
 
-    def save(self, *, is_ready: bool) -> None:
+    def save(self, is_ready: Callable[[], bool]) -> None:
         """Save the steady time if it has moved.  `is_ready` says whether all groups have leaders."""
         time = self._time
-        if not is_ready:
+        if time.steady_lags and not is_ready():
             time.postpone_step(self._context.now_ms())
         if time.is_known and (
             self._saved_ms is None or abs(time.steady_ms - self._saved_ms) > SAVED_ERROR_MS_MAX
@@ -117,6 +120,7 @@ class ClockSync:
                 return
             logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms
             time.guess(self._readings()[0], logged_ms - STEP_MS - now_ms)
+            log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
         # The group's clock may lag as much as the steady time of its last leader did.
         steady_ms = min(time.steady_ms, self._unsettled.get(replica.last_leader, inf))
         unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)

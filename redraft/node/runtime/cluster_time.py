@@ -41,13 +41,20 @@ class ClusterTime:
         """Whether there is an estimate.  Until then, no group's clock may start."""
         self.is_confirmed = False
         """Whether a majority of the clocks determined the time at the last update."""
+        self.is_guess = False
+        """Whether the time comes from `guess`, and has not been confirmed since."""
         self._trusts_peers = True
         self._updated_ms = self._level_ms = self._unready_ms = now_ms
 
     @property
+    def steady_lags(self) -> bool:
+        """Whether the steady time has yet to follow a step of the cluster time."""
+        return self.offset_ms - self.steady_ms > NEAR_MS
+
+    @property
     def is_settled(self) -> bool:
         """Whether the clocks alone lead other nodes to this node's steady time."""
-        return self.is_confirmed and self._level_ms == self._updated_ms
+        return self.is_confirmed and not self.steady_lags
 
     @property
     def groups_may_differ(self) -> bool:
@@ -73,6 +80,7 @@ class ClusterTime:
         """Start from the earliest clock that has reached `floor_ms`, since expiry can't be undone."""
         clocks = [low for low, _high in readings]
         self.resume(min((each for each in clocks if each >= floor_ms), default=max(clocks)))
+        self.is_guess = True
 
     def update(self, readings: Sequence[Reading], machines: int, now_ms: float) -> None:
         """Correct the time by one reading from each machine that has answered, out of `machines`."""
@@ -91,6 +99,7 @@ class ClusterTime:
         )
         if not self.is_known:
             self.steady_ms, self.is_known = time_ms, self.is_confirmed
+        self.is_guess &= not self.is_confirmed
         self._follow(now_ms)
 
     def _follow(self, now_ms: float) -> None:
@@ -100,7 +109,7 @@ class ClusterTime:
         else:
             self.steady_ms += correction_ms(lag_ms, now_ms - self._updated_ms)
         self._updated_ms = now_ms
-        if self.offset_ms - self.steady_ms <= NEAR_MS:
+        if not self.steady_lags:
             self._level_ms = now_ms
             self._trusts_peers &= not self.is_confirmed
 

@@ -126,9 +126,7 @@ def _node(observer: Observer) -> Iterator[Family]:
         audit_log.lost_lines(),
     )
     ahead_s = 0 - node.heartbeat.wall_offset_ms / 1000
-    yield single(
-        "redraft_clock_offset_seconds", "This node's clock minus the median of all nodes' clocks.", ahead_s
-    )
+    yield single("redraft_clock_offset_seconds", "This node's clock minus the cluster's time.", ahead_s)
     yield labelled(
         "redraft_certificate_expiry_timestamp_seconds",
         "When a certificate in use expires: server, client, or the first ca.",

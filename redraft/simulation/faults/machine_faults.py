@@ -15,7 +15,7 @@ from functools import partial
 from redraft.replica.replica import Replica
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
-from redraft.simulation.world.clock import EPOCH_MS
+from redraft.simulation.world.clock import DRIFT, EPOCH_MS
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import LOG, SNAPSHOTS, Process
@@ -28,6 +28,8 @@ CRASH_EFFECTS_MAX = 40
 TRIES = 4
 """How often a disk loss is retried if the cluster can't afford it yet."""
 HOUR_MS = 3_600_000.0
+CLOCK_ERRORS_MS = (0.0, 4000.0, -4000.0, HOUR_MS, -HOUR_MS)
+"""The errors of the wrong clocks in a run whose other clocks are exact."""
 ERRORS = (errno.ENOSPC, errno.EMFILE, errno.EIO, errno.EINVAL, errno.ENOBUFS, errno.ENOMEM)
 """The errno values with which system calls may fail."""
 READS = frozenset(("open", "read"))
@@ -123,6 +125,8 @@ class MachineFaults:
         """Step a random machine's wall clock to the correct time, or to up to an hour off."""
         number, rng = self._context.any_machine(), self._context.rng
         offset_ms = rng.choice((0.0, rng.uniform(-1000, 1000), HOUR_MS, -HOUR_MS))
+        if wrong := self._context.cluster.wrong_clocks:
+            number, offset_ms = rng.choice(sorted(wrong)), rng.choice(CLOCK_ERRORS_MS)
         self._context.cluster.trace_event(number, f"wall clock is off by {offset_ms:.0f} ms")
         self._context.cluster.machines[number].clock.offset_ms = offset_ms
 
@@ -143,7 +147,7 @@ class MachineFaults:
     def drift(self) -> None:
         """Change the rate of a monotonic clock."""
         self._context.cluster.machines[self._context.any_machine()].clock.drift(
-            self._context.rng.uniform(0.98, 1.02)
+            self._context.rng.uniform(1 - DRIFT, 1 + DRIFT)
         )
 
     # ---- disks ----

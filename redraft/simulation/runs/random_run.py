@@ -15,6 +15,7 @@ from typing import Any
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands.semantics import RELEASED
 from redraft.simulation.faults.delegation_faults import DelegationFaults
+from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
 from redraft.simulation.faults.slot_migrations import SlotMigrations
 from redraft.simulation.faults.splits import Splits
 from redraft.simulation.faults.transaction_faults import TransactionFaults
@@ -56,6 +57,8 @@ SEARCH_SHARE = 0.2
 """The fraction of plain runs that are turned into search runs."""
 SKEW_SHARE = 0.5
 """The fraction of runs with front ends that begin with one group's clock ahead of the others."""
+TRUE_TIME_SHARE = 0.5
+"""The fraction of runs in which most wall clocks are exact, among those without older releases."""
 OVERLOADED_SHARE = 0.3
 """The fraction of runs in which nodes act as if overloaded, among those without busy nodes."""
 DIFFERING_SHARE = 0.3
@@ -130,6 +133,11 @@ class RandomRun(Run):
         shape = replace(shape, delegates=random.Random(f"{seed} delegates").random() < DELEGATING_SHARE)
         if self.kind is not Kind.BUSY and random.Random(f"{seed} overload").random() < OVERLOADED_SHARE:
             shape = replace(shape, overloaded=True)
+        clocks = random.Random(f"{seed} clocks")
+        if shape.nodes > 2 and not shape.old_nodes and clocks.random() < TRUE_TIME_SHARE:
+            wrong = clocks.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2)
+            errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
+            shape = replace(shape, wrong_clocks={number: clocks.choice(errors_ms) for number in wrong})
         super().__init__(
             seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
         )
@@ -155,8 +163,11 @@ class RandomRun(Run):
         self.clients.start(count=rng.choice((4, 8, 12)), think_ms=rng.choice((2, 10, 40)) * rarer)
         if self.shape.all_slots or kind is Kind.CACHES:
             self.clients.only_read()
-        elif kind is not Kind.BUSY and (fields := self.rng_of("field clients")).random() < FIELDS_SHARE:
-            self.fields.start(mean_ms=fields.choice((5, 20)))
+        elif kind is not Kind.BUSY:
+            if (fields := self.rng_of("field clients")).random() < FIELDS_SHARE:
+                self.fields.start(mean_ms=fields.choice((5, 20)))
+            if self.shape.wrong_clocks:
+                self.locks.start(mean_ms=20)
         if kind is Kind.LONG:
             operations = LongOperations(self.cluster, self.administration, rng, rng.sample(OPERATIONS, 2))
             self._counts.append(operations.counts)
@@ -186,7 +197,7 @@ class RandomRun(Run):
         self.transactions.protocols = self.queues.protocols = (2, 3)
         if not self.shape.all_slots and self.rng_of("logins").random() < USERS_SHARE:
             self.users.start(mean_ms=10)
-        if self.rng_of("skew").random() < SKEW_SHARE:
+        if not self.shape.wrong_clocks and self.rng_of("skew").random() < SKEW_SHARE:
             self.faults.machines.skew_groups()
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
@@ -254,7 +265,7 @@ class RandomRun(Run):
         if self.shape.groups > 1 and not self.shape.only_busy and rng.random() < 0.7:
             keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
             keys += self.queues.names if self.shape.front_ends else self.caches.names
-            keys += self.searches.writers.tags if self.shape.search else self.fields.names
+            keys += self.searches.writers.tags if self.shape.search else self.fields.names + self.locks.names
             rarer = RARER_MIGRATIONS if self.shape.front_ends else 1
             migrations = SlotMigrations(
                 faults.context, self.administration, faults.machines, rng, keys, self._write_everywhere, rarer
@@ -273,7 +284,7 @@ class RandomRun(Run):
             return
         keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
         keys += self.queues.names if self.shape.front_ends else self.caches.names
-        keys += self.searches.writers.tags if self.shape.search else self.fields.names
+        keys += self.searches.writers.tags if self.shape.search else self.fields.names + self.locks.names
         rarer = 2 if self.shape.front_ends else 1
         splits = Splits(faults.context, self.administration, faults.machines, rng, keys, rarer)
         splits.start()

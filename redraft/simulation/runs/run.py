@@ -28,6 +28,7 @@ from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
+from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.injector import Faults
 from redraft.simulation.faults.slot_migrations import small_imports
@@ -39,6 +40,7 @@ from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.overloads import overloaded_nodes
 from redraft.simulation.workloads.queues import LIST, Queues
 from redraft.simulation.workloads.searches import Searches, small_slices
+from redraft.simulation.workloads.timed_locks import TimedLocks
 from redraft.simulation.workloads.transactions import Transactions
 from redraft.simulation.workloads.users import Users
 from redraft.simulation.world.cluster import Cluster
@@ -93,6 +95,9 @@ class Shape:
     """Whether nodes often act as if overloaded (`redraft.simulation.workloads.overloads`)."""
     search: bool = False
     """Whether search uses tiny time slices (`redraft.simulation.workloads.searches`)."""
+    wrong_clocks: Mapping[int, float] | None = None
+    """The first error of each clock that may be wrong, in ms.  If given, the other clocks are exact, and the
+    run is checked against true time."""
 
 
 @dataclass
@@ -130,6 +135,7 @@ class Run(ABC):
             groups=shape.groups,
             all_slots=shape.all_slots,
             disk_engines=shape.disk_engines,
+            wrong_clocks=shape.wrong_clocks,
             settings=settings,
             trace=trace,
         )
@@ -146,7 +152,10 @@ class Run(ABC):
         self.fields = FieldClients(cluster, self.rng_of("fields"))
         self.users = Users(cluster, self.rng_of("users"))
         self.searches = Searches(cluster, self.rng_of("searches"))
+        true_time = TrueTime(cluster)
+        self.locks = TimedLocks(cluster, self.rng_of("locks"), true_time)
         self._workloads = (
+            self.locks,
             self.queues,
             self.transactions,
             self.backups,
@@ -161,7 +170,7 @@ class Run(ABC):
             cluster, self.administration, self.rng_of("faults"), self.clients.probe, self.clients.pause_writes
         )
         self._counts = [self.faults.counts, self.layouts.counts, *(each.counts for each in self._workloads)]
-        self._counts.append(Leases(cluster).counts)
+        self._counts += [Leases(cluster).counts, true_time.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         if shape.only_busy:
             Availability(cluster)

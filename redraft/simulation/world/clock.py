@@ -10,6 +10,8 @@ from redraft.simulation.world.event_queue import MS, EventQueue
 
 EPOCH_MS = 1_700_000_000_000.0
 """The time of an exact wall clock at the start of a run."""
+DRIFT = 0.02
+"""The largest fraction by which a monotonic clock runs fast or slow."""
 
 
 class SimulatedClock:

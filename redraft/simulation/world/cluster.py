@@ -9,7 +9,7 @@ The cluster only provides mechanisms.  `faults` decides what fails and when, and
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
@@ -20,7 +20,7 @@ from redraft.base.configuration.config import Config
 from redraft.commands import semantics
 from redraft.node.node import Node
 from redraft.node.transport.handshake import Purpose, RefusalKind
-from redraft.simulation.world.clock import SimulatedClock
+from redraft.simulation.world.clock import DRIFT, SimulatedClock
 from redraft.simulation.world.event_queue import MS, EventQueue
 from redraft.simulation.world.invariants import Invariants
 from redraft.simulation.world.machine import Machine, Process
@@ -59,6 +59,7 @@ class Cluster:
         nodes: int,
         groups: int,
         all_slots: bool = False,
+        wrong_clocks: Mapping[int, float] | None = None,
         disk_engines: float = 0.0,
         settings: dict[str, Any] | None = None,
         trace: Callable[[str], None] | None = None,
@@ -86,6 +87,7 @@ class Cluster:
         """Whether nodes handle all pending input before a tick, as the real reactor normally does."""
         self.busy_max_s = BUSY_MAX_S
         """How long a node may be busy before its keepalives end; less than in production in some runs."""
+        self.wrong_clocks = wrong_clocks
         self._disk_engines = disk_engines
         self.process_starts = 0
         self.fault_site = 0
@@ -114,9 +116,11 @@ class Cluster:
         clock = SimulatedClock(
             self.events,
             uptime_ms=rng.uniform(1000, 1_000_000),
-            rate=rng.uniform(0.98, 1.02),
+            rate=rng.uniform(1 - DRIFT, 1 + DRIFT),
             offset_ms=rng.choice((0.0, rng.uniform(-500, 500))),
         )
+        if self.wrong_clocks is not None:
+            clock.offset_ms = self.wrong_clocks.get(number, 0.0)
         machine = Machine(number, replace(member, node_id=number), clock, rng)
         draw = rng.random()
         machine.has_disk_engine = draw < self._disk_engines
@@ -203,6 +207,7 @@ class Cluster:
         reverted = machine.files.crash(power=process.loses_power)
         if process.loses_power:
             machine.witness.reset(machine.clock.wall_ms())
+            machine.metadata.wall_offset_ms = None
         silent = process.loses_power and self.rng.random() < 0.5
         event = f"power cut, {reverted} sectors reverted" if process.loses_power else why
         self.trace_event(number, event)

@@ -17,6 +17,7 @@ class Checker(Enum):
     MEMBERSHIP = "membership"
     SLOTS = "slots"
     LEASES = "leases"
+    CLUSTER_TIME = "cluster time"
     SEMANTICS = "semantics"
     LOCK_RULES = "lock rules"
     CRASH_LOOPS = "crash loops"
@@ -30,6 +31,7 @@ class Checker(Enum):
     QUEUES = "queues"
     CACHES = "caches"
     FIELD_EXPIRY = "field expiry"
+    TIME_TO_LIVE = "time to live"
     SEARCH = "search"
     BACKUPS = "backups"
 

@@ -109,6 +109,8 @@ class Connection:
 
 
 def _fits(words: Words, reply: Any) -> bool:
+    if reply is None and "NX" in words:
+        return True
     items = reply if isinstance(reply, list) else ()
     return isinstance(reply, _REPLY_TYPES[words[0]]) and all(isinstance(item, bytes) for item in items)
 

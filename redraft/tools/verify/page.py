@@ -26,6 +26,7 @@ _PROMISES: Final = {
     "registers": "Each GET returns the latest SET.",
     "transfers": "Transactions over several keys are atomic and isolated, and none is lost.",
     "queues": "Each job is delivered once, in order.",
+    "locks": "No lock ends before its time.",
 }
 _LEGEND: Final = {
     "serving": "serving",

@@ -1,4 +1,4 @@
-"""The checks of the three workloads, against a model of a server that is correct or has one chosen fault."""
+"""The checks of the workloads, against a model of a server that is correct or has one chosen fault."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.verify.calls import Call, Workload
+from redraft.tools.verify.locks import Locks
 from redraft.tools.verify.queues import Queues
 from redraft.tools.verify.registers import Registers
 from redraft.tools.verify.rounds import WORKLOADS
@@ -20,6 +21,8 @@ def execute(data: dict, words: tuple[str, ...]) -> object:
         case "SET", key, value:
             data[key] = value
             return "OK"
+        case "SET", key, value, "NX", "PX", _:
+            return "OK" if data.setdefault(key, value) == value else None
         case "GET", key:
             return data.get(key)
         case "RPUSH", key, value:
@@ -134,3 +137,23 @@ def test_unanswered_pop_excuses_one_missing_job_only() -> None:
     rest += [answer({}, read, 5) for read in queues.last_reads()]
     assert queues.check([pushes[0], *rest]) is None
     assert "More jobs are missing than unanswered pops" in queues.check([*pushes, *rest]).explanation
+
+
+@pytest.mark.parametrize("rival", [("GET", "p:lock:0"), ("SET", "p:lock:0", "o2", "NX", "PX", "3000")])
+@pytest.mark.parametrize(
+    ("at", "spread", "is_early"),
+    [
+        (10.3, (0, 0), True),
+        (12.5, (0, 0), True),
+        (13, (0, 0), False),
+        (10.3, (0, 3), False),
+        (7, (0, 4), False),
+    ],
+)
+def test_lock_is_early_only_if_no_delay_explains_it(rival, at, spread, is_early) -> None:
+    grant = answer({}, Call((("SET", "p:lock:0", "o1", "NX", "PX", "3000"),), True), 10)
+    other = answer({}, Call((rival,), rival[0] == "SET"), at, spread)
+    found = Locks("p:", [3000]).check([grant, other])
+    assert (found and (found.title, found.proof)) == (
+        ("A lock ended early", (grant, other)) if is_early else None
+    )

@@ -1,0 +1,44 @@
+"""Checks after each turn that a minority of wrong clocks has not moved a node's cluster time from true time.
+
+Nothing is promised once the wrong clocks are a majority, because other members have left, or once a node has
+had to guess and has picked a wrong clock.  Locks must last even then, unless that clock was ahead.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from redraft.simulation.world.clock import DRIFT, EPOCH_MS
+from redraft.simulation.world.cluster import Cluster
+from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.violations import Checker
+
+DELAY_MS = 1000
+"""The error allowed for the delay of the message from which a node has learned the time."""
+
+
+class TrueTime:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._applies = self.protects_locks = True
+        self.counts = Counter[str]()
+        if cluster.wrong_clocks is not None:
+            cluster.on_turn.append(self._turned)
+
+    def _turned(self, process: Process) -> None:
+        node, wrong = process.node, self._cluster.wrong_clocks or ()
+        time, members = node.context.cluster_time, node.topology.current.nodes
+        passed_ms = (self._cluster.events.now_us + process.machine.clock.ahead_us) / MS
+        error_ms = node.heartbeat.wall_ms() - EPOCH_MS - passed_ms
+        if not time.is_known or abs(error_ms) <= DELAY_MS + DRIFT * passed_ms:
+            return
+        if 2 * sum(each.node_id in wrong for each in members) > len({each.machine for each in members}):
+            self._applies = self.protects_locks = False
+        if time.is_guess:
+            self._applies = False
+            self.protects_locks &= error_ms < 0
+            self.counts["wrong_guess_of_time"] = 1
+        Checker.CLUSTER_TIME.require(
+            not self._applies, f"the cluster time of node {process.number} is off by {error_ms:.0f} ms"
+        )
