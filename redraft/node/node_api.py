@@ -16,6 +16,7 @@ from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.node.parts import NodeParts
 from redraft.node.requests.barriers import Barrier
 from redraft.node.requests.leased_reads import LeasedView
+from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import Clients, Transactions
 from redraft.node.runtime.machine_share import MachineShare
@@ -134,6 +135,11 @@ class NodeApi:
     def expire_keys(self, group: int) -> None:
         """Remove a locally led group's expired keys immediately, instead of at the next tick."""
         self._node.gateways[group].expire_keys()
+
+    def route_of(self, group: int) -> Route | None:
+        """Return where this node last sent a group's requests, or None if it had no leader to ask."""
+        gateway = self._node.gateways.get(group)
+        return gateway.route if gateway is not None else None
 
     def refusal_of(self, group: int) -> bytes:
         """Return the error reply of a group that is set aside after a crash loop, or else empty bytes."""

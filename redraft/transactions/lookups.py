@@ -55,7 +55,7 @@ class Lookups:
                 keys[group] += branch.keys
                 requests[group] += branch.requests
         node.latches.wait_for_commit(chain.from_iterable(keys.values()))
-        routes, is_mixed = {group: self._route(group) for group in keys}, batch[0].is_mixed
+        routes, is_mixed = {group: node.route_of(group) for group in keys}, batch[0].is_mixed
         known = {group: self._known_index(group, route) for group, route in routes.items()}
         lookups = {
             group: encode_lookup(known[group] or node.applied_index(group), requests[group], own)
@@ -71,15 +71,11 @@ class Lookups:
             return
         found = {group: decode_found(each.reply) for group, each in answers.items() if each.is_bulk}
         for group, each in found.items():
-            route = self._route(group)
+            route = node.route_of(group)
             self._indexes[group] = each.index, route
-            if known[group] and route != routes[group]:
+            if each.index < known[group] or (known[group] and route != routes[group]):
                 each.replies = [NO_REPLY] * len(requests[group])
         self._answer(batch, requests, found)
-
-    def _route(self, group: int) -> Route | None:
-        gateway = self._node.gateways.get(group)
-        return gateway.route if gateway is not None else None
 
     def _known_index(self, group: int, route: Route | None) -> int:
         """Return the index of a group's last answer if it is valid and the local replica's is less, or 0."""

@@ -82,6 +82,19 @@ def test_index_from_before_a_shortened_log_is_not_trusted(site):
     assert asked(site, b"LOOKUP").count(3) == 2
 
 
+def test_index_is_not_trusted_after_a_shortened_log_has_grown_back(site):
+    """The key has changed below the remembered index, under another leader."""
+    keyspace = site.node.contexts[3].keyspace
+    keyspace.index += 100
+    send_together(site, "MGET a b")[0].reply()
+    keyspace.index -= 100
+    site.node.led_by[3] = 2
+    site.client().ask("SET", "a", "1")
+    keyspace.index += 200
+    send_together(site, "MGET a b")[0].reply()
+    assert asked(site, b"LOOKUP").count(3) == 2
+
+
 @checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
 def test_readers_wait_for_a_silent_group_only_once(site):
     fail_group(site, 0)

@@ -24,7 +24,7 @@ from redraft.tools.verify.transfers import Transfers
 ROUND_CALLS: Final = 600
 WAITING_ROUNDS_MAX: Final = 100
 SETTLE_S: Final = 5.0
-WORKLOADS: Final = {"registers": Registers, "transfers": Transfers, "queues": Queues, "locks": Locks}
+WORKLOADS: Final = {"registers": Registers, "locks": Locks, "transfers": Transfers, "queues": Queues}
 
 
 class Round:

@@ -24,6 +24,7 @@ from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.latches import Latches
+from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.context import Clients, NoClients, NodeContext, NoTransactions
 from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.scheduler import Scheduler
@@ -434,6 +435,9 @@ class FakeNode:
 
     def silent_ms_of(self, peer: int) -> float:
         return self.silent_ms.get(peer, 0.0)
+
+    def route_of(self, group):
+        return Route(self.leader_of(group), 1, 1)
 
     def leader_of(self, group: int) -> int:
         return self.led_by[group]

@@ -133,6 +133,17 @@ def test_loss_of_old_data_is_found_after_its_round_is_forgotten(server: Client, 
     assert found.proof[-1].steps(result.prefix) == [("GET marker:3", "nil")]
 
 
+def test_lock_that_expires_early_is_found(server: Client) -> None:
+    with verifying(port_of(server)) as load:
+        for _ in range(5):
+            for key in server.call("KEYS", f"{load.run.result.prefix}*lock:*"):
+                server.call("PEXPIRE", key, 1)
+            load.progress()
+        result = load.end()
+    assert {each.title for each in result.findings} == {"A lock ended early"}
+    assert "A lock ended early" in render(result)
+
+
 def test_check_that_gives_up_never_passes(server: Client, monkeypatch) -> None:
     monkeypatch.setattr(registers, "CONFIGURATIONS_MAX", 1)
     with verifying(port_of(server)) as load:
