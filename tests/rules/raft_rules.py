@@ -300,7 +300,7 @@ MAJORITY_MOVES_TIME = Rule(
 )
 TTL_NEVER_ENDS_EARLY = Rule(
     "A group's clock makes up a lag of over 100 ms at 1%, or by changing its offset. A new leader inherits "
-    "the lag, and no slots change hands while the groups follow a step.",
+    "the lag, and a migration waits until it is corrected.",
     without_it="A lagging clock jumps to the right time, and a lock goes to a second client.",
     mutations=("new-leader-jumps-to-cluster-time",),
 )

@@ -35,15 +35,16 @@ import msgspec
 from redraft.base.plurals import counted
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import OVER_MEMORY
-from redraft.commands.gates import RESUMABLE_MIGRATIONS
+from redraft.commands.gates import RESUMABLE_MIGRATIONS, STORED_READS
 from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.requests.prefetcher import Prefetch, Prefetcher
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import TokenBucket
-from redraft.node.runtime.questions import Answer, Submit, ask, send
+from redraft.node.runtime.questions import Answer, Submit, ask, send, send_all
 from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait
+from redraft.replica.group_clock import NEAR_MS
 from redraft.replica.replica import Replica
 from redraft.replica.state.migration.imported_keys import (
     encode_operations,
@@ -54,6 +55,7 @@ from redraft.replica.state.migration.imported_keys import (
 from redraft.replica.state.migration.migration_commands import ACCEPTED, LOCKED, MigrationStatus, SourceState
 from redraft.replica.state.migration.slot_copier import AHEAD_BYTES
 from redraft.replica.state.migration.slot_copy import SlotCopy, decode_progress
+from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slot_migrations import EndMigration, MigrationAccepted
@@ -81,6 +83,9 @@ FREEZE_OPERATIONS_MAX: Final = 500
 """The number of unsent changes at which the slots may be frozen.  Sending them takes a few milliseconds."""
 FREEZE_BYTES_MAX: Final = 512 * 1024
 """The unsent bytes at which the slots may be frozen, estimated from the mean size of the keys sent."""
+CLOCK_WAIT_MS: Final = 250.0
+CLOCK_WAITS_MAX: Final = 60
+"""How often a migration waits CLOCK_WAIT_MS for a lagging clock, which is enough to correct any lag."""
 CATCH_UP_MS: Final = 1000.0
 """While client writes outpace the copy, the backlog allowed at the freeze doubles at this interval."""
 URGENCY_MAX: Final = 16.0
@@ -155,6 +160,7 @@ class SlotMigration:
         self._attempt = self._import_number = self._clock_offset_ms = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
         self._began_ms = self._frozen_ms = self._next_import_ms = 0.0
+        self._clock_waits = 0
         self.task = self._start()
 
     def _start(self) -> Task:
@@ -190,6 +196,7 @@ class SlotMigration:
             status = self._target_status()
             if status.phase in ("accepted", "refused"):
                 return status.phase == "accepted"
+            self._await_clocks()
             copy = self._begin(status)
             if (clock_ms := self._copy_until_frozen(copy)) is not None:
                 return self._hand_over(copy, clock_ms)
@@ -236,6 +243,7 @@ class SlotMigration:
         self._phase = Phase.CATCH_UP
         if self._index_health.applies:
             self._await_indexes(copy, outrun_ms)
+        self._await_clocks()
         copied_ms = now_ms()
         while not self.record.cancelled:
             if not self._is_little_left(copy, copied_ms):
@@ -244,13 +252,29 @@ class SlotMigration:
             sleep()  # Give imports in flight time to finish, and transactions time to unlock their keys.
             self._check_imports()
             self._check_clock()
-            if self._context.cluster_time.groups_may_differ:
-                copied_ms = now_ms()  # The keys of the group that is behind would lose the difference.
-            elif not self._unanswered and self._is_little_left(copy, copied_ms):
+            if not self._unanswered and self._is_little_left(copy, copied_ms):
                 reply = self._put(self.record.source, "FREEZE", self._attempt).reply
                 if reply != LOCKED:
                     return int(reply[1:-2])
         return None
+
+    def _await_clocks(self) -> None:
+        """Wait until neither group's clock lags, since the handover would take the lag off its keys' TTLs."""
+        if (outgoing := self.replica.outgoing(self.record.migration_id)) is not None and outgoing.frozen:
+            return  # An earlier attempt has frozen the slots, and their clients are waiting.
+        while self._clock_waits < CLOCK_WAITS_MAX and not self.record.cancelled and self._does_a_clock_lag():
+            self._clock_waits += 1
+            sleep(CLOCK_WAIT_MS)
+
+    def _does_a_clock_lag(self) -> bool:
+        context = self._context
+        if context.semantics < STORED_READS or context.role.is_standby:
+            return False
+        least_ms = context.now_ms() + context.cluster_time.offset_ms - NEAR_MS
+        requests = dict.fromkeys((self.record.source, self.record.target), INDEX_REQUEST)
+        answers = send_all(self._submit, requests).result().values()
+        times = [decode_answer(each.reply) for each in answers if each.is_bulk]
+        return any(each.clock_ms - each.clock_offset_ms < least_ms for each in times)
 
     def _await_indexes(self, copy: SlotCopy, outrun_ms: float) -> None:
         """Keep sending changes until the target's replicas have indexed the copied documents."""

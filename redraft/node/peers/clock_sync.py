@@ -43,19 +43,15 @@ class ClockSync:
         self._liveness = liveness
         self._metadata = metadata
         self._topology = topology
-        self._warned: set[int] = set()
-        """The peers whose last report from this node said that its time is not settled."""
+        self._owed: set[int] = set()
+        """The peers that have yet to hear that this node's time is settled."""
         self._unsettled: dict[int, float] = {}
-        """The steady time of each peer whose last report said so."""
+        """The steady time of each peer whose last report was not settled."""
         self._needed_ms = inf
         """When a leader on this node first had to wait for an estimate."""
         self._saved_ms = metadata.wall_offset_ms
         if self._saved_ms is not None:
             self._time.resume(self._saved_ms)
-
-    def update(self) -> None:
-        """Correct the cluster time by the latest readings."""
-        self._time.update(*self._readings(), self._context.now_ms())
 
     def _readings(self) -> tuple[list[Reading], int]:
         """Return the newest reading of each machine that has one, and the number of all machines."""
@@ -72,20 +68,18 @@ class ClockSync:
         return [reading for _ms, reading in newest.values()], len(machines)
 
     def beat(self, pinged: Iterable[int]) -> None:
-        """Update the time, and report it to the peers that can't work it out or believe that they can't."""
-        self.update()
-        for peer in sorted(self._warned if self._time.is_settled else pinged):
+        """Update the time, and report it for as long as it is not settled, and once afterward."""
+        self._time.update(*self._readings(), self._context.now_ms())
+        for peer in sorted(self._owed if self._time.is_settled else pinged):
             self.report_to(peer)
 
     def report_to(self, peer: int) -> None:
         """Send this node's estimate to a peer, if there is one."""
         time, now_ms = self._time, self._context.now_ms()
-        self._warned.discard(peer)
+        (self._owed.discard if time.is_settled else self._owed.add)(peer)
         if time.is_known and self._links.semantics(peer) >= TIME_REPORTS:
             report = TimeReport(now_ms + time.offset_ms, now_ms + time.steady_ms, time.is_settled)
             self._links.send(peer, NO_GROUP, report)
-            if not time.is_settled:
-                self._warned.add(peer)
 
     def on_report(self, peer: int, _group: int, report: TimeReport) -> None:
         """Note a peer's estimate."""
@@ -113,7 +107,7 @@ class ClockSync:
         """Start a new leader's clock, unless it is worth waiting for an estimate of the time."""
         context, time, now_ms = self._context, self._time, self._context.now_ms()
         if not time.is_settled:
-            self.update()
+            self.beat(())
         if not time.is_known:
             self._needed_ms = min(self._needed_ms, now_ms)
             if now_ms - self._needed_ms < context.config.election_timeout_ms:
@@ -124,5 +118,4 @@ class ClockSync:
         # The group's clock may lag as much as the steady time of its last leader did.
         steady_ms = min(time.steady_ms, self._unsettled.get(replica.last_leader, inf))
         unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)
-        if (lag_ms := replica.start_clock(unix_ms, now_ms + steady_ms, now_ms)) > 0:
-            time.steady_ms = min(time.steady_ms, time.offset_ms - lag_ms)
+        time.note_start(replica.start_clock(unix_ms, now_ms + steady_ms, now_ms))

@@ -25,8 +25,6 @@ from redraft.replica.group_clock import AGREES_MS, NEAR_MS, STEP_LASTS_MS, corre
 
 STEADY_STEP_MS: Final = 3 * STEP_LASTS_MS
 """How long the steady time must lag, while all groups have leaders, before it steps forward."""
-CATCH_UP_MS: Final = 1.5 * STEP_LASTS_MS
-"""How long groups need to follow a step of the cluster time."""
 VAGUE_MS: Final = 500.0
 """A reading that took longer than this still limits the time, but does not confirm it."""
 
@@ -43,7 +41,7 @@ class ClusterTime:
         """Whether a majority of the clocks determined the time at the last update."""
         self.is_guess = False
         """Whether the time comes from `guess`, and has not been confirmed since."""
-        self._trusts_peers = True
+        self._trusts_peers, self._has_led = True, False
         self._updated_ms = self._level_ms = self._unready_ms = now_ms
 
     @property
@@ -55,11 +53,6 @@ class ClusterTime:
     def is_settled(self) -> bool:
         """Whether the clocks alone lead other nodes to this node's steady time."""
         return self.is_confirmed and not self.steady_lags
-
-    @property
-    def groups_may_differ(self) -> bool:
-        """Whether the time has just stepped forward, so that only some groups may have followed it."""
-        return 0 < self._updated_ms - self._level_ms < CATCH_UP_MS
 
     def resume(self, steady_ms: float) -> None:
         """Continue from the steady time of this node's previous run."""
@@ -74,7 +67,13 @@ class ClusterTime:
         if not self.is_known:
             self.resume(steady_ms)
         if self._trusts_peers:
-            self.offset_ms, self.steady_ms = max(self.offset_ms, offset_ms), max(self.steady_ms, steady_ms)
+            self.offset_ms = max(self.offset_ms, offset_ms)
+            if not self._has_led:
+                self.steady_ms = max(self.steady_ms, steady_ms)
+
+    def note_start(self, lag_ms: float) -> None:
+        """Keep the steady time from running ahead of a group's clock that has just started with a lag."""
+        self.steady_ms, self._has_led = min(self.steady_ms, self.offset_ms - lag_ms), True
 
     def guess(self, readings: Sequence[Reading], floor_ms: float) -> None:
         """Start from the earliest clock that has reached `floor_ms`, since expiry can't be undone."""

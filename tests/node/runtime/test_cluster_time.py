@@ -89,8 +89,10 @@ def test_processes_of_one_machine_have_one_vote() -> None:
 
 @pytest.mark.slow
 @checks(raft_rules.MAJORITY_MOVES_TIME)
-@pytest.mark.parametrize("wrong_ms", [-3_600_000, 4000])
-@pytest.mark.parametrize("rebooted", [(), (2,), (3,), (2, 3)])
+@pytest.mark.parametrize(
+    ("wrong_ms", "rebooted"),
+    [(-4000, ()), (-4000, (2,)), (-4000, (3,)), (4000, (3,)), (4000, (2, 3)), (-3_600_000, (2, 3))],
+)
 def test_time_goes_on_with_one_node_down_and_one_clock_wrong(wrong_ms: int, rebooted: tuple[int]) -> None:
     cluster = Cluster()
     cluster.clocks[3].offset_ms = wrong_ms
@@ -152,3 +154,12 @@ def test_lock_keeps_its_time_in_a_group_that_was_created_after_a_step() -> None:
     cluster.change(1, BeginMigration(((key_slot(b"b"),) * 2,), 1, 2))
     assert cluster.run(30_000, until=lambda: not cluster.nodes[1].api.migrations)
     assert_lock_keeps_time(cluster, 1, asked_ms, group=2)
+
+
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+def test_peer_corrects_a_guess_without_moving_the_steady_time_of_a_leader() -> None:
+    time = ClusterTime(0, 0)
+    time.guess([(0, 0), (-4000, -4000)], -10_000)
+    time.note_start(0)
+    time.adopt(0, 0)
+    assert (time.offset_ms, time.steady_ms) == (0, -4000)
