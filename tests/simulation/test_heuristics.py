@@ -67,6 +67,8 @@ class Heuristic(NamedTuple):
     """The least ratio of that cost without the heuristic to the cost with it."""
     given: Switch = nullcontext
     """A condition that holds in both runs."""
+    seed: int = 1
+    """With a few seeds, the clients miss each other, or one starves without the heuristic."""
 
 
 def setting(owner: object, **attributes: object) -> Switch:
@@ -234,7 +236,11 @@ HEURISTICS = {
     "latches": Heuristic(returning(Latch, "take"), QUEUE, "rounds", 2),
     "latch-waits-for-earlier-writes": Heuristic(returning(Latch, "settle"), QUEUE, "rounds", 2),
     "latch-delays-peers": Heuristic(
-        returning(Latches, "after_commit", False), Load((MULTI_2, INCR, INCR_2), (1, 1)), "rounds", 1.5
+        returning(Latches, "after_commit", False),
+        Load((MULTI_2, INCR, INCR_2), (1, 1)),
+        "rounds",
+        1.5,
+        seed=2,
     ),
     "read-waits-for-commit": Heuristic(
         returning(Latches, "wait_for_commit"),
@@ -288,12 +294,13 @@ HEURISTICS = {
     "shared-locks": Heuristic(
         setting(shared_locks, _COMMANDS={}), Load((CELERY,), (1, 2), nodes=(1, 2)), "rounds", 1.5
     ),
-    "contend": Heuristic(returning(LockWaits, "contend"), REMOTE_WRITER, "slowest_rounds", 2),
+    "contend": Heuristic(returning(LockWaits, "contend"), REMOTE_WRITER, "slowest_rounds", 2, seed=2),
     "keep-free": Heuristic(
         returning(LockWaits, "keep_free"),
         at_one_node((CELERY, "@2 " + CELERY, "@3 " + CELERY, "@3 HLEN jobs{1}"), (1, 2), pause_us=1500),
         "slowest_rounds",
         1.1,
+        seed=3,
     ),
     "local-check-of-watched-keys": Heuristic(
         returning(writes, "_has_changed", False), at_one_node((STALE_WATCH,), (1, 2)), "entries", 2
@@ -342,16 +349,16 @@ HEURISTICS = {
 
 
 @cache
-def costs_with_all(load: Load, given: Switch) -> Costs:
+def costs_with_all(load: Load, given: Switch, seed: int) -> Costs:
     with given():
-        return measure(load)
+        return measure(load, seed)
 
 
 @pytest.mark.parametrize("name", HEURISTICS)
 def test_heuristic_lowers_a_cost(name: str) -> None:
-    off, load, cost, gain_min, given = HEURISTICS[name]
-    with_it = getattr(costs_with_all(load, given), cost)
+    off, load, cost, gain_min, given, seed = HEURISTICS[name]
+    with_it = getattr(costs_with_all(load, given, seed), cost)
     with given(), off():
-        without_it = getattr(measure(load), cost)
+        without_it = getattr(measure(load, seed), cost)
     print(f"{name}: {with_it:.2f} {cost} with it, and {without_it:.2f} without")
     assert without_it >= gain_min * with_it
