@@ -316,3 +316,5 @@ SIGNED_STREAM_COUNTS: Final[Replay] = RELEASE_0_7
 """XINFO wraps `entries-added` and `lag` around to signed 64-bit integers, as Redis does."""
 COUNTED_MIGRATIONS: Final[Replay] = RELEASE_0_7
 """The target of a migration accepts the slots only if it has as many keys in them as the source."""
+TIME_REPORTS: Final[Peers] = RELEASE_0_7
+"""A node tells its peers its estimate of the cluster time."""
