@@ -313,7 +313,7 @@ def _importing(items: Iterable[Item]) -> Container[int]:
 
 
 def checked_view(view: StoreView, slots: Iterable[int] | None = None) -> DiskReadView:
-    """Return a read view of a store's checkpoint that raises StoreCorruptionError if data is missing."""
+    """Return a read view of a store's checkpoint that raises MiscountError if data is missing."""
     importing = _importing(_decode(metadata_in(view, CHECKPOINT_KEY)))
     checked = DiskReadView(view, slots)
     checked.check_counts(importing)

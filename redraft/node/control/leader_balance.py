@@ -219,7 +219,7 @@ class LeaderBalance:
         It must also not be full, sick, stopping, or in backoff after an earlier offer.
         """
         if voter == self._context.node_id:
-            return self._can_lead
+            return self._can_lead and group.group_id not in self._context.miscounts
         if self._links.age_ms(voter) < SETTLED_MS or not self._heartbeat.in_touch(voter):
             return False
         if self._was_offered(voter, group):

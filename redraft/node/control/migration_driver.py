@@ -44,7 +44,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.questions import Answer, Submit, ask, send
-from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait
+from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait, wait_until
 from redraft.replica.replica import Replica
 from redraft.replica.state.migration.imported_keys import (
     encode_operations,
@@ -61,6 +61,7 @@ from redraft.replica.state.migration.migration_commands import (
 )
 from redraft.replica.state.migration.slot_copier import AHEAD_BYTES
 from redraft.replica.state.migration.slot_copy import SlotCopy, decode_progress
+from redraft.storage.engine.count_check import MISCOUNTED, MiscountError
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.snapshot.worker import Submit as SubmitJob
 from redraft.topology.records import MigrationRecord
@@ -98,6 +99,8 @@ One multiple is added per `CATCH_UP_MS`.
 """
 FULL_MS: Final = 10_000.0
 """How long copying pauses after the target ran out of memory, in case its clients free some."""
+RECOUNT_MS: Final = 10_000.0
+"""The delay before slots whose counts were wrong are read again."""
 RETRY_MS: Final = 200.0
 """The delay before a migration starts a new attempt after a failure, such as a timeout."""
 
@@ -271,6 +274,11 @@ class SlotMigration:
                 check_slots(self.replica.disk, slots, self._submit_job)
             except OSError as failure:
                 raise _AttemptError(f"the store can't be read: {failure.strerror or failure}") from failure
+            except MiscountError as failure:
+                self._context.miscounts.note(self.record.source, failure)
+                self._stop_copying()
+                wait_until(lambda: self.record.cancelled, RECOUNT_MS)
+                raise _AttemptError(MISCOUNTED) from failure
             copy.note_checked(slots)
 
     def _await_indexes(self, copy: SlotCopy, outrun_ms: float) -> None:

@@ -3,19 +3,20 @@
 A checkpoint captures the state as of the last entry applied before it began.  One is due when the memtables
 are large (`memtables`), or when `snapshot_scheduler` wants to compact the log or read a snapshot.  A
 checkpoint that fails on a full disk is retried until it succeeds, and applying pauses if too many changes
-accumulate meanwhile.  An error that is no shortage, and that persists, stops the node.  Between checkpoints,
-the engines incrementally delete dropped data.
+accumulate meanwhile.  The same holds for a deleted store (`file_check`).  Any other error that is no
+shortage stops the node if it persists.  Between checkpoints, the engines incrementally delete dropped data.
 """
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from redraft.base.errors import StorageFailedError
+from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.limits import TICK_MS
 from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.hosting.memtables import Memtables
@@ -185,13 +186,13 @@ class Checkpoints:
         while self.is_current(replica, engine):
             engine.recover()  # An earlier write may have failed, or the store may need to grow.
             try:
-                run_job(self.worker.submit, engine.write_checkpoint)
+                run_job(self.worker.submit, partial(_write_store, engine, engine.write_checkpoint))
                 return
             except OSError as error:
                 why, number = error.strerror or str(error), error.errno or 0
             if not self.is_current(replica, engine):
                 return
-            errors = 0 if number in EXHAUSTED else errors + 1
+            errors = 0 if number in EXHAUSTED or number == errno.ENOENT else errors + 1
             if errors == ERRORS_MAX:
                 raise StorageFailedError(
                     f"A checkpoint of group {replica.group.group_id} can't be written: {why}; "
@@ -237,10 +238,19 @@ class Checkpoints:
                 if self.is_current(replica, engine):
                     engine.recover()
                     try:
-                        run_job(self.run_next, engine.collect_garbage)
+                        run_job(self.run_next, partial(_write_store, engine, engine.collect_garbage))
                     except OSError:
                         sleep(RETRY_MS)
                     sleep(GARBAGE_MS)
+
+
+def _write_store(engine: DiskEngine, write: Callable[[], object]) -> None:
+    """Run a write in the worker.  If it fails and the store's files are gone, raise FileNotFoundError."""
+    try:
+        write()
+    except (OSError, CorruptionError):
+        engine.store.check_files()
+        raise
 
 
 def _due_ms(replica: Replica) -> float:

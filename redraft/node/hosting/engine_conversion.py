@@ -19,6 +19,7 @@ from redraft.base.progress import ProgressLog
 from redraft.node.hosting.replica_storage import generations, remove_directory, remove_leftovers
 from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING
 from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
+from redraft.storage.engine.count_check import MiscountError
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_format import CHECKPOINT_KEY
 from redraft.storage.snapshot.store import SnapshotStore
@@ -100,6 +101,10 @@ def convert_engines(
             if group not in dropped and not _convert_group(path / other, other, group, store, is_stopped):
                 return
             remove_directory(below)
+        except MiscountError as error:
+            raise DirectoryError(
+                f"Start with --engine {other} again, because group {group} can't be converted: {error}."
+            ) from error
         except CorruptionError as error:
             log.error("%s The data in engine %s of group %d is lost.", error, other, group)
             below.rename(below.with_name(below.name + SUFFIX_DAMAGED))

@@ -20,7 +20,7 @@ STEP_ROWS: Final = 2000
 
 
 def check_slots(engine: DiskEngine, slots: list[int], submit: Submit) -> None:
-    """Read slots in short jobs.  Must be called from a task.  Raises StoreCorruptionError and OSError."""
+    """Read slots in short jobs.  Must be called from a task.  Raises CorruptionError and OSError."""
     if not engine.durable_index:
         return
     view = engine.open_worker_view()

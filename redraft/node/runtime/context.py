@@ -12,6 +12,7 @@ from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.measurements import Measurements
+from redraft.node.runtime.miscounts import Miscounts
 from redraft.node.runtime.overload import Overload
 from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
@@ -136,6 +137,7 @@ class NodeContext:
         "drains_writes",
         "incarnation",
         "measurements",
+        "miscounts",
         "node_id",
         "now_ms",
         "overload",
@@ -159,6 +161,7 @@ class NodeContext:
         self.now_ms = clock.now_ms
         self.scheduler = Scheduler(clock.now_ms)
         self.request_clock = RequestClock(clock.now_ms)
+        self.miscounts = Miscounts(clock.now_ms)
         self.checkpoint_errno = 0
         """The number of the error for which checkpoints last failed."""
         self.checkpoints_fail = False

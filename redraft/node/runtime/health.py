@@ -150,6 +150,10 @@ class Health:
         return os.strerror(number) if number and number not in NO_SPACE else ""
 
     @property
+    def has_miscounts(self) -> bool:
+        return bool(self._context.miscounts)
+
+    @property
     def is_loading(self) -> bool:
         """Whether this node leads a group that can't serve until its replica has applied a backlog."""
         return any(each.leads and each.clock is None for each in self._behind)

@@ -217,8 +217,10 @@ class SnapshotScheduler:
         return grown if grown >= 1 and self._would_free(replica, limit) else 0.0
 
     def _interval_due_ms(self, replica: Replica) -> float:
-        """Return the time at which `snapshot_interval` makes a replica's next snapshot due."""
+        """Return the time at which `snapshot_interval` or a miscount makes a replica's next snapshot due."""
         made_ms = self._last_made_ms.setdefault(replica.group.group_id, self._context.now_ms())
+        if replica.group.group_id in self._context.miscounts:
+            return made_ms + RETRY_MS
         return made_ms + self._context.config.snapshot_interval * 1000
 
     def _due_ms(self, replica: Replica) -> float:

@@ -32,6 +32,7 @@ from redraft.node.snapshots.copy_check import check_copy
 from redraft.node.transport.snapshot_messages import StoreFileList
 from redraft.raft.log_view import matches_term
 from redraft.replica.snapshot_conversion import checkpoint_header
+from redraft.storage.engine.count_check import MiscountError
 from redraft.storage.engine.store_format import CHECKPOINT_KEY
 from redraft.storage.snapshot.file_tree import FileTree, opened, size_of
 from redraft.storage.snapshot.format import (
@@ -183,8 +184,13 @@ class StreamSource(SnapshotSource):
         end = min(start + bytes_max, KEPT_BYTES_MAX)
         while self.has_view and len(kept) < end and sources.slice_ms > 0:
             began_ms = sources.now_ms()
-            for block in self._builder.step(STEP_KEYS, STEP_BYTES):
-                kept += block
+            try:
+                for block in self._builder.step(STEP_KEYS, STEP_BYTES):
+                    kept += block
+            except MiscountError as error:
+                sources.miscounts.note(self.replica.group.group_id, error)
+                self.fail(str(error))
+                return None
             self.has_view = not self._builder.finished
             self.advanced_ms = sources.now_ms()
             sources.slice_ms -= self.advanced_ms - began_ms
@@ -238,7 +244,7 @@ class FilesSource(SnapshotSource):
         # If the local files are corrupt too, the error stops the node like any other corruption.  A copy from
         # an earlier start proves nothing, because the store may have been rebuilt since.
         if self._path.name == name:
-            with suppress(OSError):
+            with suppress(OSError, MiscountError):  # The stream that follows reports wrong counts.
                 sum(check_copy(store, self._path, directories, is_own=True))
 
     def _resume(self, file_format: str) -> _Contents | None:
@@ -348,6 +354,7 @@ class SnapshotSources:
         self.checkpoints = checkpoints
         self._is_read = is_read
         self.now_ms = context.now_ms
+        self.miscounts = context.miscounts
         self._open: list[SnapshotSource] = []
         self.store_ids: dict[int, int] = {}
         """An id for each group's current store, by which a receiver recognizes files that it can reuse."""

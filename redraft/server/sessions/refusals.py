@@ -16,6 +16,10 @@ from redraft.topology.role import FENCED, RETIRED
 
 _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
     "disk_full": ("its disk is full", lambda front: front.node.health.is_full),
+    "miscounted": (
+        "a copy of its data has failed in the last minute, because keys or members are missing: see its log",
+        lambda front: front.node.health.has_miscounts,
+    ),
     "maxmemory": ("it is over maxmemory", lambda front: front.node.health.over_memory),
     "indexes_full": (
         "its search indexes are full, so writes of documents fail",
@@ -62,4 +66,7 @@ REASONS: Final = tuple(_STATES)
 
 def refusals(front: Services) -> dict[str, str]:
     """Return the states that the node is in, each with a clause that describes it to an operator."""
-    return {reason: clause for reason, (clause, holds) in _STATES.items() if holds(front)}
+    found = {reason: clause for reason, (clause, holds) in _STATES.items() if holds(front)}
+    if "disk_full" in found and (shortage := front.node.health.shortage):
+        found["disk_full"] = f"it can't write: {shortage}"
+    return found

@@ -2,41 +2,50 @@
 
 Checksums prove that a row is intact, but not that every row was found.  A checkpoint has the number of keys
 in each slot, and a collection's record has the number of its stored members, hidden fields and index entries
-included.  Both are written atomically with the rows, so any difference is damage.
+included.  Both are written atomically with the rows, so any difference is a loss.  That loss may be older
+than the store and common to all replicas, so it fails the copy but never marks the store as damaged.
 
 Members that belong to no key are ignored, because no command can see them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from redraft.base.apply_format import Local
+from redraft.base.databases import database_of, name_of
+from redraft.base.errors import CorruptionError
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.engine.value_record import SELF_CONTAINED, collection_id, collection_size, letters_of
 
 COLLECTIONS_MAX: Final[Local] = 50_000
 """The number of a slot's collections that are counted one by one.  The others are counted together."""
 SHOWN_KEY_BYTES: Final[Local] = 100
+MISCOUNTED: Final = "the store differs from its own counts"
+"""The beginning of a `MiscountError`.  Backups match on this text."""
+
+
+class MiscountError(CorruptionError):
+    """A store has other keys or members than it has counted.  It stays usable, but can't be copied."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(
+            f"{MISCOUNTED}: {what}. Run `redraft digest`, and rebuild this node if it differs from the "
+            "others. Otherwise delete the key if one is named, or restore a backup"
+        )
 
 
 class CountCheck:
     """Takes the chunks of a checkpoint in the store's order: slot by slot, and keys before members."""
 
-    def __init__(
-        self,
-        slot_sizes: Mapping[int, int],
-        importing: Container[int],
-        damaged: Callable[[str], Exception],
-        key_at: int,
-    ) -> None:
-        """Collections in `importing` slots may be incomplete.  `damaged` returns the error to raise.
+    def __init__(self, slot_sizes: Mapping[int, int], importing: Container[int], key_at: int) -> None:
+        """Collections in `importing` slots may be incomplete.
 
         `key_at` is the length of the prefix that the chunks' keys have in the store.
         """
         self._shown = slice(key_at, key_at + SHOWN_KEY_BYTES)
-        self._unread, self._importing, self._damaged = dict(slot_sizes), importing, damaged
+        self._unread, self._importing = dict(slot_sizes), importing
         self._begin_slot(-1)
 
     def _begin_slot(self, slot: int) -> None:
@@ -70,12 +79,13 @@ class CountCheck:
 
     def _end_slot(self) -> None:
         if self._keys != (size := self._unread.pop(self._slot, 0)):
-            raise self._damaged(f"slot {self._slot} has {self._keys} keys instead of {size}")
+            raise MiscountError(f"slot {self._slot} has {self._keys} keys instead of {size}")
         for number, (key, size) in self._collections.items():
             if self._members[number] != size:
-                raise self._damaged(f"key {key!r} has {self._members[number]} members instead of {size}")
+                name = f"key {name_of(key)!r} in database {database_of(key)}"
+                raise MiscountError(f"{name} has {self._members[number]} members instead of {size}")
         if self._other_members > 0:
-            raise self._damaged(f"the collections of slot {self._slot} lack {self._other_members} members")
+            raise MiscountError(f"the collections of slot {self._slot} lack {self._other_members} members")
 
     def finish(self) -> None:
         """Check the last slot, and that no slot was left out."""

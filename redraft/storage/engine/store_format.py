@@ -168,8 +168,8 @@ class DiskReadView:
         return chain.from_iterable(read(max(low, start), high) for low, high in self._ranges if start < high)
 
     def check_counts(self, importing: Container[int]) -> None:
-        """Make reading raise StoreCorruptionError before its end if keys or members are missing."""
-        self._check = CountCheck(self._sizes, importing, self._view.damaged, KEY_AT)
+        """Make reading raise MiscountError before its end if keys or members are missing."""
+        self._check = CountCheck(self._sizes, importing, KEY_AT)
 
     def read(self, keys_max: int) -> list[Chunk]:
         keys, values, _size = take_columns(self._items, keys_max, VIEW_BYTES_MAX)

@@ -15,6 +15,7 @@ with many groups, so the map grows with the tree: between writes, while there ar
 from __future__ import annotations
 
 import errno
+import os
 import shutil
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -239,7 +240,7 @@ class BTreeStore:
             reopen = self._is_tight(room_bytes)
         except lmdb.PanicError:
             reopen = True
-        if reopen:
+        if reopen and os.access(self._path / DATA, os.F_OK):  # Closing a deleted tree would lose it.
             self.close()
             try:
                 self._open(room_bytes)
@@ -256,6 +257,7 @@ class BTreeStore:
 
     def write_copy(self) -> None:
         """Write a durable copy without free pages.  Runs in a worker; raises OSError."""
+        self._check_rows()
         self._copy_pages(self._path / NEW)
 
     def _copy_pages(self, target: Path) -> None:
@@ -268,15 +270,15 @@ class BTreeStore:
         with target.open("wb") as file, _errors(self._path):
             shutil.copymode(self._path / DATA, target)
             self._env.copyfd(file.fileno(), compact=True)
-        self._check_rows(pages["entries"])
         fsync_path(target)
 
-    def _check_rows(self, expected: int) -> None:
+    def _check_rows(self) -> None:
         """Compare the rows in the tree's pages with the number in its root, without reading their values."""
         with _errors(self._path), self._env.begin() as txn:
+            expected = self._env.stat()["entries"]
             found = sum(1 for _ in txn.cursor().iternext(values=False))
         if found != expected:
-            raise note_damage(self._path, f"{DATA} has {found} rows instead of {expected}")
+            raise OSError(errno.EIO, f"{DATA} has {found} rows instead of {expected}: run `redraft digest`")
 
     def switch_to_copy(self) -> BinaryIO:
         """Replace the tree with its compacted copy.  A crash leaves one of the two intact.

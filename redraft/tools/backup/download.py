@@ -43,6 +43,7 @@ from redraft.storage.archive.locations import (
     delete_files,
     in_background,
 )
+from redraft.storage.engine.count_check import MISCOUNTED
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
 from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
@@ -458,6 +459,10 @@ class _Download:
                 except SnapshotCorruptionError as error:
                     self._sources.avoid(copy.node, copy.group)
                     self._restart(copy.group, f"The snapshot from node {copy.node} is damaged: {error}.")
+                except RefusedError as error:
+                    if MISCOUNTED in error.reply:
+                        self._sources.avoid(copy.node, copy.group)
+                    raise
                 except TransientStoreError as error:
                     self._restart(copy.group, f"{error.filename}: {error.strerror}.")
         except UnavailableError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shutil
 from contextlib import closing
 from functools import partial
 
@@ -13,6 +14,7 @@ import pytest
 from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.machine_directory import MachineDirectory
+from redraft.storage.stores.btree import BTreeStore
 from tests.support.node.engines import Mixed
 
 
@@ -48,6 +50,22 @@ def test_another_lasting_error_stops_the_node(cluster, monkeypatch, caplog):
     with pytest.raises(StorageFailedError, match="Read-only"):
         fail_checkpoints(cluster, monkeypatch, errno.EROFS)
     assert "is full" not in caplog.text
+
+
+@pytest.mark.parametrize("engine", ["btree", "rocksdb"])
+def test_a_node_whose_store_is_deleted_still_serves_reads(tmp_path, monkeypatch, engine):
+    monkeypatch.setattr(BTreeStore, "_is_tight", lambda *_: True)
+    with closing(Mixed(path=tmp_path, size=1, engines=(engine,))) as cluster:
+        cluster.elect()
+        node = cluster.nodes[1]
+        for key in (b"stored", b"recent"):
+            cluster.call(1, [b"SET", key, b"v"], write=True)
+            if key == b"recent":
+                shutil.rmtree(tmp_path / "1")
+            node.snapshots.checkpoints.begin(node.replicas[1])
+            cluster.run(15_000)
+        assert node.context.checkpoints_fail
+        assert cluster.call(1, [b"GET", b"stored"], [b"GET", b"recent"], write=False) == [b"$1\r\nv\r\n"] * 2
 
 
 @pytest.mark.parametrize("lock", [DataDirectory.open, MachineDirectory])

@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from redraft.base.errors import DirectoryError
 from redraft.commands.gates import COUNTED_MIGRATIONS
 from redraft.node.control import migration_driver
 from redraft.replica.snapshot_conversion import checked_view
@@ -13,10 +14,10 @@ from redraft.storage.engine import count_check
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_format import CHECKPOINT_KEY, STATE_KEY
 from redraft.storage.stores import btree
-from redraft.storage.stores.disk_store import StoreCorruptionError, damage_note
+from redraft.storage.stores.disk_store import DAMAGE_NOTE, StoreCorruptionError, damage_note
 from redraft.topology.slot_migrations import BeginMigration
 from redraft.topology.state import Place
-from tests.support.node.engines import Mixed, check_equal
+from tests.support.node.engines import Mixed, check_equal, contents, in_step
 from tests.support.node.groups import WITHIN_MS, comes_to, put
 
 pytestmark = pytest.mark.slow
@@ -50,22 +51,18 @@ def cluster(request, tmp_path):
         yield cluster
 
 
-def lose(cluster, name):
-    """Delete one row of the leader's store behind its back, and return the leader's replica."""
-    replica = cluster.nodes[cluster.leader()].replicas[1]
-    store = replica.disk.store
+def lose(cluster, name, number=None):
+    """Delete one row of a node's store, by default the leader's, behind its back."""
+    store = cluster.nodes[number or cluster.leader()].replicas[1].disk.store
     (row,) = (key for key, _ in store.range(b"", b"\xff\xff") if key.endswith(name))
     store.write([(row, None)])
     store.refresh()
-    return replica
 
 
-def restart_when_it_stops(cluster, change):
-    leader = cluster.leader()
-    with pytest.raises(StoreCorruptionError, match="instead of"):
-        put(cluster, change), cluster.run(WITHIN_MS)
-    cluster.crash(leader)
-    cluster.start(leader)
+def begin_until_noticed(cluster, change):
+    context = cluster.nodes[cluster.leader()].context
+    put(cluster, change)
+    assert cluster.run(WITHIN_MS, until=lambda: 1 in context.miscounts)
 
 
 @pytest.mark.parametrize("name", [b"alone", b"key", b"member"])
@@ -74,14 +71,32 @@ def test_a_new_replica_gets_all_data(cluster, name):
     cluster.join(1)
     cluster.run(3000)
     lose(cluster, name)
-    restart_when_it_stops(cluster, Place(1, (*cluster.nodes[1].topology.records[1].voters, 4)))
-    assert check_equal(cluster) == cluster.whole
+    begin_until_noticed(cluster, Place(1, (*cluster.nodes[1].topology.records[1].voters, 4)))
+    assert cluster.run(WITHIN_MS, until=lambda: in_step(cluster))
+    assert contents(cluster.nodes[4].replicas[1]) == cluster.whole
+
+
+@pytest.mark.parametrize("group", [1, 2], ids=["snapshot", "migration"])
+def test_a_loss_on_all_replicas_costs_only_its_key(cluster, group):
+    if group == 1:
+        put(cluster, Place(1, (1, 2, 3)))
+        cluster.join(1)
+        cluster.run(3000)
+    for number in (1, 2, 3):
+        lose(cluster, b"member", number)
+    begin_until_noticed(cluster, Place(1, (1, 2, 3, 4)) if group == 1 else MOVE)
+    cluster.run(15_000)
+    assert not list(cluster.path.rglob(DAMAGE_NOTE))
+    assert cluster.call(1, [b"DEL", b"{b}set"], write=True) == [b":1\r\n"]
+    if group == 2:
+        comes_to(cluster, 1, 2)
+    assert {key for _, key in check_equal(cluster, group)} == {b"{f}alone", b"{b}key", b"{b}other"}
 
 
 @pytest.mark.parametrize("name", [b"key", b"member"])
 def test_a_migration_moves_all_data(cluster, name):
     lose(cluster, name)
-    restart_when_it_stops(cluster, MOVE)
+    begin_until_noticed(cluster, MOVE)
     comes_to(cluster, 1, 2)
     assert check_equal(cluster, 2) == cluster.whole
 
@@ -93,18 +108,21 @@ def test_a_key_that_is_lost_during_a_migration_is_noticed(cluster, monkeypatch):
         lose(cluster, b"key")
 
     monkeypatch.setattr(migration_driver, "check_slots", lose_after_check)
-    restart_when_it_stops(cluster, MOVE)
+    begin_until_noticed(cluster, MOVE)
     comes_to(cluster, 1, 2)
     assert check_equal(cluster, 2) == cluster.whole
 
 
-def test_another_engine_gets_all_data(cluster):
+def test_a_change_of_engine_is_refused_and_keeps_the_store(cluster):
     leader = cluster.leader()
     lose(cluster, b"member")
     cluster.crash(leader)
-    cluster.engines = ("hash",)
+    engines, cluster.engines = cluster.engines, ("hash",)
+    with pytest.raises(DirectoryError, match="600 members instead of 601"):
+        cluster.start(leader)
+    cluster.engines = engines
     cluster.start(leader)
-    assert check_equal(cluster) == cluster.whole
+    assert cluster.nodes[leader].replicas[1].key_count == len(cluster.whole)
 
 
 def test_many_collections_are_counted_together(cluster, monkeypatch):
@@ -116,7 +134,7 @@ def test_many_collections_are_counted_together(cluster, monkeypatch):
     monkeypatch.setattr(count_check, "COLLECTIONS_MAX", 0)
     read()
     lose(cluster, b"member")
-    with pytest.raises(StoreCorruptionError, match="lack 1 members"):
+    with pytest.raises(count_check.MiscountError, match="lack 1 members"):
         read()
 
 
@@ -131,7 +149,7 @@ def test_half_a_checkpoint_is_damage(tmp_path, key):
 
 
 @pytest.mark.parametrize("use", ["defrag", "split", "scan"])
-def test_a_tree_with_a_damaged_page_is_not_copied(tmp_path, use):
+def test_no_copy_of_a_tree_hides_a_damaged_page(tmp_path, use):
     """A leaf's header has the end of its list of rows at offset 12, and the list begins at offset 16."""
     with closing(btree.BTreeStore(tmp_path)) as store:
         store.write((b"row%d" % each, b"v") for each in range(5))
@@ -144,11 +162,15 @@ def test_a_tree_with_a_damaged_page_is_not_copied(tmp_path, use):
         data[page + 12] -= 2
     (tmp_path / btree.DATA).write_bytes(data)
     with closing(btree.BTreeStore(tmp_path)) as store:
-        uses = {
-            "defrag": store.write_copy,
-            "split": lambda: store.copy_to(tmp_path / "copy"),
-            "scan": lambda: list(store.range(b"", b"z")),
-        }
-        with pytest.raises(StoreCorruptionError):
-            uses[use]()
-    assert damage_note(tmp_path)
+        if use == "scan":
+            with pytest.raises(StoreCorruptionError):
+                list(store.range(b"", b"z"))
+        elif use == "split":
+            store.copy_to(tmp_path / "copy")
+    if use != "scan":
+        with (
+            closing(btree.BTreeStore(tmp_path / "copy" if use == "split" else tmp_path)) as store,
+            pytest.raises(OSError, match="4 rows instead of 5"),
+        ):
+            store.write_copy()
+    assert bool(damage_note(tmp_path)) == (use == "scan")

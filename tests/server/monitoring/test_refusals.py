@@ -1,5 +1,6 @@
 """Each state in which a node refuses requests shows in status, the live view, a metric and the runbook."""
 
+import errno
 import io
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from redraft.server.monitoring.screen import screen_of
 from redraft.server.ports.connection_room import Shortage
 from redraft.server.scripts.host import LongScripts
 from redraft.server.sessions.refusals import REASONS, refusals
+from redraft.storage.engine.count_check import MiscountError
 from redraft.topology.role import FENCED
 from tests.support.server.served_cluster import WaitingClient
 
@@ -27,6 +29,10 @@ RUNBOOKS = Path(__file__).parents[3] / "docs/operating/runbooks.md"
 
 def disk_full(site, _patch):
     site.cluster.disks[2].full = True
+
+
+def miscounted(site, _patch):
+    site.cluster.nodes[2].context.miscounts.note(1, MiscountError("slot 1 has 1 keys instead of 2"))
 
 
 def maxmemory(site, _patch):
@@ -111,11 +117,17 @@ def test_refusal_shows_everywhere(site, monkeypatch, reason):
 
 
 def test_single_refusals_are_forgotten(site, monkeypatch):
-    for cause in connections, protected_mode, logins:
+    for cause in connections, protected_mode, logins, miscounted:
         cause(site, monkeypatch)
-    assert len(refusals(site.fronts[2])) == 3
+    assert len(refusals(site.fronts[2])) == 4
     site.cluster.now += REFUSING_MS
     assert not refusals(site.fronts[2])
+
+
+def test_a_lack_of_open_files_is_named(site):
+    context = site.cluster.nodes[2].context
+    context.checkpoints_fail, context.checkpoint_errno = True, errno.EMFILE
+    assert "2: it can't write: Too many open files." in status_text(site)
 
 
 def test_live_view_says_that_a_healthy_standby_refuses_writes(site):

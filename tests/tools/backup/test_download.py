@@ -59,6 +59,33 @@ def test_every_type_is_as_dump_gives_it(tmp_path, on_disk):
         assert not any(node.snapshots.backups for node in site.cluster.nodes.values())
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_everywhere", [False, True])
+def test_a_lost_member_fails_a_backup_only_if_no_replica_has_it(tmp_path, is_everywhere):
+    with Site(tmp_path, kind=partial(OnDisk, path=tmp_path), engine="btree") as site:
+        client = site.client()
+        client.call("SELECT", 3)
+        client.call("SET", "kept", 1)
+        client.call("SADD", "set", "member", *range(600))
+        site.cluster.run(1000)
+        for node in list(site.cluster.nodes.values())[: None if is_everywhere else 2]:
+            for replica in filter(lambda each: each.disk is not None, node.replicas.values()):
+                node.snapshots.checkpoints.begin(replica)
+                site.cluster.run(100)
+                store = replica.disk.store
+                store.write([(key, None) for key, _ in store.range(b"", b"\xff") if key.endswith(b"member")])
+                store.refresh()
+        if is_everywhere:
+            with pytest.raises(BackupError, match="'set' in database 3 has 600 members instead of 601"):
+                site.back_up()
+            assert not (site.backup_dir / MANIFEST).exists()
+            assert client.call("DEL", "set") == 1
+        site.back_up()
+        assert any(node.context.miscounts for node in site.cluster.nodes.values())
+        with open_backup(site.backup_dir, tmp_path) as opened:
+            assert len(list(opened.records())) == (1 if is_everywhere else 2)
+
+
 def test_backup_through_a_load_balancer(filled):
     """A second connection to the same address reaches another node."""
     asked = set()
