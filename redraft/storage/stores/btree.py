@@ -15,7 +15,6 @@ with many groups, so the map grows with the tree: between writes, while there ar
 from __future__ import annotations
 
 import errno
-import os
 import shutil
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -240,7 +239,7 @@ class BTreeStore:
             reopen = self._is_tight(room_bytes)
         except lmdb.PanicError:
             reopen = True
-        if reopen and os.access(self._path / DATA, os.F_OK):  # Closing a deleted tree would lose it.
+        if reopen and (self._path / DATA).exists():  # Closing a deleted tree would lose it.
             self.close()
             try:
                 self._open(room_bytes)
