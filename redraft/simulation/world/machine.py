@@ -502,6 +502,8 @@ class Process:
                 f"the disk was not corrupted, but {error}",
             )
             self._cluster.process_died(self, f"stopped: {error}")
+        else:
+            Checker.RECOVERY.require(not self.node.context.miscounts, "a store differs from its counts")
         return self.alive
 
     # ---- inputs ----
