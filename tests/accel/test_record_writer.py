@@ -44,7 +44,7 @@ def test_writer_writes_batches_as_one_chain(
     """The file scans as one chain, and each batch states a durable sequence before it."""
     path = tmp_path / "segment"
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
-    writer = variant(event_fd, 4, 0)
+    writer = variant(event_fd, -1, 4, 0)
     offset = 0
     for sequence in range(5, 300):
         batch = unsealed(sequence, [(1, 1, 0, 1, sequence, b"x" * (sequence * 7 % 500))])
@@ -74,7 +74,7 @@ def test_writer_continues_a_chain_in_the_next_file(
     A batch in the next file states that the first file is durable.
     """
     fds = [os.open(tmp_path / name, os.O_RDWR | os.O_CREAT) for name in "ab"]
-    writer = variant(event_fd, 7, 0xABC)
+    writer = variant(event_fd, -1, 7, 0xABC)
     writer.submit(fds[0], 0, encode_batch(8, b"", 0), SEED, False)
     writer.submit(fds[1], 0, encode_batch(9, b"", 0), SEED + 1, True)
     assert writer.stop() == 0
@@ -93,7 +93,7 @@ def test_writer_stops_at_the_first_failure(
     """The errno is kept, the durable sequence does not change, and later batches are dropped."""
     fd = os.open(tmp_path / "segment", os.O_RDWR | os.O_CREAT)
     only_read = os.open(tmp_path / "segment", os.O_RDONLY)
-    writer = variant(event_fd, 0, 0)
+    writer = variant(event_fd, -1, 0, 0)
     writer.submit(only_read, 0, encode_batch(1, b"", 0), SEED, True)
     wait_for(writer, event_fd, 1)
     assert (writer.durable(), writer.error()) == (0, errno.EBADF)
@@ -108,12 +108,12 @@ def test_writer_stops_at_the_first_failure(
 def test_writer_reports_a_failed_sync(variant: type[NativeWriter], event_fd: int) -> None:
     """On a descriptor that accepts writes but no fdatasync the error is that of the sync."""
     full = os.open("/dev/full", os.O_WRONLY)
-    writer = variant(event_fd, 0, 0)
+    writer = variant(event_fd, -1, 0, 0)
     writer.submit(full, 0, encode_batch(1, b"", 0), SEED, True)
     assert writer.stop() == errno.ENOSPC
     os.close(full)
     null = os.open("/dev/null", os.O_WRONLY)
-    writer = variant(event_fd, 0, 0)
+    writer = variant(event_fd, -1, 0, 0)
     writer.submit(null, 0, encode_batch(1, b"", 0), SEED, True)
     assert writer.stop() == errno.EINVAL
     os.close(null)
@@ -123,7 +123,7 @@ def test_writer_reports_a_failed_sync(variant: type[NativeWriter], event_fd: int
 def test_writer_times_its_syncs(variant: type[NativeWriter], event_fd: int, tmp_path: Path) -> None:
     """A sync is counted in the bucket of its time."""
     with open(tmp_path / "segment", "wb") as file:
-        writer = variant(event_fd, 0, 0)
+        writer = variant(event_fd, -1, 0, 0)
         writer.submit(file.fileno(), 0, unsealed(1, [(1, 1, 0, 1, 1, b"x")]), SEED, True)
         wait_for(writer, event_fd, 1)
         times, expected = writer.sync_times(), Histogram()

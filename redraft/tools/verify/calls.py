@@ -52,7 +52,8 @@ class Call:
         replies = [""] * len(requests)
         if self.is_ok:
             replies = [
-                f"length {reply}" if isinstance(reply, int) else _shown(reply) for reply in self.replies
+                f"length {reply}" if words[0] == "RPUSH" else _shown(reply)
+                for words, reply in zip(self.commands, self.replies, strict=True)
             ]
         if len(requests) > 1:
             requests, replies = ["MULTI", *requests, "EXEC"], ["", *replies, ""]

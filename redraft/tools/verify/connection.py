@@ -30,6 +30,8 @@ _REPLY_TYPES: Final[dict[str, tuple[type, ...]]] = {
     "GET": (bytes, type(None)),
     "LPOP": (bytes, type(None)),
     "LRANGE": (list,),
+    "PEXPIREAT": (int,),
+    "PTTL": (int,),
     "RPUSH": (int,),
     "SET": (bytes,),
 }

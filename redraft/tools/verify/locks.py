@@ -29,14 +29,14 @@ class Locks:
 
     def next_call(self, chance: Random) -> Call:
         """Return an attempt to take a lock, or a read of its owner."""
-        key = chance.choice(self.keys)
+        key = chance.choice(list(self._lives_ms))
         if chance.random() < 0.5:
             return Call((("GET", key),), is_write=False)
         words = ("SET", key, f"o{next(self._serial)}", "NX", "PX", str(self._lives_ms[key]))
         return Call((words,), is_write=True)
 
     def last_reads(self) -> list[Call]:
-        return [Call((("GET", key),), is_write=False) for key in self.keys]
+        return [Call((("GET", key),), is_write=False) for key in self._lives_ms]
 
     def check(self, calls: Sequence[Call]) -> Finding | None:
         """Return the proof that a lock ended early, or None."""

@@ -16,7 +16,7 @@ from random import Random
 from typing import Final
 
 from redraft.tools.verify.calls import Call, Workload
-from redraft.tools.verify.locks import Locks
+from redraft.tools.verify.clock import LocksAndClock
 from redraft.tools.verify.queues import Queues
 from redraft.tools.verify.registers import Registers
 from redraft.tools.verify.transfers import Transfers
@@ -24,7 +24,7 @@ from redraft.tools.verify.transfers import Transfers
 ROUND_CALLS: Final = 600
 WAITING_ROUNDS_MAX: Final = 100
 SETTLE_S: Final = 5.0
-WORKLOADS: Final = {"registers": Registers, "locks": Locks, "transfers": Transfers, "queues": Queues}
+WORKLOADS: Final = {"registers": Registers, "locks": LocksAndClock, "transfers": Transfers, "queues": Queues}
 
 
 class Round:

@@ -9,6 +9,7 @@ import pytest
 
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.verify.calls import Call, Workload
+from redraft.tools.verify.clock import FAR_UNIX_MS, LocksAndClock
 from redraft.tools.verify.locks import Locks
 from redraft.tools.verify.queues import Queues
 from redraft.tools.verify.registers import Registers
@@ -16,11 +17,13 @@ from redraft.tools.verify.rounds import WORKLOADS
 from redraft.tools.verify.transfers import Transfers
 
 
-def execute(data: dict, words: tuple[str, ...]) -> object:
+def execute(data: dict, words: tuple[str, ...], at: float = 0) -> object:
     match words:
         case "SET", key, value:
             data[key] = value
             return "OK"
+        case (("PEXPIREAT" | "PTTL"), *_):
+            return FAR_UNIX_MS - int(at * 1000) - data.get("step_ms", 0)
         case "SET", key, value, "NX", "PX", _:
             return "OK" if data.setdefault(key, value) == value else None
         case "GET", key:
@@ -35,7 +38,7 @@ def execute(data: dict, words: tuple[str, ...]) -> object:
 
 
 def answer(data: dict, call: Call, at: float, spread: tuple[float, float] = (0.1, 0.1)) -> Call:
-    call.replies = [execute(data, words) for words in call.commands]
+    call.replies = [execute(data, words, at) for words in call.commands]
     call.start, call.end, call.outcome = at - spread[0], at + spread[1], Outcome.OK
     return call
 
@@ -157,3 +160,15 @@ def test_lock_is_early_only_if_no_delay_explains_it(rival, at, spread, is_early)
     assert (found and (found.title, found.proof)) == (
         ("A lock ended early", (grant, other)) if is_early else None
     )
+
+
+@pytest.mark.parametrize(
+    ("passed_ms", "delay", "has_moved"),
+    [(5000, 0, False), (4500, 0, True), (9000, 0, True), (9000, 4, False)],
+)
+def test_time_has_moved_only_if_no_delay_explains_it(passed_ms, delay, has_moved) -> None:
+    workload = LocksAndClock("p:")
+    first = answer({}, workload.next_call(Random(1)), 10)
+    last = answer({"step_ms": passed_ms - 5000}, workload.last_reads()[-1], 15, (0, delay))
+    found = workload.check([first, last])
+    assert (found and found.proof) == ((first, last) if has_moved else None)
