@@ -3,7 +3,7 @@
 A node ticks every TICK_MS while it is busy, and every IDLE_TICK_MS while it is idle (`redraft.node.driver`).
 It *dozes* once all its replicas rest (`redraft.node.runtime.awake`) and it has had no command or waiting
 client for QUIET_MS.  A dozing node ticks once per heartbeat, and does its other periodic work only every
-CHORES_MS.  Any input other than heartbeats and load reports ends the doze immediately, as does a silent
+CHORES_MS.  Any input other than heartbeats and routine reports ends the doze immediately, as does a silent
 leader, so no timeout fires later than on a node that is merely idle.
 
 Waking up costs more than the work itself.  Dozing nodes therefore align their ticks on the cluster

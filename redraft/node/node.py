@@ -25,12 +25,12 @@ from redraft.node.requests.prefetcher import Threads
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.transport.node_messages import NO_GROUP, LoadReport, ProbeRequest
+from redraft.node.transport.node_messages import NO_GROUP, LoadReport, ProbeRequest, TimeReport
 from redraft.raft.messages import AppendEntries, Ping, Pong, RequestVote
 from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
 
-_ROUTINE = frozenset((Ping, Pong, LoadReport, ProbeRequest))
+_ROUTINE = frozenset((Ping, Pong, LoadReport, ProbeRequest, TimeReport))
 """The message types that don't wake a dozing node."""
 
 

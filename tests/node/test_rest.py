@@ -195,3 +195,12 @@ def test_dozing_nodes_get_in_step_without_missing_a_heartbeat(heartbeat_ms: int,
     while other_ms < wall_ms - 1:
         other_ms += until_next_tick_ms(heartbeat_ms, other_ms)
     assert other_ms == pytest.approx(wall_ms)
+
+
+def test_time_report_does_not_end_a_doze() -> None:
+    """Reports come with every heartbeat for as long as no majority of the clocks agrees."""
+    cluster = dozing_cluster()
+    node = cluster.nodes[2]
+    cluster.nodes[1].clock_sync.report_to(2)
+    cluster.settle()
+    assert node.doze.is_on

@@ -83,8 +83,11 @@ class ClockSync:
 
     def on_report(self, peer: int, _group: int, report: TimeReport) -> None:
         """Note a peer's estimate."""
-        now_ms = self._context.now_ms()
-        self._time.adopt(report.cluster_ms - now_ms, report.steady_ms - now_ms)
+        time, now_ms = self._time, self._context.now_ms()
+        # An estimate that this node's own clock bears out is as good as a peer's unsettled one.
+        fits = abs(now_ms + time.steady_ms - self._context.clock.wall_ms()) <= AGREES_MS
+        if report.is_settled or time.is_guess or not (time.is_known and fits):
+            time.adopt(report.cluster_ms - now_ms, report.steady_ms - now_ms)
         if report.is_settled:
             self._unsettled.pop(peer, None)
         else:
@@ -115,7 +118,11 @@ class ClockSync:
             logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms
             time.guess(self._readings()[0], logged_ms - STEP_MS - now_ms)
             log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
-        # The group's clock may lag as much as the steady time of its last leader did.
-        steady_ms = min(time.steady_ms, self._unsettled.get(replica.last_leader, inf))
+        # The group's clock may lag as much as the steady time of its last leader did.  If that leader or the
+        # time is in doubt, the earliest steady time of any peer is the safe one.
+        peers = {replica.last_leader}
+        if not (replica.last_leader and time.is_confirmed):
+            peers.update(self._links.by_peer)
+        steady_ms = min(time.steady_ms, *(self._unsettled.get(peer, inf) for peer in peers))
         unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)
         time.note_start(replica.start_clock(unix_ms, now_ms + steady_ms, now_ms))

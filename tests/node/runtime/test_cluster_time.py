@@ -163,3 +163,21 @@ def test_peer_corrects_a_guess_without_moving_the_steady_time_of_a_leader() -> N
     time.note_start(0)
     time.adopt(0, 0)
     assert (time.offset_ms, time.steady_ms) == (0, -4000)
+
+
+@checks(raft_rules.MAJORITY_MOVES_TIME)
+@pytest.mark.parametrize(("right", "wrong"), [(2, 3), (3, 2)])
+def test_node_that_restarts_with_a_wrong_time_misleads_no_peer_and_no_group(right: int, wrong: int) -> None:
+    cluster = Cluster()
+    cluster.elect()
+    asked_ms = take_lock(cluster, 1)
+    cluster.run(1200)
+    for node in (1, 2, 3):
+        cluster.crash(node)
+    cluster.clocks[wrong].offset_ms = 3_600_000
+    cluster.memories[wrong].wall_offset_ms += 3_600_000
+    for node in (2, 3):
+        cluster.start(node)
+    cluster.elect()
+    assert_lock_keeps_time(cluster, right, asked_ms)
+    assert abs(cluster.nodes[right].heartbeat.wall_offset_ms) <= 20
