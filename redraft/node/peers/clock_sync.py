@@ -2,7 +2,7 @@
 
 Heartbeat replies supply the readings of the peers' clocks.  A node reports its own estimate on each new link,
 and with its heartbeats for as long as the clocks alone would not lead a peer to it.  It also saves the steady
-time, which stays valid until the machine reboots.
+time, which stays valid until the machine reboots.  A guess is never saved.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.cluster_time import Reading
 from redraft.node.runtime.context import NodeContext
 from redraft.node.startup.startup_state import NodeMetadata
-from redraft.node.transport.node_messages import NO_GROUP, TimeReport
+from redraft.node.transport.node_messages import NO_GROUP, TimeBasis, TimeReport
 from redraft.raft.liveness import Liveness
-from redraft.replica.group_clock import AGREES_MS, STEP_MS
+from redraft.replica.group_clock import AGREES_MS
 from redraft.replica.replica import Replica
 from redraft.topology.records import Topology
 
@@ -77,8 +77,9 @@ class ClockSync:
         """Send this node's estimate to a peer, if there is one."""
         time, now_ms = self._time, self._context.now_ms()
         (self._owed.discard if time.is_settled else self._owed.add)(peer)
-        if time.is_known and self._links.semantics(peer) >= TIME_REPORTS:
-            report = TimeReport(now_ms + time.offset_ms, now_ms + time.steady_ms, time.is_settled)
+        if time.basis and self._links.semantics(peer) >= TIME_REPORTS:
+            steady_ms = min(time.steady_ms, time.offset_ms)
+            report = TimeReport(now_ms + time.offset_ms, now_ms + steady_ms, time.is_settled, time.basis)
             self._links.send(peer, NO_GROUP, report)
 
     def on_report(self, peer: int, _group: int, report: TimeReport) -> None:
@@ -86,8 +87,8 @@ class ClockSync:
         time, now_ms = self._time, self._context.now_ms()
         # An estimate that this node's own clock bears out is as good as a peer's unsettled one.
         fits = abs(now_ms + time.steady_ms - self._context.clock.wall_ms()) <= AGREES_MS
-        if report.is_settled or time.is_guess or not (time.is_known and fits):
-            time.adopt(report.cluster_ms - now_ms, report.steady_ms - now_ms)
+        if report.is_settled or time.basis < TimeBasis.KNOWN or not fits:
+            time.adopt(report.cluster_ms - now_ms, report.steady_ms - now_ms, report.basis)
         if report.is_settled:
             self._unsettled.pop(peer, None)
         else:
@@ -100,7 +101,7 @@ class ClockSync:
         time = self._time
         if time.steady_lags and not is_ready():
             time.postpone_step(self._context.now_ms())
-        if time.is_known and (
+        if time.basis is TimeBasis.KNOWN and (
             self._saved_ms is None or abs(time.steady_ms - self._saved_ms) > SAVED_ERROR_MS_MAX
         ):
             self._saved_ms = time.steady_ms
@@ -111,18 +112,20 @@ class ClockSync:
         context, time, now_ms = self._context, self._time, self._context.now_ms()
         if not time.is_settled:
             self.beat(())
-        if not time.is_known:
+        logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms - now_ms
+        if not time.basis:
             self._needed_ms = min(self._needed_ms, now_ms)
             if now_ms - self._needed_ms < context.config.election_timeout_ms:
                 return
-            logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms
-            time.guess(self._readings()[0], logged_ms - STEP_MS - now_ms)
-            log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
+            time.guess(*self._readings(), logged_ms)
+            log.warning("no majority of the clocks agrees on the time, so keys may expire late")
         # The group's clock may lag as much as the steady time of its last leader did.  If that leader or the
         # time is in doubt, the earliest steady time of any peer is the safe one.
         peers = {replica.last_leader}
         if not (replica.last_leader and time.is_confirmed):
             peers.update(self._links.by_peer)
         steady_ms = min(time.steady_ms, *(self._unsettled.get(peer, inf) for peer in peers))
+        if time.basis is TimeBasis.MINORITY_GUESS:
+            steady_ms = logged_ms
         unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)
         time.note_start(replica.start_clock(unix_ms, now_ms + steady_ms, now_ms))

@@ -183,12 +183,26 @@ class Missed(msgspec.Struct, array_like=True):
     nodes: list[int]
 
 
+class TimeBasis(IntEnum):
+    """What a node's estimate of the time rests on, from worst to best."""
+
+    NONE = 0
+    """There is no estimate, so no group's clock may start."""
+    MINORITY_GUESS = 1
+    """All the clocks that were read may be ahead, so no group's clock may step to this time."""
+    MAJORITY_GUESS = 2
+    """A right clock was among those read, so the time can only be too early."""
+    KNOWN = 3
+    """A majority of the clocks has agreed on the time."""
+
+
 class TimeReport(msgspec.Struct, array_like=True):
     """The sender's cluster time and steady time (`redraft.node.runtime.cluster_time`), as Unix times."""
 
     cluster_ms: float
     steady_ms: float
     is_settled: bool
+    basis: TimeBasis
 
 
 class ProbeRequest(msgspec.Struct, array_like=True):

@@ -1,13 +1,14 @@
 """Checks after each turn that a minority of wrong clocks has not moved a node's cluster time from true time.
 
-Nothing is promised once the wrong clocks are a majority, because other members have left, or once a node has
-had to guess and has picked a wrong clock.  Locks must last even then, unless that clock was ahead.
+Nothing is promised once the wrong clocks are a majority, because other members have left.  A node that has
+had to guess may have picked a wrong clock, but locks must last even then.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 
+from redraft.node.transport.node_messages import TimeBasis
 from redraft.simulation.world.clock import DRIFT, EPOCH_MS
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
@@ -31,13 +32,12 @@ class TrueTime:
         time, members = node.context.cluster_time, node.topology.current.nodes
         passed_ms = (self._cluster.events.now_us + process.machine.clock.ahead_us) / MS
         error_ms = node.heartbeat.wall_ms() - EPOCH_MS - passed_ms
-        if not time.is_known or abs(error_ms) <= DELAY_MS + DRIFT * passed_ms:
+        if not time.basis or abs(error_ms) <= DELAY_MS + DRIFT * passed_ms:
             return
         if 2 * sum(each.node_id in wrong for each in members) > len({each.machine for each in members}):
             self._applies = self.protects_locks = False
-        if time.is_guess:
+        if time.basis < TimeBasis.KNOWN:
             self._applies = False
-            self.protects_locks &= error_ms < 0
             self.counts["wrong_guess_of_time"] = 1
         Checker.CLUSTER_TIME.require(
             not self._applies, f"the cluster time of node {process.number} is off by {error_ms:.0f} ms"

@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
-from redraft.node.runtime.cluster_time import ClusterTime
-from redraft.replica.group_clock import GAIN, NEAR_MS
+from redraft.node.runtime.cluster_time import STEADY_STEP_MS, ClusterTime
+from redraft.node.transport.node_messages import TimeBasis
+from redraft.replica.group_clock import GAIN, NEAR_MS, SLEW
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from tests.rules import checks, raft_rules
@@ -65,12 +66,14 @@ def test_half_of_the_clocks_move_nothing_whoever_is_down(machines: int, data: st
 
 
 @checks(raft_rules.MAJORITY_MOVES_TIME)
-def test_time_stays_with_the_right_clock_while_the_monotonic_clock_drifts() -> None:
+@pytest.mark.parametrize(("others", "moved_ms"), [((), 0), ((0,), 0), ((-4000,), 0), ((-4000, 4000), 499)])
+def test_clock_that_creeps_ahead_moves_the_time_only_in_a_majority(others: tuple[int], moved_ms: int) -> None:
+    """A fast wall clock looks the same as a right one beside a slow monotonic clock."""
     time = ClusterTime(0, 0)
     time.resume(0)
     for beat in range(500):
-        time.update([(-4000, -4000), (beat, beat)], 3, 100 * beat)
-    assert time.offset_ms == time.steady_ms == 499
+        time.update([(each, each) for each in (beat, *others)], 3, 100 * beat)
+    assert time.offset_ms == time.steady_ms == moved_ms
 
 
 @checks(raft_rules.MAJORITY_MOVES_TIME)
@@ -159,9 +162,9 @@ def test_lock_keeps_its_time_in_a_group_that_was_created_after_a_step() -> None:
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
 def test_peer_corrects_a_guess_without_moving_the_steady_time_of_a_leader() -> None:
     time = ClusterTime(0, 0)
-    time.guess([(0, 0), (-4000, -4000)], -10_000)
+    time.guess([(0, 0), (-4000, -4000)], 3, -5000)
     time.note_start(0)
-    time.adopt(0, 0)
+    time.adopt(0, 0, TimeBasis.KNOWN)
     assert (time.offset_ms, time.steady_ms) == (0, -4000)
 
 
@@ -181,3 +184,95 @@ def test_node_that_restarts_with_a_wrong_time_misleads_no_peer_and_no_group(righ
     cluster.elect()
     assert_lock_keeps_time(cluster, right, asked_ms)
     assert abs(cluster.nodes[right].heartbeat.wall_offset_ms) <= 20
+
+
+def hand_over(cluster: Cluster, node: int) -> None:
+    leader = cluster.nodes[cluster.leader()]
+    leader.replicas[1].raft.transfer(node, cluster.now)
+    leader.work.stepped(leader.replicas[1])
+    assert cluster.run(3000, until=lambda: cluster.nodes[node].replicas[1].can_propose)
+
+
+@pytest.mark.slow
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+def test_lock_keeps_its_time_under_a_new_leader_whose_time_has_drifted_ahead() -> None:
+    cluster = Cluster()
+    cluster.elect()
+    cluster.run(500)
+    cluster.crash(1)
+    cluster.elect()
+    follower = 5 - cluster.leader()
+    cluster.clocks[follower].offset_ms = 4000
+    time = cluster.nodes[follower].context.cluster_time
+    for _ in range(20):
+        time.resume(time.offset_ms + 40)
+        cluster.run(100)
+    assert time.offset_ms - cluster.nodes[cluster.leader()].context.cluster_time.offset_ms > 700
+    asked_ms = take_lock(cluster, follower)
+    hand_over(cluster, follower)
+    assert_lock_keeps_time(cluster, follower, asked_ms)
+
+
+@pytest.mark.slow
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+@pytest.mark.parametrize(("alone_ms", "rebooted"), [(1200, (1, 2)), (12_000, (1, 2, 3, 4))])
+def test_quorum_whose_clocks_are_ahead_expires_nothing_early(alone_ms: int, rebooted: tuple[int]) -> None:
+    """Two of five machines come back first.  Then a third brings the right time, and leads."""
+    cluster = Cluster(5)
+    cluster.elect()
+    cluster.run(1200)
+    take_lock(cluster, 1)
+    for node in range(1, 6):
+        cluster.crash(node)
+    for node in rebooted:
+        cluster.memories[node].wall_offset_ms = None
+    cluster.now += 20_000
+    for node in (1, 2):
+        cluster.clocks[node].offset_ms = 3_600_000
+        cluster.start(node)
+    cluster.run(3000 + alone_ms)
+    assert cluster.call(1, [b"EXISTS", b"b"], write=True) == [b":1\r\n"]
+    assert error_ms(cluster, 1) < 0
+    assert [cluster.memories[node].wall_offset_ms for node in (1, 2)] == [None, None]
+    asked_ms = take_lock(cluster, 1)
+    for node in (3, 4):
+        cluster.start(node)
+    cluster.run(1500)
+    hand_over(cluster, 3)
+    assert_lock_keeps_time(cluster, 3, asked_ms)
+    cluster.run(12_000)
+    assert_lock_keeps_time(cluster, 3, asked_ms)
+    assert abs(error_ms(cluster, 3)) <= 20
+
+
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+def test_guess_keeps_its_lag_however_long_it_lasts_and_never_replaces_knowledge() -> None:
+    time = ClusterTime(0, 0)
+    time.adopt(9000, -7000, TimeBasis.MINORITY_GUESS)
+    time.update([(9000, 9000)], 5, 2 * STEADY_STEP_MS)
+    for _ in range(2):
+        time.adopt(0, 0, TimeBasis.KNOWN)
+    time.adopt(9000, 9000, TimeBasis.MAJORITY_GUESS)
+    time.update([(0, 0)], 5, 2 * STEADY_STEP_MS)
+    assert (time.offset_ms, time.steady_ms) == (0, -7000)
+
+
+@pytest.mark.slow
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+@pytest.mark.parametrize("wrong_for_ms", [1500, 12_000])
+def test_restart_after_the_clocks_were_behind_for_a_while(wrong_for_ms: int) -> None:
+    """The lock gains only what the group's clock has slewed, whether or not the step was logged."""
+    cluster = Cluster()
+    cluster.elect()
+    asked_ms = take_lock(cluster, 1)
+    for step_ms, lasts_ms in ((-3_600_000, wrong_for_ms), (3_600_000, 1500)):
+        step_all(cluster, step_ms)
+        cluster.run(lasts_ms)
+    for node in (1, 2, 3):
+        cluster.crash(node)
+    cluster.now += 5000
+    for node in (1, 2, 3):
+        cluster.start(node)
+    cluster.elect()
+    (left,) = cluster.call(1, [b"PTTL", b"b"], write=True)
+    assert -NEAR_MS <= int(left[1:]) - LIFE_MS + cluster.now - asked_ms <= SLEW * wrong_for_ms + NEAR_MS
