@@ -112,20 +112,18 @@ class ClockSync:
         context, time, now_ms = self._context, self._time, self._context.now_ms()
         if not time.is_settled:
             self.beat(())
-        logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms - now_ms
         if not time.basis:
             self._needed_ms = min(self._needed_ms, now_ms)
             if now_ms - self._needed_ms < context.config.election_timeout_ms:
                 return
-            time.guess(*self._readings(), logged_ms)
-            log.warning("no majority of the clocks agrees on the time, so keys may expire late")
+            logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms - now_ms
+            time.guess(self._readings()[0], logged_ms)
+            log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
         # The group's clock may lag as much as the steady time of its last leader did.  If that leader or the
         # time is in doubt, the earliest steady time of any peer is the safe one.
         peers = {replica.last_leader}
         if not (replica.last_leader and time.is_confirmed):
             peers.update(self._links.by_peer)
         steady_ms = min(time.steady_ms, *(self._unsettled.get(peer, inf) for peer in peers))
-        if time.basis is TimeBasis.MINORITY_GUESS:
-            steady_ms = logged_ms
         unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)
         time.note_start(replica.start_clock(unix_ms, now_ms + steady_ms, now_ms))

@@ -27,7 +27,7 @@ from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.requests.read_path import ReadPath, ReadRounds
 from redraft.node.requests.replica_prefetch import prefetch_for
 from redraft.node.requests.write_path import WritePath
-from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead, TimeBasis
+from redraft.node.transport.node_messages import CancelRead, DeferRead, ForwardRead
 from redraft.raft.core import LEADER
 from redraft.replica.proposals import CLUSTERDOWN, STILL_LOADING, Proposals
 from redraft.replica.read_index import ReadBatch, ReadIndexQueue
@@ -303,7 +303,6 @@ class GroupGateway(GroupQueues):
         if (
             replica is not None
             and not services.context.role.is_standby
-            and services.context.cluster_time.basis is not TimeBasis.MINORITY_GUESS
             and replica.follow_wall_clocks(services.heartbeat.wall_ms(), services.context.now_ms())
         ):
             self._work.touch(self)

@@ -81,12 +81,11 @@ class ClusterTime:
         """Keep the steady time from running ahead of a group's clock that has just started with a lag."""
         self.steady_ms, self._keeps_lag = min(self.steady_ms, self.offset_ms - lag_ms), True
 
-    def guess(self, readings: Sequence[Reading], machines: int, logged_ms: float) -> None:
+    def guess(self, readings: Sequence[Reading], logged_ms: float) -> None:
         """Go by the earliest clock that fits the time of a log entry, since expiry can't be undone."""
         clocks = [low for low, _high in readings]
         time_ms = min((each for each in clocks if each >= logged_ms - STEP_MS), default=max(clocks))
-        basis = TimeBasis.MAJORITY_GUESS if len(clocks) > machines // 2 else TimeBasis.MINORITY_GUESS
-        self._replace(time_ms, time_ms, basis)
+        self._replace(time_ms, time_ms, TimeBasis.GUESS)
 
     def update(self, readings: Sequence[Reading], machines: int, now_ms: float) -> None:
         """Correct the time by one reading from each machine that has answered, out of `machines`."""
@@ -94,8 +93,6 @@ class ClusterTime:
         if len(readings) >= majority:
             earliest_ms = sorted([low for low, _high in readings])[-majority]
             latest_ms = sorted([high for _low, high in readings])[majority - 1]
-            if self.basis is TimeBasis.MINORITY_GUESS:
-                self.guess(readings, machines, self.steady_ms)
         self.offset_ms = time_ms = min(max(self.offset_ms, earliest_ms), latest_ms)
         self.is_confirmed = latest_ms - earliest_ms <= NEAR_MS or majority <= sum(
             low - AGREES_MS <= time_ms <= high + AGREES_MS and high - low <= VAGUE_MS
@@ -103,7 +100,7 @@ class ClusterTime:
         )
         if self.basis < TimeBasis.KNOWN and self.is_confirmed:
             self._replace(time_ms, time_ms, TimeBasis.KNOWN)
-        if self.basis > TimeBasis.MINORITY_GUESS:
+        if self.basis:
             self._follow(now_ms)
         else:
             self._updated_ms = self._level_ms = now_ms

@@ -188,11 +188,9 @@ class TimeBasis(IntEnum):
 
     NONE = 0
     """There is no estimate, so no group's clock may start."""
-    MINORITY_GUESS = 1
-    """All the clocks that were read may be ahead, so no group's clock may step to this time."""
-    MAJORITY_GUESS = 2
-    """A right clock was among those read, so the time can only be too early."""
-    KNOWN = 3
+    GUESS = 1
+    """The time is that of the earliest clock in reach, so it is ahead only if all of them are."""
+    KNOWN = 2
     """A majority of the clocks has agreed on the time."""
 
 

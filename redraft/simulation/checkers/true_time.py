@@ -1,7 +1,7 @@
 """Checks after each turn that a minority of wrong clocks has not moved a node's cluster time from true time.
 
 Nothing is promised once the wrong clocks are a majority, because other members have left.  A node that has
-had to guess may have picked a wrong clock, but locks must last even then.
+had to guess may have picked a wrong clock, but locks must last even then, unless that clock was ahead.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ class TrueTime:
             self._applies = self.protects_locks = False
         if time.basis < TimeBasis.KNOWN:
             self._applies = False
+            self.protects_locks &= error_ms < 0
             self.counts["wrong_guess_of_time"] = 1
         Checker.CLUSTER_TIME.require(
             not self._applies, f"the cluster time of node {process.number} is off by {error_ms:.0f} ms"

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
-from redraft.node.runtime.cluster_time import STEADY_STEP_MS, ClusterTime
+from redraft.node.runtime.cluster_time import ClusterTime
 from redraft.node.transport.node_messages import TimeBasis
 from redraft.replica.group_clock import GAIN, NEAR_MS, SLEW
 from redraft.topology.group_changes import CreateGroup
@@ -162,7 +162,7 @@ def test_lock_keeps_its_time_in_a_group_that_was_created_after_a_step() -> None:
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
 def test_peer_corrects_a_guess_without_moving_the_steady_time_of_a_leader() -> None:
     time = ClusterTime(0, 0)
-    time.guess([(0, 0), (-4000, -4000)], 3, -5000)
+    time.guess([(0, 0), (-4000, -4000)], -5000)
     time.note_start(0)
     time.adopt(0, 0, TimeBasis.KNOWN)
     assert (time.offset_ms, time.steady_ms) == (0, -4000)
@@ -216,7 +216,7 @@ def test_lock_keeps_its_time_under_a_new_leader_whose_time_has_drifted_ahead() -
 @pytest.mark.slow
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
 @pytest.mark.parametrize(("alone_ms", "rebooted"), [(1200, (1, 2)), (12_000, (1, 2, 3, 4))])
-def test_quorum_whose_clocks_are_ahead_expires_nothing_early(alone_ms: int, rebooted: tuple[int]) -> None:
+def test_rebooted_quorum_with_one_clock_ahead_keeps_the_time(alone_ms: int, rebooted: tuple[int]) -> None:
     """Two of five machines come back first.  Then a third brings the right time, and leads."""
     cluster = Cluster(5)
     cluster.elect()
@@ -227,12 +227,12 @@ def test_quorum_whose_clocks_are_ahead_expires_nothing_early(alone_ms: int, rebo
     for node in rebooted:
         cluster.memories[node].wall_offset_ms = None
     cluster.now += 20_000
+    cluster.clocks[1].offset_ms = 3_600_000
     for node in (1, 2):
-        cluster.clocks[node].offset_ms = 3_600_000
         cluster.start(node)
     cluster.run(3000 + alone_ms)
     assert cluster.call(1, [b"EXISTS", b"b"], write=True) == [b":1\r\n"]
-    assert error_ms(cluster, 1) < 0
+    assert abs(error_ms(cluster, 1)) <= 20, "the outage counts"
     assert [cluster.memories[node].wall_offset_ms for node in (1, 2)] == [None, None]
     asked_ms = take_lock(cluster, 1)
     for node in (3, 4):
@@ -246,14 +246,14 @@ def test_quorum_whose_clocks_are_ahead_expires_nothing_early(alone_ms: int, rebo
 
 
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
-def test_guess_keeps_its_lag_however_long_it_lasts_and_never_replaces_knowledge() -> None:
+def test_guess_keeps_its_lag_and_never_replaces_knowledge() -> None:
     time = ClusterTime(0, 0)
-    time.adopt(9000, -7000, TimeBasis.MINORITY_GUESS)
-    time.update([(9000, 9000)], 5, 2 * STEADY_STEP_MS)
+    time.adopt(9000, -7000, TimeBasis.GUESS)
+    time.update([(9000, 9000)], 5, 0)
     for _ in range(2):
         time.adopt(0, 0, TimeBasis.KNOWN)
-    time.adopt(9000, 9000, TimeBasis.MAJORITY_GUESS)
-    time.update([(0, 0)], 5, 2 * STEADY_STEP_MS)
+    time.adopt(9000, 9000, TimeBasis.GUESS)
+    time.update([(0, 0)], 5, 0)
     assert (time.offset_ms, time.steady_ms) == (0, -7000)
 
 

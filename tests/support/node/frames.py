@@ -171,7 +171,7 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (
         65535,
         TimeReport(2.0, 0.0, True, TimeBasis.KNOWN),
-        "21:4 6f 00 65535:2 94 cb 40 00 00 00 00 00 00 00 cb 0:8 c3 03",
+        "21:4 6f 00 65535:2 94 cb 40 00 00 00 00 00 00 00 cb 0:8 c3 02",
     ),
     (9, CancelRead(3), "2:4 68 00 9:2 91 03"),
     (9, DeferRead(3), "2:4 6a 00 9:2 91 03"),
