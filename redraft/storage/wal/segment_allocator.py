@@ -114,15 +114,8 @@ class SegmentAllocator:
         self._queue(lambda: self._files.truncate(path, size))
 
     def sync(self, fd: int) -> None:
-        """Sync the log's mark.  A failure is only logged, because a mark that is behind is still true."""
-
-        def job() -> None:
-            try:
-                self._files.sync(fd)
-            except OSError as error:
-                log.warning("the mark of the log's end can't be synced: %s", error.strerror)
-
-        self._queue(job)
+        """Sync the log's mark."""
+        self._queue(lambda: self._files.sync(fd))
 
     def take(self) -> Spare | None:
         """Return the spare segment if it is ready.  The caller then owns it."""

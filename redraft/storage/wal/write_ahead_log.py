@@ -507,7 +507,8 @@ class WriteAheadLog:
                 )
             elif failure is not None:
                 self._failure = StorageFailedError(
-                    f"creating a log segment in {self._directory} failed: {failure.strerror}; this node stops"
+                    f"creating a log segment in {self._directory}, or syncing the log's mark, failed: "
+                    f"{failure.strerror}; this node stops"
                 )
         if self._failure is not None:
             raise self._failure
