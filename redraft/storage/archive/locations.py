@@ -49,6 +49,8 @@ class ObjectStat(NamedTuple):
     st_size: int
     st_mtime: float
     e_tag: str | None
+    sighting: object = None
+    """Unique without an ETag, because the size and the time can't tell two versions apart."""
 
 
 @dataclass(frozen=True, order=True, slots=True)
@@ -180,7 +182,9 @@ Location = Path | ObjectPath
 
 
 def _stat_of(meta: ObjectMeta) -> ObjectStat:
-    return ObjectStat(meta["size"], meta["last_modified"].timestamp(), meta["e_tag"])
+    return ObjectStat(
+        meta["size"], meta["last_modified"].timestamp(), meta["e_tag"], None if meta["e_tag"] else object()
+    )
 
 
 def location_of(text: str) -> Location:

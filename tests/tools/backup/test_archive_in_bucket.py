@@ -29,8 +29,14 @@ from tests.support.object_store import environment_for, list_files
 
 
 @pytest.fixture
-def relay(seaweedfs, s3_url, monkeypatch):
-    use_bare_stores(monkeypatch)
+def is_bare():
+    return True
+
+
+@pytest.fixture
+def relay(seaweedfs, s3_url, monkeypatch, is_bare):
+    if is_bare:
+        use_bare_stores(monkeypatch)
     with http_mock(seaweedfs.port) as server:
         monkeypatch.setenv("AWS_ENDPOINT_URL", server.url)
         server.archive = location_of(s3_url)
@@ -115,6 +121,7 @@ def test_an_upload_that_arrives_late_replaces_nothing(relay, restarts):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_bare", [False])  # Only an ETag lets a second listing use the cache.
 def test_a_restore_fetches_only_what_it_needs_and_that_once(site, keys, relay, monkeypatch):
     monkeypatch.setattr(reader, "READ_BEYOND_MS", 100)
     write_rounds(site, 30, 1)
