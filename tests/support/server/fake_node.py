@@ -235,6 +235,7 @@ class FakeNode:
         self.read_executor = SimpleNamespace()
         self.health = SimpleNamespace(
             is_full=False,
+            has_miscounts=False,
             over_memory=False,
             indexes_full=False,
             has_dropped_index=False,
