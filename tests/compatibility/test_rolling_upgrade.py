@@ -184,7 +184,7 @@ def test_upgrade_is_held_rolled_back_and_finished(code_of: Callable[[str], Path]
             done = cluster.admin(last, *words)
             return done.stdout + done.stderr
 
-        assert "No upgraded node has answered" in said("upgrade", "hold")
+        assert "nothing to hold" in said("upgrade", "hold")
         cluster.switch(first, today=True)
         assert "waits for nodes 2 and 3" in said("status")
         assert "can't finish yet" in said("upgrade", "finish")
