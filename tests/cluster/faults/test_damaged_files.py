@@ -75,6 +75,9 @@ class Scene:
             cluster.terminate(behind)
         cluster.wait_ready(cluster.nodes[:2])
         self._write()
+        if not files_of("topology-changes", self.victim.directory):  # The last save was a full copy.
+            with cluster.client(0) as client:
+                client.execute_command("ACL", "SETUSER", "a")
         self._write()
         cluster.discard()
         for node in cluster.nodes:
@@ -184,9 +187,11 @@ def test_damage_leaves_all_data_or_a_clear_refusal(scene, size, engine, kind, ho
         scene.ends_or(node, scene.read_all)
     assert not any(node.process.has_exited for node in nodes[1:])
     outcome = "all data"
-    if victim.process.has_exited:
+    for _store in range(2):  # Damage that a read finds in a group's store is dealt with at the next start.
+        if not victim.process.has_exited:
+            break
         refusal_of(victim)
-        victim.process.start()  # Damage that a read has found is dealt with at the next start.
+        victim.process.start()
         scene.ends_or(victim, scene.read_all)
         outcome = "exits, then all data"
     if victim.process.has_exited:
