@@ -169,8 +169,7 @@ class Raft(State):
             read_leases.release(self)
         else:
             assert type(message) is ReleaseLease
-            self.offers.pop(sender, None)
-            if self.grants.pop(sender, None) is not None:
+            if read_leases.on_release(self, sender):
                 replication.on_leases_ended(self)
 
     def offer_lease(

@@ -102,6 +102,14 @@ def revoke(state: State) -> None:
         state.send(peer, RevokeLease(state.term))
 
 
+def on_release(state: State, peer: int) -> bool:
+    """Forget a follower's offer and grant, and return whether it had a grant."""
+    state.offers.pop(peer, None)
+    if (grant := state.grants.pop(peer, None)) is not None:
+        _end_wait(state, peer, grant)
+    return grant is not None
+
+
 def expire(state: State) -> bool:
     """Forget the grants that have run out, and return whether there were any."""
     ended = [peer for peer, grant in state.grants.items() if grant.until_ms <= state.now_ms]

@@ -207,3 +207,15 @@ def test_holder_whose_link_was_down_is_barred_if_writes_have_waited_long(group, 
     group.advance(LENGTH_MS)
     ask(group)
     assert (3 not in group[1].grants) == is_barred
+
+
+@checks(raft_rules.HOLDER_DELAYS_WRITES_ONCE)
+@pytest.mark.parametrize(("waited_ms", "is_barred"), [(20, False), (LENGTH_MS - 20, True)])
+def test_holder_that_releases_its_lease_is_barred_if_writes_have_waited_long(group, waited_ms, is_barred):
+    hold_lease(group)
+    assert not write(group, lambda envelope: envelope[1] != 3)
+    group.advance(waited_ms)
+    read_leases.release(group[3])
+    group.deliver()
+    assert group[1].commit_index == group[1].last_index
+    assert (group[1].progress[3].barred_until_ms > group.now) == is_barred
