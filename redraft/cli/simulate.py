@@ -2,7 +2,7 @@
 
 With --mutations it tests the simulator itself: it injects known bugs, each in the scenario that provokes it.
 
-The exit code is 0 if all seeds pass and all mutations are found, otherwise 1.
+The exit code is 0 if all seeds pass and all mutations and rare states are found, otherwise 1.
 """
 
 from __future__ import annotations
@@ -23,10 +23,22 @@ from rich.table import Table
 
 from redraft.base.apply_format import GROUPS_MAX, NODES_MAX
 from redraft.base.plurals import counted, plural
-from redraft.simulation.campaign import Failure, Subject, Totals, detect, make_run, run_seeds
+from redraft.simulation.campaign import (
+    RARE_STATE_SEEDS,
+    Failure,
+    Search,
+    Subject,
+    Totals,
+    Way,
+    detect,
+    execute,
+    make_run,
+    run_seeds,
+)
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
 from redraft.simulation.runs.large_run import ZONES, LargeRun, Phase
 from redraft.simulation.runs.random_run import STEPS, Kind, RunOptions
+from redraft.simulation.runs.run import Run
 from redraft.simulation.scenarios.stage import SCENARIOS
 
 SEEDS = "1-200"
@@ -41,6 +53,12 @@ LARGE_NODES, LARGE_GROUPS = 100, 4000
 @click.option("--seed", type=int, metavar="N", help="Run one seed only.")
 @click.option("--trace", is_flag=True, help="With --seed: print every event.")
 @click.option("--overnight", is_flag=True, help="Run seeds from FROM on until one fails, or until Ctrl-C.")
+@click.option(
+    "--way",
+    type=click.Choice([way.value for way in Way]),
+    help="Search in one way only. A sweep of one --scenario tries every fault at every point.  "
+    "[default: each seed picks one]",
+)
 @click.option("--nodes", type=click.IntRange(1), metavar="N", help="The number of nodes.  [default: 3 to 7]")
 @click.option(
     "--groups", type=click.IntRange(1), metavar="G", help="The number of Raft groups.  [default: 1 to 3]"
@@ -70,6 +88,9 @@ LARGE_NODES, LARGE_GROUPS = 100, 4000
     help="Run only scenarios with transactions across groups, injecting faults at each of their steps.",
 )
 @click.option("--scripts", is_flag=True, help="Like --transactions, but most transactions are Lua scripts.")
+@click.option(
+    "--races", is_flag=True, help="Like --transactions, but with commands of many kinds on few keys."
+)
 @click.option(
     "--queues", is_flag=True, help="Run scenarios with blocking commands and transactions on their keys."
 )
@@ -113,6 +134,7 @@ def simulate(
     seed: int | None,
     trace: bool,
     overnight: bool,
+    way: str | None,
     nodes: int | None,
     groups: int | None,
     large: bool,
@@ -120,6 +142,7 @@ def simulate(
     busy: bool,
     transactions: bool,
     scripts: bool,
+    races: bool,
     queues: bool,
     search: bool,
     caches: bool,
@@ -144,12 +167,14 @@ def simulate(
         Kind.BUSY: busy,
         Kind.SCRIPTS: scripts,
         Kind.TRANSACTIONS: transactions,
+        Kind.RACES: races,
         Kind.QUEUES: queues,
         Kind.SEARCH: search,
         Kind.CACHES: caches,
         Kind.LONG: long_operations,
     }
-    options = scenario or RunOptions(nodes, groups, steps, next(filter(flags.get, flags), None), local_reads)
+    sizes = RunOptions(nodes, groups, steps, next(filter(flags.get, flags), None), local_reads)
+    options = (scenario or sizes) if way is None else _search(Way(way), scenario, sizes)
     if seed is not None:
         with ExitStack() as stack:
             for name in names:
@@ -165,7 +190,20 @@ def simulate(
         return 0 if found else FAILED
     wanted: Iterable[int] = itertools.count(first) if overnight else range(first, last + 1)
     totals = _campaign(wanted, None if overnight else last - first + 1, options, processes)
-    return FAILED if totals.failures else 0
+    misses = options == RunOptions() and totals.seeds >= RARE_STATE_SEEDS and totals.missed_states
+    if misses:
+        click.echo(f"{RARE_STATE_SEEDS} seeds or more must reach every rare state", err=True)
+    return FAILED if totals.failures or misses else 0
+
+
+def _search(way: Way, scenario: str | None, options: RunOptions) -> Subject:
+    if scenario is not None and way is not Way.SWEEP:
+        raise click.UsageError("--scenario goes only with --way sweep.")
+    if scenario is not None and not SCENARIOS[scenario].is_swept:
+        raise click.UsageError(f"{scenario} can't be swept: it is too long, or must not end halfway.")
+    if options != RunOptions() and way is not Way.CLUSTER:
+        raise click.UsageError("The options for sizes and workloads go only with --way cluster.")
+    return Search(way, scenario) if options == RunOptions() else options
 
 
 def _measure_large(seed: int, nodes: int, groups: int) -> int:
@@ -204,9 +242,10 @@ def _replay(seed: int, options: Subject, *, trace: bool) -> int:
     """Run one seed in this process, so that an exception shows where it fails."""
     run = make_run(seed, options, _show if trace else None)
     try:
-        summary = run.execute()
+        summary = execute(run)
     except BaseException:
-        click.echo(f"seed {seed} failed after {run.cluster.events.processed} events:", err=True)
+        when = f" after {run.cluster.events.processed} events" if isinstance(run, Run) else ""
+        click.echo(f"seed {seed} failed{when}:", err=True)
         raise
     totals = Totals()
     totals.add(summary)
@@ -250,6 +289,8 @@ def _campaign(seeds: Iterable[int], count: int | None, options: Subject, jobs: i
         click.echo(f"seed {failure.seed} failed ({failure.checker.value}): {failure.what}", err=True)
         click.echo(f"replay it with: {_command(failure.seed, options)}", err=True)
     _report(totals)
+    if options == RunOptions() and not totals.failures:
+        _report_rare_states(totals)
     click.echo(f"{time.monotonic() - started:.0f} s, {counted(jobs, 'process')}")
     return totals
 
@@ -272,6 +313,9 @@ def _command(seed: int, options: Subject) -> str:
     words = ["redraft", "simulate", "--seed", str(seed), "--trace"]
     if isinstance(options, str):
         return " ".join([*words, "--scenario", options])
+    if isinstance(options, Search):
+        words += ["--way", options.way.value]
+        return " ".join([*words, "--scenario", options.scenario] if options.scenario else words)
     if options.nodes is not None:
         words += ["--nodes", str(options.nodes)]
     if options.groups is not None:
@@ -297,3 +341,10 @@ def _report(totals: Totals) -> None:
     if totals.counts:
         kinds = sorted(totals.counts.items(), key=lambda item: -item[1])
         click.echo("  " + ", ".join(f"{kind} {times}" for kind, times in kinds))
+
+
+def _report_rare_states(totals: Totals) -> None:
+    missed = totals.missed_states
+    click.echo(f"rare states: {len(totals.rare_states)} reached, {len(missed) or 'none'} missed")
+    for name, times in [*totals.rare_states.most_common(), *((name, 0) for name in missed)]:
+        click.echo(f"{times:10}  {name}")

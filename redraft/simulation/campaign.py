@@ -7,26 +7,57 @@ from __future__ import annotations
 
 import gc
 import traceback
-from collections import Counter
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, field
+from enum import Enum
 from functools import partial
 from itertools import islice
 from multiprocessing import get_context
+from typing import Protocol
 
+from redraft.base import rare_states
+from redraft.simulation.faults.points import rare_state_names
 from redraft.simulation.mutations.catalog import FOUND_BY, mutated
 from redraft.simulation.runs.random_run import RandomRun, RunOptions
-from redraft.simulation.runs.run import Run, Summary
+from redraft.simulation.runs.run import Summary
+from redraft.simulation.runs.sweep import Sweep
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError
 
 QUEUED_SEEDS = 4
 """The number of seeds submitted at a time for each worker process."""
 HOUR_MS = 3_600_000.0
 
-Subject = RunOptions | str
-"""What to simulate: either the options of a random run, or the name of a scenario."""
+
+class Way(Enum):
+    """A way of searching."""
+
+    CLUSTER = "cluster"
+    SWEEP = "sweep"
+
+
+ROUND = (Way.CLUSTER, Way.SWEEP, Way.CLUSTER)
+"""The ways of consecutive seeds.  Taking turns gives even a short campaign its share of each."""
+RARE_STATE_SEEDS = 1000
+"""The number of seeds within which a campaign without options must reach every rare state."""
+
+
+@dataclass(frozen=True)
+class Search:
+    """One way of searching for all seeds.  The sweep of a named scenario tries all its points."""
+
+    way: Way
+    scenario: str | None = None
+
+
+Subject = RunOptions | Search | str
+"""What to simulate.  A string names a scenario.  With the default `RunOptions`, each seed picks its way."""
+
+
+class Runnable(Protocol):
+    def execute(self) -> Summary: ...
 
 
 @dataclass(frozen=True)
@@ -39,31 +70,23 @@ class Failure:
 
 
 @dataclass
-class Totals:
+class Totals(Summary):
     """The statistics of all runs."""
 
+    seed: int = 0
     seeds: int = 0
     failures: list[Failure] = field(default_factory=list)
-    events: int = 0
-    virtual_ms: float = 0.0
-    cpu_s: float = 0.0
-    operations: int = 0
-    process_starts: int = 0
-    elections: int = 0
-    counts: Counter[str] = field(default_factory=Counter)
 
-    def add(self, result: Summary | Failure) -> None:
+    def add(self, other: Summary | Failure) -> None:
         self.seeds += 1
-        if isinstance(result, Failure):
-            self.failures.append(result)
-            return
-        self.events += result.events
-        self.virtual_ms += result.virtual_ms
-        self.cpu_s += result.cpu_s
-        self.operations += result.operations
-        self.process_starts += result.process_starts
-        self.elections += result.elections
-        self.counts += result.counts
+        if isinstance(other, Failure):
+            self.failures.append(other)
+        else:
+            super().add(other)
+
+    @property
+    def missed_states(self) -> list[str]:
+        return [name for name in rare_state_names() if not self.rare_states[name]]
 
     @property
     def speed(self) -> float:
@@ -75,10 +98,30 @@ class Totals:
         return self.virtual_ms / HOUR_MS
 
 
-def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = None) -> Run:
+def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = None) -> Runnable:
     if isinstance(subject, str):
         return Stage(seed, SCENARIOS[subject], trace)
-    return RandomRun(seed, subject, trace)
+    if isinstance(subject, Search):
+        way, swept = subject.way, subject.scenario or seed
+    elif subject == RunOptions():
+        rounds, turn = divmod(seed, len(ROUND))
+        way, swept = ROUND[turn], rounds * ROUND.count(Way.SWEEP) + ROUND[:turn].count(Way.SWEEP)
+    else:
+        return RandomRun(seed, subject, trace)
+    match way:
+        case Way.CLUSTER:
+            return RandomRun(seed, RunOptions(), trace)
+        case Way.SWEEP:
+            return Sweep(seed, swept, trace)
+
+
+def execute(run: Runnable) -> Summary:
+    """Execute a run, and count the rare states that it reaches."""
+    names: list[str] = []
+    with replaced(rare_states, observers=[names.append]):
+        summary = run.execute()
+    summary.rare_states.update(names)
+    return summary
 
 
 def run_seed(seed: int, subject: Subject) -> Summary | Failure:
@@ -86,7 +129,7 @@ def run_seed(seed: int, subject: Subject) -> Summary | Failure:
     collects = gc.isenabled()
     gc.disable()  # A run is too short to accumulate much garbage.
     try:
-        return make_run(seed, subject).execute()
+        return execute(make_run(seed, subject))
     except ViolationError as violation:
         return Failure(seed, violation.checker, str(violation))
     except Exception as bug:  # noqa: BLE001 - runs are to find any kind of bug

@@ -30,6 +30,7 @@ from functools import partial
 from itertools import count
 from typing import Final, NoReturn
 
+from redraft.base.rare_states import reached
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import (
     KEYS_KEPT_LOCKED,
@@ -309,6 +310,7 @@ class Commit:
             self._begin(branches, in_order=in_order)
         # The leases were given up with ABORT, which could arrive after a yes vote and undo it.
         elif self._keeper is None:
+            reached("a coordinator has given up its lock leases")
             self.release()
             raise LockedError(error(NO_LEADER))
         self._enter(CommitPhase.VOTING)
@@ -357,6 +359,7 @@ class Commit:
                     self._steps.forget(self._branches, self._word)
                 self._raise(other_than(refused, *LOST) or refused)
             if not lost:
+                reached("a lost vote turns out to be yes")
                 return
             self._wait_for_groups(pauses=was_lost)
             was_lost = True
@@ -364,6 +367,7 @@ class Commit:
             votes |= {group: answer for group, answer in answers.items() if answer.result is Result.YES}
             # REFUSED means that the group no longer exists, so it holds no yes vote.
             if groups_with(answers, Result.NO, Result.REFUSED):
+                reached("a lost vote turns out to be no")
                 self._end_aborted(votes)
                 # The outcome is unknown: recovery may have committed and forgotten the transaction meanwhile.
                 raise AbortError(error(NO_QUORUM))
@@ -430,6 +434,7 @@ class Commit:
         answers = decode_steps(sent.result())
         self._latch.release()
         while pending := groups_with(answers, Result.UNKNOWN, Result.NOT_EXECUTED, Result.NOT_UPGRADED):
+            reached("a coordinator repeats COMMIT")
             self._wait_for_groups(pauses=True)
             answers |= self._steps.ask_all(pending, *step)
         self._enter(CommitPhase.COMMITTED)
@@ -447,6 +452,7 @@ class Commit:
         The groups' leaders then finish the transaction.
         """
         if self._retries.waited_ms > self._node.config.capped_request_timeout_ms:
+            reached("a coordinator abandons a transaction")
             self._enter(CommitPhase.ABANDONED)
             self._steps.active.remove(self._id)
             raise AbortError(error(NO_QUORUM))

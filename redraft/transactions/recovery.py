@@ -14,6 +14,7 @@ from collections.abc import Hashable
 from typing import Final
 
 from redraft.base.apply_format import CLAIM_MS
+from redraft.base.rare_states import reached
 from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import NO, left_out_by
 from redraft.storage.keyspace.group_votes import NOBODY, Claim, Phase, TransactionId, Vote
@@ -113,14 +114,20 @@ class Recovery:
         assert transaction_id in self.active
         steps, word = self._steps, transaction_id.encode()
         if vote.phase is Phase.LOCKED:  # ASK ends the lease, unless the group has voted in the meantime.
+            reached("recovery ends a lock lease")
             steps.ask_all([group], b"ASK", word)
         elif groups_with(votes := self._votes(word, vote.groups), Result.NO):
+            reached("recovery aborts a transaction")
             steps.ask_all(vote.groups, b"ABORT", word)
         elif not other_than(votes, Result.YES):  # If some votes are still unknown, a later search retries.
+            reached("recovery commits a transaction")
             left_out = left_out_by(each.reply for each in votes.values())
+            if left_out:
+                reached("recovery commits only some branches")
             answers = steps.ask_all(vote.groups, b"COMMIT", word, *left_out)
             pending = other_than(answers, Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
             if vote.phase is Phase.COMMITTED and not pending:
+                reached("recovery forgets a transaction")
                 # FORGET waits for a later pass than the first COMMIT, since the coordinator may want the
                 # replies.
                 steps.forget(vote.groups, word)

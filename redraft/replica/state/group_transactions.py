@@ -72,6 +72,7 @@ from redraft.accel.words import split_request
 from redraft.base.apply_format import KEPT_FREE_MS, REQUEST_STEPS_MAX
 from redraft.base.denial import Denial
 from redraft.base.long_reply import Reply
+from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands import transaction
 from redraft.commands.context import Context
@@ -215,6 +216,7 @@ def execute_step(
     if step == b"UNLOCK":
         vote = transactions.votes.get(transaction_id)
         if vote is None or vote.phase is not Phase.LOCKED:
+            reached("a read has lost its lock lease")
             return NO
         _end(ctx, transaction_id)
         return YES
@@ -266,6 +268,7 @@ def _prepare(
     elif vote is not None and vote.phase is Phase.LOCKED:
         (slots, keys), clock_ms = vote.locks, vote.clock_ms
         if keys is not None and (more := sorted(set(locks_of(branches)[1] or ()).difference(keys))):
+            reached("a vote locks more keys than its lease")
             more_slots = list(map(key_slot, more))
             if not _may_lock(ctx, transaction_id, more_slots, more):
                 return REFUSED
@@ -275,6 +278,7 @@ def _prepare(
                 return objection
             slots, keys = [*slots, *more_slots], keys + more
     elif vote is not None or mode in {LOCKED, WRITES}:
+        reached("PREPARE comes after a no")
         return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
     else:
         (slots, keys), clock_ms = locks_of(branches), ctx.now_ms

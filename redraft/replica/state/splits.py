@@ -16,6 +16,7 @@ from enum import IntEnum
 import msgspec
 
 from redraft.base.apply_format import CLAIM_MS
+from redraft.base.rare_states import reached
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership, SplitPoint
 from redraft.topology.slots import SlotRanges, slots_in
@@ -59,6 +60,7 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
     outgoing = OutgoingMigration(slots, step.child, 0, point.index)
     if step.action is Action.BEGIN:
         if keyspace.transactions.concern(slots):
+            reached("a transaction holds up a split")
             keyspace.transactions.keep_free(slots, point.clock_ms + CLAIM_MS)
             return
         outgoing.frozen, outgoing.split = True, point

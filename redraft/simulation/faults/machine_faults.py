@@ -152,9 +152,9 @@ class MachineFaults:
 
     # ---- disks ----
 
-    def disk_full(self) -> None:
+    def disk_full(self, number: int = 0) -> None:
         """Fill a disk for a while."""
-        number = self._context.victim()
+        number = number or self._context.victim()
         files = self._context.cluster.machines[number].files
         self._context.cluster.trace_event(number, "disk is full")
         files.capacity = files.used + self._context.rng.randrange(FULL_BYTES)

@@ -1,8 +1,7 @@
-"""Random slot migrations, and faults that are timed to hit each of their phases.
+"""Random slot migrations, splits and merges, which favor the slots that the clients use.
 
-Migrations begin and are cancelled at random times, several at once, between any groups.  When a migration
-enters a new phase, a fault may hit the leader of the source, target or topology group, or the network between
-them.  A second fault may then hit the next leader.  `counts` records the faults by phase.
+Migrations begin and are cancelled at random times, several at once, between any groups.  Groups are split,
+including those that were just split off, and merged again.  Some splits place the new group on other nodes.
 """
 
 from __future__ import annotations
@@ -11,24 +10,21 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 
 from redraft.accel.scan import key_slot
 from redraft.node.control import migration_driver
-from redraft.node.control.migration_driver import Phase
 from redraft.replica.state.migration import write_history
-from redraft.simulation.faults.administration import Administration
+from redraft.simulation.faults.administration import GROUPS_MAX, VOTERS_MIN, Administration
 from redraft.simulation.faults.context import FaultContext
-from redraft.simulation.faults.machine_faults import MachineFaults
-from redraft.simulation.world.machine import Process
+from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.patching import replaced
-from redraft.topology.records import GroupRecord, MigrationRecord
+from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import ranges_of, slots_in
-from redraft.topology.state import TOPOLOGY_GROUP
 
-CRASH_EFFECTS_MAX = 6
-"""The most side effects (file operations, messages and replies) before a scheduled crash happens."""
+MIGRATIONS_MAX = 3
+"""The most migrations at a time.  More would only wait, and run after the faults have ended."""
 
 
 @contextmanager
@@ -45,223 +41,62 @@ def small_imports(rng: random.Random) -> Iterator[None]:
 
 class SlotMigrations:
     def __init__(
-        self,
-        context: FaultContext,
-        administration: Administration,
-        machines: MachineFaults,
-        rng: random.Random,
-        keys: list[bytes],
-        write: Callable[[int, int], None],
-        rarer: int = 1,
+        self, context: FaultContext, administration: Administration, rng: random.Random, keys: list[bytes]
     ) -> None:
-        """Prepare migrations that favor the slots of `keys`, which the clients use.
-
-        `write` has clients write those keys through one node and read them through another.  `rarer` divides
-        the rate of migrations and of their faults.
-        """
         self.counts = Counter[str]()
         self._context = context
         self._administration = administration
-        self._machines = machines
         self._rng = rng
-        self._write = write
         self._busy_slots = sorted({key_slot(key) for key in keys})
-        self._phases: dict[tuple[int, int], str] = {}
-        """Maps (node, migration id) to the phase that was last observed."""
-        self._held: dict[int, tuple[int, list[tuple[int, int]]]] = {}
-        """Maps each migration with delayed messages to its source's leader and the blocked links."""
-        self._mean_us = rng.choice((30_000, 100_000, 400_000)) * rarer
-        self._fault_probability = rng.choice((0.0, 0.2, 0.5)) / rarer
 
-    # ---- migrations ----
+    def repeat(self, change: Callable[[Topology], None], mean_ms: int) -> None:
+        """Make a change at random times, until the faults end."""
 
-    def start(self) -> None:
-        """Schedule the next random start or cancellation of a migration, which schedules another in turn."""
-        self._context.cluster.events.after(
-            int(self._rng.expovariate(1 / self._mean_us)) + 1, self._change_one
-        )
+        def change_one() -> None:
+            if self._context.active:
+                if (topology := self._context.cluster.topology()) is not None:
+                    change(topology)
+                self.repeat(change, mean_ms)
 
-    def _change_one(self) -> None:
-        if not self._context.active:
-            return
-        topology = self._context.cluster.topology()
-        if topology is not None:
-            if topology.migrations and self._rng.random() < 0.2:
-                self._count("cancel_move")
-                self._administration.submit(
-                    CancelMigration(self._rng.choice(topology.migrations).migration_id)
-                )
-            else:
-                self._begin(topology.groups)
-        self.start()
+        self._context.cluster.events.after(int(self._rng.expovariate(1 / mean_ms) * MS) + 1, change_one)
 
-    def _begin(self, groups: tuple[GroupRecord, ...]) -> None:
+    def migrate(self, topology: Topology) -> None:
+        """Begin or cancel a migration."""
         rng = self._rng
-        owners = [group for group in groups if group.slots]
-        source = rng.choice(owners)
-        target = rng.choice([group for group in groups if group is not source])
+        if topology.migrations and rng.random() < 0.1:
+            self.counts["cancel_move"] += 1
+            self._administration.submit(CancelMigration(rng.choice(topology.migrations).migration_id))
+            return
+        source = rng.choice([group for group in topology.groups if group.slots])
+        targets = [group.group_id for group in topology.groups if group is not source]
+        if not targets or len(topology.migrations) >= MIGRATIONS_MAX:
+            return
         owned = sorted(slots_in(source.slots))
         busy = [slot for slot in self._busy_slots if slot in owned]
         kind = rng.random()
-        if busy and kind < 0.4:
+        if busy and kind < 0.6:
             chosen = rng.sample(busy, rng.randint(1, len(busy)))
-        elif kind < 0.6:
+        elif kind < 0.7:
             chosen = owned
         else:
             first = rng.randrange(len(owned))
             chosen = owned[first : first + rng.randint(1, len(owned))]
-        self._count("move_slots")
+        self.counts["move_slots"] += 1
         slots = tuple(ranges_of(chosen))
-        self._administration.submit(BeginMigration(slots, source.group_id, target.group_id))
+        self._administration.submit(BeginMigration(slots, source.group_id, rng.choice(targets)))
 
-    def _count(self, name: str) -> None:
-        self.counts[name] += 1
-
-    # ---- faults ----
-
-    def turned(self, process: Process) -> None:
-        """Inject faults into migrations that have reached a new phase in a process's turn."""
-        migrations = process.node.migrations
-        if not self._context.active or migrations.idle:
+    def split(self, topology: Topology) -> None:
+        """Split a group, or merge two."""
+        rng, owners = self._rng, [group for group in topology.groups if group.slots]
+        if not self._administration.has_all_machines:
             return
-        for status in migrations.status():
-            key = (process.number, status["id"])
-            if self._phases.get(key) != status["phase"]:
-                self._phases[key] = status["phase"]
-                if status["id"] in self._held:
-                    self._continue_delay(process, status["id"], status["phase"])
-                elif self._rng.random() < self._fault_probability:
-                    self._inject(process, status["id"], status["phase"])
-
-    def ticked(self, process: Process) -> None:
-        """Transfer the leadership of a source group just before its leader sends FREEZE."""
-        migrations, node = process.node.migrations, process.node
-        if not self._context.active or migrations.idle:
-            return
-        for migration in node.topology.current.migrations:
-            gateway = node.gateways.get(migration.source)
-            if gateway is None or migration.migration_id in self._held:
-                continue
-            if (
-                any(b"FREEZE" in each.data for each in gateway.writes.proposals.pending)
-                and self._rng.random() < self._fault_probability
-            ):
-                self._transfer_before_freeze(process, migration)
-
-    def _inject(self, process: Process, migration_id: int, phase: str) -> None:
-        migration = process.node.topology.current.migration(migration_id)
-        if migration is None:
-            return
-        kinds: list[Callable[[Process, MigrationRecord], object]] = [
-            self._crash_source,
-            self._crash_target,
-            self._crash_both,
-            self._crash_topology,
-            self._partition,
-            self._pause_source,
-            self._transfer_source,
-        ]
-        if phase in (Phase.COPY.value, Phase.CATCH_UP.value, Phase.FROZEN.value):
-            kinds.append(self._cancel)
-        if phase == Phase.CATCH_UP.value:
-            kinds += [self._delay_last_messages] * 4
-        kind = self._rng.choice(kinds)
-        self._count(f"{kind.__name__.strip('_')}_{phase.replace(' ', '_')}")
-        kind(process, migration)
-        if self._rng.random() < 0.3:
-            follower = self._rng.choice((self._crash_source, self._crash_target, self._crash_both))
-            self._context.schedule((50, 200, 400), partial(self._inject_again, follower, migration))
-
-    def _inject_again(
-        self, kind: Callable[[Process, MigrationRecord], object], migration: MigrationRecord
-    ) -> None:
-        """Inject a second fault after a new source leader has had time to resume the migration."""
-        leader = self._leader(migration.source)
-        if leader is not None and self._context.active:
-            self._count("second_fault")
-            kind(leader, migration)
-
-    def _crash_source(self, process: Process, _migration: MigrationRecord) -> None:
-        self._crash(process)
-
-    def _crash_target(self, _process: Process, migration: MigrationRecord) -> None:
-        self._crash(self._leader(migration.target))
-
-    def _crash_both(self, process: Process, migration: MigrationRecord) -> None:
-        self._crash(process)
-        self._crash(self._leader(migration.target))
-
-    def _crash_topology(self, _process: Process, _migration: MigrationRecord) -> None:
-        self._crash(self._leader(TOPOLOGY_GROUP))
-
-    def _partition(self, process: Process, migration: MigrationRecord) -> None:
-        """Block one or both directions between the leaders of a migration's source and target."""
-        target = self._leader(migration.target)
-        if target is not None and target is not process:
-            pairs = [(process.number, target.number), (target.number, process.number)]
-            self._context.block_for(self._rng.sample(pairs, self._rng.randint(1, 2)), (100, 400, 900))
-
-    def _pause_source(self, process: Process, _migration: MigrationRecord) -> None:
-        process.run_in_turn(partial(self._pause, process))
-
-    def _pause(self, process: Process) -> None:
-        if self._context.active and process.alive and not process.paused:
-            self._machines.pause_process(process)
-
-    def _transfer_source(self, process: Process, migration: MigrationRecord, excluded: int = 0) -> int:
-        """Transfer the source group to a random voter other than `excluded`.  Return that voter, or 0."""
-        replica = process.node.replicas.get(migration.source)
-        if replica is not None and replica.can_propose:
-            apart = (process.number, excluded)
-            others = [each for each in replica.raft.configuration.voters if each not in apart]
-            if others:
-                target = self._rng.choice(others)
-                process.node.leader_balance.transfer(replica.group, target)
-                return target
-        return 0
-
-    def _cancel(self, _process: Process, migration: MigrationRecord) -> None:
-        self._administration.submit(CancelMigration(migration.migration_id))
-
-    def _delay_last_messages(self, process: Process, migration: MigrationRecord) -> None:
-        """Delay the source leader's messages to the target until a new leader has resumed the copy."""
-        target = self._leader(migration.target)
-        if target is not None and target is not process:
-            pairs = [(process.number, target.number)]
-            self._context.cluster.network.block(pairs)
-            self._held[migration.migration_id] = (process.number, pairs)
-            self._context.schedule((2000,), partial(self._release, migration.migration_id))
-
-    def _transfer_before_freeze(self, process: Process, migration: MigrationRecord) -> None:
-        """Transfer the leadership, so that FREEZE enters the next leader's log after new writes there."""
-        target = self._transfer_source(process, migration)
-        if target:
-            self._count("transfer_before_freeze")
-            self._write(target, process.number)
-
-    def _continue_delay(self, process: Process, migration_id: int, phase: str) -> None:
-        number, pairs = self._held[migration_id]
-        if process.number == number:
-            migration = process.node.topology.current.migration(migration_id)
-            if phase == Phase.FROZEN.value and migration is not None:
-                self._transfer_source(process, migration, excluded=pairs[0][1])
-        elif phase in (Phase.COPY.value, Phase.CATCH_UP.value) or (
-            phase == Phase.CLAIM.value and self._rng.random() < 0.2
-        ):
-            self._count(f"last_messages_arrive_in_{phase.replace(' ', '_')}")
-            self._release(migration_id)
-
-    def _release(self, migration_id: int) -> None:
-        if migration_id in self._held:
-            self._context.cluster.network.unblock(self._held.pop(migration_id)[1])
-
-    def _crash(self, process: Process | None) -> None:
-        if process is None or not process.alive or process.effects_until_crash:
-            return
-        self._context.cluster.fault_site = process.number
-        process.loses_power = self._rng.random() < 0.5
-        process.effects_until_crash = self._rng.randint(1, CRASH_EFFECTS_MAX)
-
-    def _leader(self, group: int) -> Process | None:
-        number = self._context.cluster.leader(group)
-        return self._context.cluster.machines[number].process if number else None
+        if len(owners) > 2 and rng.random() < 0.3:
+            self._administration.submit(MergeGroups(*[each.group_id for each in rng.sample(owners, 2)]))
+        elif len(topology.groups) < GROUPS_MAX:
+            parent = rng.choice((owners[-1], rng.choice(owners)))
+            busy = sorted(slots_in(parent.slots).intersection(self._busy_slots))
+            slots = rng.sample(busy, rng.randint(0, len(busy)))
+            staying = [node.node_id for node in topology.nodes if not node.leaving]
+            voters = rng.sample(staying, min(len(staying), VOTERS_MIN)) if rng.random() < 0.3 else []
+            self.counts["split_group"] += 1
+            self._administration.submit(SplitGroup(parent.group_id, tuple(ranges_of(slots)), tuple(voters)))

@@ -14,11 +14,9 @@ from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands.semantics import RELEASED
-from redraft.simulation.faults.delegation_faults import DelegationFaults
+from redraft.simulation.faults.aim import Aim
 from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
 from redraft.simulation.faults.slot_migrations import SlotMigrations
-from redraft.simulation.faults.splits import Splits
-from redraft.simulation.faults.transaction_faults import TransactionFaults
 from redraft.simulation.runs.run import Run, Shape
 from redraft.simulation.workloads.caches import cache_settings
 from redraft.simulation.workloads.long_operations import OPERATIONS, LongOperations
@@ -31,13 +29,13 @@ STEPS = 10_000
 """The default number of events that a run processes before its faults end."""
 BASIC_CLIENT_SLOWDOWN = 20
 """The factor that slows the basic clients in runs about other workloads, so that a run covers more time."""
-RARER_MIGRATIONS = 5
+RARER_MIGRATIONS = 2
 """The factor by which slot migrations are less frequent in runs with front ends."""
 RARER_FAULTS = (1, 10, 30, 100)
 """The possible factors by which faults are less frequent in runs with front ends."""
 START_MS = 2000
 """The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
-CALM_SHARE = 0.3
+CALM_SHARE = 0.15
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
 SCRIPTS_SHARE = 0.7
 """The fraction of transactions that are sent as Lua scripts in a `Kind.SCRIPTS` run."""
@@ -45,15 +43,17 @@ SPLITS_SHARE = 0.3
 """The fraction of runs with faults in which groups are repeatedly split in place."""
 FIELDS_SHARE = 0.4
 """The fraction of runs that use expiring hash fields, among those without flushes, eviction or busy nodes."""
+TWO_NODES_SHARE = 0.4
+"""The fraction of runs about transactions that have two nodes, and so get three times as many done."""
 DELEGATING_SHARE = 0.7
-ADAPTIVE_SHARE = 0.4
+ADAPTIVE_SHARE = 0.15
 """The fraction of runs in which the controller gathers and spreads slots.
 
 Only clusters with several groups, each on every node, qualify.
 """
 USERS_SHARE = 0.3
 """The fraction of runs with front ends that include a restricted user whose password keeps changing."""
-SEARCH_SHARE = 0.2
+SEARCH_SHARE = 0.12
 """The fraction of plain runs that are turned into search runs."""
 SKEW_SHARE = 0.5
 """The fraction of runs with front ends that begin with one group's clock ahead of the others."""
@@ -78,23 +78,27 @@ class Kind(Enum):
     CACHES = "caches"
     LONG = "long"
     SEARCH = "search"
+    RACES = "races"
 
 
+ACROSS_GROUPS = (Kind.TRANSACTIONS, Kind.SCRIPTS, Kind.RACES)
 SHARES = {
     Kind.PLAIN: 35,
-    Kind.BUSY: 10,
-    Kind.QUEUES: 20,
-    Kind.TRANSACTIONS: 20,
-    Kind.SCRIPTS: 8,
-    Kind.CACHES: 5,
-    Kind.LONG: 2,
+    Kind.BUSY: 4,
+    Kind.QUEUES: 10,
+    Kind.TRANSACTIONS: 15,
+    Kind.SCRIPTS: 7,
+    Kind.RACES: 25,
+    Kind.CACHES: 3,
+    Kind.LONG: 1,
 }
 """The percentage of seeds that draw each kind of run.  Search runs are taken from the plain runs."""
 ON_DISK_SHARES = {
-    Kind.PLAIN: 0.4,
-    Kind.QUEUES: 0.2,
-    Kind.TRANSACTIONS: 0.2,
-    Kind.SCRIPTS: 0.2,
+    Kind.PLAIN: 0.5,
+    Kind.QUEUES: 0.3,
+    Kind.TRANSACTIONS: 0.4,
+    Kind.SCRIPTS: 0.3,
+    Kind.RACES: 0.4,
     Kind.SEARCH: 0.4,
 }
 """Maps each kind of run to the fraction of its runs in which most machines use a disk engine."""
@@ -124,7 +128,7 @@ class RandomRun(Run):
         shape = _shape(rng, self.kind, options)
         self._read_mode = {"read_mode": "local"} if options.local_reads else {}
         shape = replace(shape, settings={**shape.settings, **self._read_mode})
-        is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"]
+        is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"] > 2
         may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES}
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
         if random.Random(f"{seed} engines").random() < ON_DISK_SHARES.get(self.kind, 0):
@@ -155,7 +159,7 @@ class RandomRun(Run):
 
     def _provoke(self) -> None:
         rng, kind, events = self._rng, self.kind, self.cluster.events
-        self.cluster.invariants.on_elected.append(self._elected)
+        self.cluster.invariants.on_elected.append(self.check_deposed_leaders)
         if (self.shape.front_ends or kind is Kind.CACHES) and not self.shape.old_nodes:
             events.run(START_MS * MS, self.cluster.is_upgraded, every_us=10 * MS)
             self._steps += events.processed
@@ -203,6 +207,9 @@ class RandomRun(Run):
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
             return
+        if self.kind is Kind.RACES:
+            self.races.start(at_once=rng.choice((2, 4)))
+            return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE
         if not is_for_queues:
@@ -247,79 +254,57 @@ class RandomRun(Run):
     def _start_faults(self) -> None:
         rng, cluster, faults = self.rng_of("steps"), self.cluster, self.faults
         faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)
-        has_transactions = self.kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
         if self.shape.front_ends:
-            faults.mean_us *= rng.choice(RARER_FAULTS if has_transactions else RARER_FAULTS[:2])
-            cluster.on_message.append(DelegationFaults(faults.context, self.rng_of("delegations")).sent)
+            faults.mean_us *= rng.choice(RARER_FAULTS if self.kind in ACROSS_GROUPS else RARER_FAULTS[:2])
         if not self.shape.old_nodes:  # Older releases don't resend soft state.
             cluster.network.conditions.soft_loss_probability = rng.choice((0.0, 0.02, 0.2))
-        if has_transactions or self.shape.search:
-            at_steps = TransactionFaults(
-                faults.context, self.administration, rng, fills_memory=self.shape.all_slots
-            )
-            if rng.random() < 0.15:
-                at_steps.focus_on_late_steps()
-            self.transactions.on_begin = self.searches.writers.on_begin = at_steps.begins
-            cluster.on_turn.append(at_steps.turned)
-            self._counts.append(at_steps.counts)
-        if self.shape.groups > 1 and not self.shape.only_busy and rng.random() < 0.7:
-            keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
-            keys += self.queues.names if self.shape.front_ends else self.caches.names
-            keys += self.searches.writers.tags if self.shape.search else self.fields.names + self.locks.names
-            rarer = RARER_MIGRATIONS if self.shape.front_ends else 1
-            migrations = SlotMigrations(
-                faults.context, self.administration, faults.machines, rng, keys, self._write_everywhere, rarer
-            )
-            # Otherwise, only the controller starts the migrations that the faults hit.
-            if not self.shape.adaptive or rng.random() < 0.3:
-                migrations.start()
-            cluster.on_tick.append(migrations.ticked)
-            cluster.on_turn.append(migrations.turned)
-            self._counts.append(migrations.counts)
-        self._start_splits()
-
-    def _start_splits(self) -> None:
-        rng, faults = self.rng_of("splits"), self.faults
-        if self.shape.only_busy or self.shape.adaptive or rng.random() >= SPLITS_SHARE:
+        if self.shape.only_busy:
             return
+        aimed = self.aimed
+        if not self.shape.adaptive:
+            aimed.of_nodes.append(aimed.operate)
+        counts = (0, 0, 1) if self.shape.nodes < 3 else (0, 1, 1, 3, len(aimed.of_nodes))
+        aimed.of_nodes = rng.sample(aimed.of_nodes, rng.choice(counts))
+        if self.shape.all_slots and self.kind is not Kind.RACES:  # Only these clients all tolerate -OOM.
+            aimed.of_steps.append(aimed.fill_memory)
+        self.points.observer = Aim(faults.context, aimed, rng)
+        self._start_migrations()
+
+    def _start_migrations(self) -> None:
+        rng, shape = self.rng_of("migrations"), self.shape
         keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
-        keys += self.queues.names if self.shape.front_ends else self.caches.names
-        keys += self.searches.writers.tags if self.shape.search else self.fields.names + self.locks.names
-        rarer = 2 if self.shape.front_ends else 1
-        splits = Splits(faults.context, self.administration, faults.machines, rng, keys, rarer)
-        splits.start()
-        self.cluster.on_turn.append(splits.turned)
-        self._counts.append(splits.counts)
-
-    def _write_everywhere(self, leader: int, deposed: int) -> None:
-        for group in self.clients.keys:
-            self.clients.check_deposed_leader(group, leader, deposed)
-
-    def _elected(self, number: int, group: int) -> None:
-        for process in self.cluster.processes:
-            if process.number != number and group in self.clients.keys and process.node.leaders.leads(group):
-                self.clients.check_deposed_leader(group, number, process.number)
+        keys += self.queues.names + self.races.tags if shape.front_ends else self.caches.names
+        keys += self.searches.writers.tags if shape.search else self.fields.names + self.locks.names
+        migrations = SlotMigrations(self.faults.context, self.administration, rng, keys)
+        self._counts.append(migrations.counts)
+        rarer = RARER_MIGRATIONS if shape.front_ends else 1
+        if shape.groups > 1 and rng.random() < (0.2 if shape.adaptive else 0.7):
+            migrations.repeat(migrations.migrate, rng.choice((30, 100, 400)) * rarer)
+        if not shape.adaptive and rng.random() < SPLITS_SHARE:
+            migrations.repeat(migrations.split, rng.choice((100, 300)) * rarer)
 
 
 def _fits(kind: Kind, options: RunOptions) -> bool:
     """Return whether a kind of run is possible with the requested cluster size and length."""
     if kind is Kind.LONG:
         return options.nodes is None and options.steps == STEPS
-    return options.groups != 1 or kind not in {Kind.TRANSACTIONS, Kind.SCRIPTS}
+    return options.groups != 1 or kind not in ACROSS_GROUPS
 
 
 def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
-    has_transactions = kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
+    has_transactions = kind in ACROSS_GROUPS
     front_ends = has_transactions or kind in {Kind.QUEUES, Kind.SEARCH}
     nodes = options.nodes or rng.choice((3, 3, 3, 3, 4, 5, 5, 5 if front_ends else 7))
     groups = options.groups or rng.choice(
         (2, 2, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
     )
-    factor = rng.choice([size for size in (3, 3, 5, 7) if size <= nodes] or [1])
+    factor = rng.choice([size for size in (3, 3, 5, 5, 7) if size <= nodes] or [1])
+    if has_transactions and options.nodes is None and rng.random() < TWO_NODES_SHARE:
+        nodes, factor = 2, rng.choice((1, 1, 2))
     if kind is Kind.LONG:  # Moving a replica requires a spare node.
         nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
-    is_mixed = rng.random() < (0.5 if kind is Kind.PLAIN else 0.15 if front_ends else 0)
-    is_mixed &= kind is not Kind.SEARCH  # Older releases don't support search.
+    is_mixed = rng.random() < (0.3 if kind is Kind.PLAIN else 0.15 if front_ends else 0)
+    is_mixed &= kind not in {Kind.SEARCH, Kind.RACES}  # Older releases lack their commands.
     return Shape(
         nodes,
         groups,
@@ -342,6 +327,7 @@ def _settings(rng: random.Random, factor: int) -> dict[str, Any]:
     return {
         "replication_factor": factor,
         "request_timeout_ms": rng.choice((600, 1500)),
+        "snapshot_bytes_per_s": rng.choice((64 << 10, 0)),
         "ordered_pipelines": rng.random() < 0.5,
         **_tuning(rng),
     }

@@ -22,15 +22,19 @@ from redraft.node.requests import thrifty
 from redraft.node.runtime import overload
 from redraft.node.snapshots import snapshot_receiver
 from redraft.simulation.checkers import leftovers, progress
+from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
+from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.faults.administration import Administration
+from redraft.simulation.faults.aimed_faults import AimedFaults
 from redraft.simulation.faults.injector import Faults
+from redraft.simulation.faults.points import Points
 from redraft.simulation.faults.slot_migrations import small_imports
 from redraft.simulation.workloads import layouts, long_operations
 from redraft.simulation.workloads.backups import Backups
@@ -39,12 +43,14 @@ from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.overloads import overloaded_nodes
 from redraft.simulation.workloads.queues import LIST, Queues
+from redraft.simulation.workloads.races import Races
 from redraft.simulation.workloads.searches import Searches, small_slices
 from redraft.simulation.workloads.timed_locks import TimedLocks
 from redraft.simulation.workloads.transactions import Transactions
 from redraft.simulation.workloads.users import Users
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.log_capture import capture_logs
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
@@ -113,6 +119,17 @@ class Summary:
     elections: int = 0
     counts: Counter[str] = field(default_factory=Counter)
     """The number of injected faults and notable workload events, by name."""
+    rare_states: Counter[str] = field(default_factory=Counter)
+
+    def add(self, other: Summary) -> None:
+        self.events += other.events
+        self.virtual_ms += other.virtual_ms
+        self.cpu_s += other.cpu_s
+        self.operations += other.operations
+        self.process_starts += other.process_starts
+        self.elections += other.elections
+        self.counts += other.counts
+        self.rare_states += other.rare_states
 
 
 class Run(ABC):
@@ -147,6 +164,7 @@ class Run(ABC):
         self.clients = Clients(cluster, self.rng_of("clients"))
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
+        self.races = Races(cluster, self.rng_of("races"))
         self.backups = Backups(cluster, self.rng_of("backups"))
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
@@ -158,6 +176,7 @@ class Run(ABC):
             self.locks,
             self.queues,
             self.transactions,
+            self.races,
             self.backups,
             self.caches,
             self.fields,
@@ -171,6 +190,11 @@ class Run(ABC):
         )
         self._counts = [self.faults.counts, self.layouts.counts, *(each.counts for each in self._workloads)]
         self._counts += [Leases(cluster).counts, true_time.counts]
+        self.points = Points(cluster)
+        self.aimed = AimedFaults(self.faults, self.administration, self.rng_of("aimed faults"))
+        self._counts.append(self.aimed.counts)
+        self._applies = FirstApplies()
+        MovedSlots(self._applies)
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         if shape.only_busy:
             Availability(cluster)
@@ -183,6 +207,12 @@ class Run(ABC):
     def rng_of(self, purpose: str) -> random.Random:
         """Return a separate random generator for `purpose`, so that its draws don't perturb the others."""
         return random.Random(f"{self.seed} {purpose}")
+
+    def check_deposed_leaders(self, leader: int, group: int) -> None:
+        """Have clients write through a new leader, and read from each node that still believes it leads."""
+        for process in self.cluster.processes:
+            if process.number != leader and group in self.clients.keys and process.node.leaders.leads(group):
+                self.clients.check_deposed_leader(group, leader, process.number)
 
     @abstractmethod
     def _provoke(self) -> None:
@@ -212,6 +242,8 @@ class Run(ABC):
     def _surroundings(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
+            for watcher in (self.points, self._applies, AtomicCommit(self._applies)):
+                stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
             # are too short to leave gaps in the change feed.
             stack.enter_context(replaced(thrifty, JOINED_MIN=1))
@@ -255,6 +287,7 @@ class Run(ABC):
         self.searches.settle()
         self.clients.read_all()
         self.transactions.read_all()
+        self.races.read_all()
         self.fields.read_all()
         self._converge()
 
@@ -263,6 +296,7 @@ class Run(ABC):
             self.clients,
             self.queues,
             self.transactions,
+            self.races,
             self.backups,
             self.fields,
             self.users,

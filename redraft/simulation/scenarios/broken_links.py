@@ -62,7 +62,7 @@ def _check_clients(stage: Stage, link: tuple[int, int], *, is_cluster_client: bo
         )
 
 
-@scenario(Shape(nodes=5, groups=3, front_ends=True))
+@scenario(Shape(nodes=5, groups=3, front_ends=True), is_swept=False)
 def leaders_avoid_broken_links(stage: Stage) -> None:
     """Every node serves plain clients and cluster clients, whichever link is broken."""
     for link in _each_broken_link(stage):
@@ -71,7 +71,7 @@ def leaders_avoid_broken_links(stage: Stage) -> None:
         _check_clients(stage, link, is_cluster_client=False)
 
 
-@scenario(Shape(groups=3, front_ends=True))
+@scenario(Shape(groups=3, front_ends=True), is_swept=False)
 def clients_avoid_broken_links(stage: Stage) -> None:
     """No other node takes over from a leader with a broken link, so cluster clients are sent to it."""
     for link in _each_broken_link(stage):

@@ -12,7 +12,7 @@ from redraft.simulation.world.violations import Checker
 TWO_GROUPS = Shape(groups=2, front_ends=True)
 
 
-@scenario(TWO_GROUPS)
+@scenario(TWO_GROUPS, is_swept=False)
 def both_protocols_with_long_replies(stage: Stage) -> None:
     """Clients of RESP2 and RESP3 share batches, and some of their replies are long."""
     of = stage.transactions
@@ -43,14 +43,14 @@ def password_changes_behind_partition(stage: Stage) -> None:
     stage.wait(50)
 
 
-@scenario(Shape(settings=SMALL_CACHE))
+@scenario(Shape(settings=SMALL_CACHE), is_swept=False)
 def documents_and_filters_fill_the_cache(stage: Stage) -> None:
     """JSON documents and Bloom filters grow until they are evicted."""
     stage.caches.start(mean_ms=2, congestions=(0,))
     stage.wait(800)
 
 
-@scenario(TWO_GROUPS)
+@scenario(TWO_GROUPS, is_swept=False)
 def one_group_is_ahead(stage: Stage) -> None:
     """Commands combine expiring keys of two groups whose clocks differ by more than the keys' TTL."""
     stage.faults.machines.advance_group_clock(stage.replica(1), 700)
@@ -59,7 +59,7 @@ def one_group_is_ahead(stage: Stage) -> None:
     stage.wait(300)
 
 
-@scenario(TWO_GROUPS)
+@scenario(TWO_GROUPS, is_swept=False)
 def groups_have_different_offsets(stage: Stage) -> None:
     """A key is renamed into a group whose clock has another offset from Unix time, and back."""
     stage.faults.machines.advance_group_clock(stage.replica(1), 10 * STEP_MS)

@@ -14,7 +14,7 @@ def _lose_a_node_and_a_clock(stage: Stage) -> None:
     stage.cluster.machines[3].clock.offset_ms = -4000
 
 
-@scenario(ONE_WRONG)
+@scenario(ONE_WRONG, is_swept=False)
 def slow_clock_reboots_while_a_node_is_down(stage: Stage) -> None:
     """The machine with the wrong clock forgets the time, and has to lead with only one peer to ask."""
     stage.locks.start(mean_ms=20)
@@ -28,7 +28,7 @@ def slow_clock_reboots_while_a_node_is_down(stage: Stage) -> None:
     stage.wait(300)
 
 
-@scenario(ONE_WRONG)
+@scenario(ONE_WRONG, is_swept=False)
 def third_clock_corrects_a_guess(stage: Stage) -> None:
     """All machines reboot, and two go by the slow clock.  The third brings the right time, and leads."""
     _lose_a_node_and_a_clock(stage)

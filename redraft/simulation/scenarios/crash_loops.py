@@ -106,7 +106,7 @@ def _crash_loop(stage: Stage, crashes: Iterable[int]) -> Iterator[CrashLoop]:
         yield loop
 
 
-@scenario(MIXED)
+@scenario(MIXED, is_swept=False)
 def request_crashes_all_replicas(stage: Stage) -> None:
     """A request crashes every replica, and operators make conflicting decisions during faults.
 
@@ -123,7 +123,7 @@ def request_crashes_all_replicas(stage: Stage) -> None:
         loop.until_past(NODES)
 
 
-@scenario(MIXED)
+@scenario(MIXED, is_swept=False)
 def request_crashes_some_replicas(stage: Stage) -> None:
     """A request crashes one or two replicas, which must be rebuilt even if operators ask to skip it."""
     with _crash_loop(stage, stage.rng_of("victims").choices(NODES, k=2)) as loop:
@@ -133,7 +133,7 @@ def request_crashes_some_replicas(stage: Stage) -> None:
         loop.until_past(NODES, loop.force)
 
 
-@scenario(MIXED)
+@scenario(MIXED, is_swept=False)
 def only_survivor_is_down(stage: Stage) -> None:
     """Only the leader applies a request that crashes its followers, and is down when a skip is requested."""
     with _crash_loop(stage, (2, 3)) as loop:
@@ -146,7 +146,7 @@ def only_survivor_is_down(stage: Stage) -> None:
         loop.until_past(NODES)
 
 
-@scenario(IN_MEMORY)
+@scenario(IN_MEMORY, is_swept=False)
 def applied_request_crashes_at_replay(stage: Stage) -> None:
     """An acknowledged request crashes nodes on replay.
 
@@ -165,7 +165,7 @@ def applied_request_crashes_at_replay(stage: Stage) -> None:
         loop.until_past(NODES, partial(loop.decide, skips=False))
 
 
-@scenario(Shape(groups=2, old_nodes=NODES, old_semantics=RELEASE_0_3))
+@scenario(Shape(groups=2, old_nodes=NODES, old_semantics=RELEASE_0_3), is_swept=False)
 def request_was_applied_during_rollback(stage: Stage) -> None:
     """A request that release 0.3 acknowledged crashes nodes after an upgrade.
 
@@ -185,7 +185,7 @@ def request_was_applied_during_rollback(stage: Stage) -> None:
         loop.until_past(NODES, partial(loop.decide, skips=False))
 
 
-@scenario(MIXED)
+@scenario(MIXED, is_swept=False)
 def kills_during_one_entry(stage: Stage) -> None:
     """All nodes are repeatedly killed while applying the same entry, which must not count as a crash loop."""
     with _crash_loop(stage, ()) as loop:
@@ -197,7 +197,7 @@ def kills_during_one_entry(stage: Stage) -> None:
         loop.until_past(NODES)
 
 
-@scenario(Shape(nodes=4, disk_engines=0.5))
+@scenario(Shape(nodes=4, disk_engines=0.5), is_swept=False)
 def group_moves_while_set_aside(stage: Stage) -> None:
     """A group is moved during a crash loop.
 
@@ -214,7 +214,7 @@ def group_moves_while_set_aside(stage: Stage) -> None:
         Checker.CRASH_LOOPS.require(not loop.bug.crashed[4], "the request has spread to a new replica")
 
 
-@scenario(Shape(nodes=4))
+@scenario(Shape(nodes=4), is_swept=False)
 def node_is_lost_in_crash_loop(stage: Stage) -> None:
     """A node is lost during a crash loop.
 
@@ -235,7 +235,7 @@ def node_is_lost_in_crash_loop(stage: Stage) -> None:
         loop.until_past((1, 2), loop.force)
 
 
-@scenario(Shape(groups=2, front_ends=True))
+@scenario(Shape(groups=2, front_ends=True), is_swept=False)
 def committed_transaction_crashes_a_group(stage: Stage) -> None:
     """A committed transaction crashes one group.
 

@@ -110,7 +110,7 @@ def fetch_overtaken_by_checkpoint(stage: Stage) -> None:
     stage.read(1)
 
 
-@scenario(Shape(nodes=4, disk_engines=1.0, long_operations=True))
+@scenario(Shape(nodes=4, disk_engines=1.0, long_operations=True), is_swept=False)
 def slow_snapshot_under_writes(stage: Stage) -> None:
     """A replica moves, and its snapshot takes longer than the leader normally retains its log."""
     operations = LongOperations(stage.cluster, stage.administration, stage.rng_of("long"), ["move_replica"])

@@ -9,7 +9,7 @@ MANY_FIELDS = 150
 """A number of fields that is too large for the commands that find them expired to remove them all."""
 
 
-@scenario(Shape())
+@scenario(Shape(), is_swept=False)
 def fields_expire_during_failover(stage: Stage) -> None:
     """Hash fields expire while the leader dies and a node whose clock is behind takes over."""
     stage.fields.start(mean_ms=3)

@@ -53,7 +53,7 @@ class Readers:
         )
 
 
-@scenario(Shape(groups=3, front_ends=True, adaptive=True))
+@scenario(Shape(groups=3, front_ends=True, adaptive=True), is_swept=False)
 def gathering_and_spreading(stage: Stage) -> None:
     """The controller's node dies while slots are being gathered, and their leader while they are spread."""
     stage.clients.start(count=4, think_ms=20, pauses=False)

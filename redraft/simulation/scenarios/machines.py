@@ -62,7 +62,7 @@ def _expect_equal_shares(stage: Stage, nodes: int) -> None:
     Checker.LAYOUT.require(stage.wait(30_000, are_equal), f"{nodes} processes don't lead equal shares")
 
 
-@scenario(Shape(nodes=1, groups=3, all_slots=True, settings=CONTROLLED))
+@scenario(Shape(nodes=1, groups=3, all_slots=True, settings=CONTROLLED), is_swept=False)
 def one_machine(stage: Stage) -> None:
     """A single machine grows from one process to four, loses power, and shrinks to the last two processes."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
@@ -77,7 +77,7 @@ def one_machine(stage: Stage) -> None:
         _expect_equal_shares(stage, 2)
 
 
-@scenario(Shape(groups=3, all_slots=True, settings=CONTROLLED))
+@scenario(Shape(groups=3, all_slots=True, settings=CONTROLLED), is_swept=False)
 def three_machines(stage: Stage) -> None:
     """Three machines each get a second process.  All groups must stay available while one machine is down."""
     stage.clients.start(count=2, think_ms=100, pauses=False)

@@ -10,7 +10,7 @@ NODES = 16
 """A cluster size at which the round-robin pings of quiet peers are too rare to notice a failure in time."""
 
 
-@scenario(Shape(nodes=NODES, only_busy=True))
+@scenario(Shape(nodes=NODES, only_busy=True), is_swept=False)
 def quiet_peer_stops(stage: Stage) -> None:
     """A node without data groups is paused.  Only the topology group's leader pings it frequently."""
     stage.wait(CLEARED_MS)

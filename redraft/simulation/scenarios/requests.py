@@ -242,7 +242,7 @@ def clients_share_batches(stage: Stage) -> None:
         stage.wait(20)
 
 
-@scenario(Shape(settings=SMALL_CACHE))
+@scenario(Shape(settings=SMALL_CACHE), is_swept=False)
 def congested_cache(stage: Stage) -> None:
     """Links are often too congested for leaders to send the invalidations for client-side caches."""
     stage.caches.start(mean_ms=2, congestions=(0.9,))

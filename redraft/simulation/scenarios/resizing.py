@@ -62,7 +62,7 @@ class Moves:
         Checker.LAYOUT.require(self._at_once >= 2, f"only {self._at_once} replicas have moved at once")
 
 
-@scenario(Shape(groups=GROUPS, settings=CONTROLLED))
+@scenario(Shape(groups=GROUPS, settings=CONTROLLED), is_swept=False)
 def grow_repair_and_drain(stage: Stage) -> None:
     """A cluster grows from three nodes to five, permanently loses a node, and drains another."""
     moves, administration = Moves(stage), stage.administration
@@ -79,7 +79,7 @@ def grow_repair_and_drain(stage: Stage) -> None:
         moves.expect(lambda: administration.submit(Drain(2, draining=True)), {1, 3, 4}, 4)
 
 
-@scenario(Shape(nodes=4, groups=12))
+@scenario(Shape(nodes=4, groups=12), is_swept=False)
 def removal_moves_many_replicas(stage: Stage) -> None:
     """Removing a node changes many groups' placements at once, with no controller to pace the moves."""
     stage.clients.start(count=2, think_ms=100, pauses=False)

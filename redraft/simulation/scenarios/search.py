@@ -50,7 +50,7 @@ def _query(stage: Stage, *nodes: int) -> None:
     stage.until(lambda: not stage.searches.unanswered, "the queries")
 
 
-@scenario(ONE_GROUP)
+@scenario(ONE_GROUP, is_swept=False)
 def queries_under_writes(stage: Stage) -> None:
     """Documents change while they are being indexed, selected and loaded."""
     _indexed_shelf(stage)

@@ -38,7 +38,7 @@ def _sick_nodes(stage: Stage) -> set[int]:
     return {node for each in stage.cluster.processes for node in each.node.reachability.sick}
 
 
-@scenario(Shape(front_ends=True, disk_engines=0.5))
+@scenario(Shape(front_ends=True, disk_engines=0.5), is_swept=False)
 def writes_hang_at_leader(stage: Stage) -> None:
     """The leader steps aside, and gets its group back only after its disk has worked for a while."""
     stage.cluster.machines[1].disk_hangs = True
@@ -50,7 +50,7 @@ def writes_hang_at_leader(stage: Stage) -> None:
     Checker.AVAILABILITY.require(stage.wait(int(RECOVERY_MS), is_back), "it never leads again")
 
 
-@scenario(Shape(front_ends=True, disk_engines=1.0))
+@scenario(Shape(front_ends=True, disk_engines=1.0), is_swept=False)
 def reads_hang_at_leader(stage: Stage) -> None:
     """The leader's log works, but it can't read a key from its store."""
     process = stage.process(1)
@@ -67,7 +67,7 @@ def reads_hang_at_leader(stage: Stage) -> None:
         process.run_in_turn(report)
 
 
-@scenario(Shape())
+@scenario(Shape(), is_swept=False)
 def all_disks_hang(stage: Stage) -> None:
     """No node counts as sick, and no leader moves, even though the disks recover one after another."""
     transfers = stage.record(Match(TimeoutNow))

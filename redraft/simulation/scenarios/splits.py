@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from redraft.accel.scan import key_slot
-from redraft.raft.entry import EntryKind
 from redraft.raft.messages import AppendEntries
 from redraft.replica.state.splits import is_over
 from redraft.simulation.runs.run import Shape
@@ -19,8 +18,6 @@ from redraft.topology.slots import ranges_of, slots_in
 NODES = (1, 2, 3)
 CHILD = 2
 """The id of the group that the first split creates in a single-group cluster."""
-DIVISION_EFFECTS = 120
-"""An upper bound on the I/O operations of a node with a disk engine between a split's BEGIN and END."""
 SHORT_LOGS = {"snapshot_log_bytes": 1024, "log_tail_bytes": 0}
 
 
@@ -162,26 +159,10 @@ def clocks_are_behind_at_split(stage: Stage) -> None:
     Checker.REPLIES.require(int(after[1:]) <= int(before[1:]), f"PTTL has grown from {before!r} to {after!r}")
 
 
-@scenario(Shape(disk_engines=0.8))
-def faults_while_stores_divide(stage: Stage) -> None:
-    """During a split on disk engines, each node crashes at a random I/O operation, and some disks fill up."""
-    rng = stage.rng_of("division")
+@scenario(Shape(disk_engines=0.8), is_swept=False)
+def stores_divide(stage: Stage) -> None:
+    """A group on disk engines is split."""
     stage.clients.start(count=2, think_ms=20, pauses=False)
     stage.write(1)
     begin_split(stage)
-    stage.await_sent(Match(AppendEntries, group=1, where=_has_split))
-    for process in stage.cluster.processes:
-        files = process.machine.files
-        if rng.random() < 0.3:
-            files.capacity = files.used + rng.randrange(16 << 10)
-        process.loses_power = rng.random() < 0.7
-        process.effects_until_crash = rng.randrange(DIVISION_EFFECTS)
-    for _ in range(3):
-        stage.wait(200)
-        for number in NODES:
-            if stage.cluster.machines[number].process is None:
-                stage.restart(number)
-
-
-def _has_split(message: AppendEntries) -> bool:
-    return any(entry.kind == EntryKind.SPLIT for entry in message.entries)
+    await_migrations(stage)

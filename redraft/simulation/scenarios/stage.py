@@ -42,18 +42,21 @@ class Scenario:
     name: str
     shape: Shape
     script: Script
+    is_swept: bool = True
+    """Whether the cluster can be left to itself at any point, and the script is short enough to repeat."""
 
 
 SCENARIOS: dict[str, Scenario] = {}
 
 
-def scenario(shape: Shape) -> Callable[[Script], Scenario]:
+def scenario(shape: Shape, *, is_swept: bool = True) -> Callable[[Script], Scenario]:
     """Register a function as a scenario."""
 
     def register(script: Script) -> Scenario:
         name = script.__name__.replace("_", "-")
         assert name not in SCENARIOS
-        SCENARIOS[name] = Scenario(name, replace(shape, settings={**SETTINGS, **shape.settings}), script)
+        whole = replace(shape, settings={**SETTINGS, **shape.settings})
+        SCENARIOS[name] = Scenario(name, whole, script, is_swept and not shape.only_busy)
         return SCENARIOS[name]
 
     return register
@@ -113,8 +116,11 @@ class Stage(Run):
                 self.transfer(number, group)
         self.wait(2 * self.cluster.config.heartbeat_ms)
         self.cluster.trace_event(0, "the scenario begins")
-        self._script(self)
+        self._play()
         self._awaited.clear()
+
+    def _play(self) -> None:
+        self._script(self)
 
     # ---- time ----
 

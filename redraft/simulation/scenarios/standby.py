@@ -75,7 +75,7 @@ def _writes(keys: list[bytes], value: bytes) -> list[list[bytes]]:
     ]
 
 
-@scenario(PATIENT)
+@scenario(PATIENT, is_swept=False)
 def writes_behind_fence(stage: Stage) -> None:
     """A partitioned node has writes in flight during STANDBY BEGIN, a change of owner, and PROMOTE."""
     keys = names_in_each_group(stage.cluster, b"fenced", 1)
@@ -97,7 +97,7 @@ def writes_behind_fence(stage: Stage) -> None:
         _expect(_call(stage, 3, b"EXISTS", *keys), b":0", f"keys that were written after {change!r}")
 
 
-@scenario(PATIENT)
+@scenario(PATIENT, is_swept=False)
 def roles_change_under_faults(stage: Stage) -> None:
     """Clients write through all nodes, and one node is cut off, paused or killed at each change of role."""
     keys, rng = names_in_each_group(stage.cluster, b"fenced", 1), stage.rng_of("roles")
@@ -121,7 +121,7 @@ def roles_change_under_faults(stage: Stage) -> None:
         _expect(_call(stage, victim, b"MGET", *keys), before, f"the values after {change!r}")
 
 
-@scenario(PATIENT)
+@scenario(PATIENT, is_swept=False)
 def read_behind_loading(stage: Stage) -> None:
     """A node that receives no topology updates has a read in flight when the standby starts loading."""
     key = names_in_each_group(stage.cluster, b"loaded", 1)[0]
@@ -141,7 +141,7 @@ def read_behind_loading(stage: Stage) -> None:
     _change(stage, b"PROMOTE")
 
 
-@scenario(PATIENT)
+@scenario(PATIENT, is_swept=False)
 def standby_holds_its_clocks(stage: Stage) -> None:
     """A standby's keys must not expire before AT or PROMOTE, even across a full restart and a split."""
     keys = names_in_each_group(stage.cluster, b"held", 2)

@@ -182,7 +182,7 @@ def keys_expire_before_commit(stage: Stage) -> None:
     stage.reconnect()
 
 
-@scenario(TWO_GROUPS)
+@scenario(TWO_GROUPS, is_swept=False)
 def memory_fills_before_commit(stage: Stage) -> None:
     """Nodes run out of memory between a transaction's vote and its COMMIT."""
     _write_until(stage, b"COMMIT")

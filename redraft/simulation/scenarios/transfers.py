@@ -11,17 +11,11 @@ from redraft.raft.messages import InstallSnapshot
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
-from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
 from redraft.simulation.world.violations import Checker
 
 SHAPE = Shape(disk_engines=1.0, long_operations=True)
 SENDER, RECEIVER = 1, 3
-FAULTS = ("kill", "power cut", "full disk")
-SEEDS_PER_STEP = 2 * len(FAULTS)
-"""The number of seeds that cover one step of a file transfer: each fault, on the sender and the receiver."""
-STEPS = 200
-"""An upper bound on the I/O operations that either side performs during a file transfer."""
 MOVE_SHAPE = Shape(nodes=4, disk_engines=1.0, long_operations=True)
 
 
@@ -112,36 +106,6 @@ def transfer_of_files_is_abandoned(stage: Stage) -> None:
     stage.restart(RECEIVER)
 
 
-@scenario(SHAPE)
-def fault_in_transfer_of_files(stage: Stage) -> None:
-    """A kill, power cut or full disk hits one step of a snapshot's file transfer, on either side.
-
-    The seed selects the step, fault and side.  The first `STEPS * SEEDS_PER_STEP` seeds cover them all.
-    """
-    step, rest = divmod(stage.seed % (STEPS * SEEDS_PER_STEP), SEEDS_PER_STEP)
-    number, fault = (SENDER, RECEIVER)[rest % 2], FAULTS[rest // 2]
-    _fall_behind(stage)
-    if number == RECEIVER:
-        stage.await_sent(Match(SnapshotOffer, group=1))
-    else:
-        stage.until(lambda: not stage.process(SENDER).node.snapshots.sources.idle, "a source")
-    process, files = stage.process(number), stage.cluster.machines[number].files
-    if fault == "full disk":
-        left = iter(range(step, -1, -1))
-
-        def fill_at_step() -> None:
-            if next(left, None) == 0:
-                files.capacity = files.used
-
-        files.effect = fill_at_step
-    else:
-        process.effects_until_crash, process.loses_power = step + 1, fault == "power cut"
-    stage.wait(1500, lambda: not process.alive)
-    process.effects_until_crash, files.capacity, files.effect = 0, BOUNDLESS, process.effect
-    if not process.alive:
-        stage.restart(number)
-
-
 def _move_slowly(stage: Stage, file_format: str, disturb: Callable[[], None]) -> None:
     """Move a replica under writes, disturb its transfer once the voters know of it, and require only one."""
     for number, machine in stage.cluster.machines.items():
@@ -160,7 +124,7 @@ def _move_slowly(stage: Stage, file_format: str, disturb: Callable[[], None]) ->
     Checker.LONG_OPERATIONS.require(count == 1, f"the replica was sent {count} snapshots")
 
 
-@scenario(MOVE_SHAPE)
+@scenario(MOVE_SHAPE, is_swept=False)
 def leaders_change_in_transfer(stage: Stage) -> None:
     """The leadership goes round while a former leader sends files or a stream, and its link breaks."""
 
@@ -173,7 +137,7 @@ def leaders_change_in_transfer(stage: Stage) -> None:
     _move_slowly(stage, "tables" if stage.seed % 2 else "", disturb)
 
 
-@scenario(MOVE_SHAPE)
+@scenario(MOVE_SHAPE, is_swept=False)
 def sender_restarts_in_transfer(stage: Stage) -> None:
     """The leader is killed while it sends its files, and comes back after another node has taken over."""
 

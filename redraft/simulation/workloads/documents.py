@@ -22,7 +22,6 @@ from redraft.simulation.checkers.search_history import Document, Shelf, State
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import Scripts
 from redraft.simulation.workloads.single_commands import tags_of_group
-from redraft.simulation.workloads.transactions import OnBegin
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -51,7 +50,6 @@ class Writers:
         """The send times of all unanswered requests."""
         self.json_share = 0.4
         self.edits: list[Edit] = [self.put, self.put_all, self.recolor, self.move, self.remove, self.expire]
-        self.on_begin: OnBegin = lambda _process, _groups: None
         self._scripts, self._versions = Scripts(rng), count(1)
         self._think_us = 0
 
@@ -121,8 +119,6 @@ class Writers:
                 write.done_us = self._cluster.events.now_us
             return self._schedule_write(self.new_shelf() if outcome is Outcome.UNKNOWN else shelf)
 
-        if len(groups := {group_of(process, tag) for tag in write.tags}) > 1:
-            self.on_begin(process, sorted(groups))
         self.send(process, [[b"MULTI"], *commands, [b"EXEC"]] if commands[1:] else commands, then)
 
     def _await_expiry(self, shelf: Shelf, timer: bytes, process: Process) -> None:

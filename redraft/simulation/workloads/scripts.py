@@ -21,14 +21,23 @@ local function encode(value)
   for at, item in ipairs(value) do value[at] = encode(item) end
   return "*" .. #value .. "\r\n" .. table.concat(value)
 end
-local replies, at = {}, 1
+if ARGV[1] ~= "" then
+  local bit = redis.call("INCR", ARGV[1]) % 2
+  for at = 2, #ARGV do ARGV[at] = string.gsub(ARGV[at], "#$", bit) end
+end
+local replies, at = {}, 2
 while ARGV[at] do
   replies[#replies + 1] = encode(redis.call(unpack(ARGV, at + 1, at + ARGV[at])))
   at = at + ARGV[at] + 1
 end
 return replies
 """
-"""A script that runs the commands in ARGV, each prefixed by its length, and returns their RESP replies."""
+"""A script that runs the commands in ARGV, each prefixed by its length, and returns their RESP replies.
+
+ARGV begins with the name of a counter that chooses among keys, or with an empty string.
+"""
+VERSIONS = (SCRIPT, b"#!lua flags=allow-cross-slot-keys" + SCRIPT)
+LIBRARY = b"#!lua name=simulated\nredis.register_function('run', function(KEYS, ARGV)%bend)" % SCRIPT
 
 
 class Scripts:
@@ -36,16 +45,25 @@ class Scripts:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
+        self._source = rng.choice(VERSIONS)
         self._is_stored = False
 
-    def call(self, commands: Sequence[list[bytes]]) -> list[bytes]:
-        """Return an EVAL or EVALSHA command that executes `commands`."""
-        keys = [key for words in commands for key in words[1:2] if self._rng.random() < 0.5]
+    def call(
+        self, commands: Sequence[list[bytes]], pointer: bytes = b"", *, is_function: bool = False
+    ) -> list[bytes]:
+        """Return an EVAL, EVALSHA or FCALL command that executes `commands`."""
+        keys = [key for words in commands for key in words[1:2] if b"{" in key and self._rng.random() < 0.5]
         arguments = [word for words in commands for word in (b"%d" % len(words), *words)]
-        script = [b"EVALSHA", sha1hex(SCRIPT)] if self._is_stored else [b"EVAL", SCRIPT]
-        return [*script, b"%d" % len(keys), *keys, *arguments]
+        script = [b"EVALSHA", sha1hex(self._source)] if self._is_stored else [b"EVAL", self._source]
+        return [
+            *([b"FCALL", b"run"] if is_function else script),
+            b"%d" % len(keys),
+            *keys,
+            pointer,
+            *arguments,
+        ]
 
-    def replies_in(self, reply: bytes) -> list[bytes]:
+    def replies_in(self, reply: bytes, *, is_function: bool = False) -> list[bytes]:
         """Split the reply of a successful script into the replies of its commands."""
-        self._is_stored = True
+        self._is_stored |= not is_function
         return split_request(reply)

@@ -109,6 +109,8 @@ class Searches:
         self._indexes: list[_Index] = []
         self._answers: list[Answer] = []
         self._running = self._change_us = 0
+        self.fault_us = -1
+        """The time of a fault that the queries sent until then didn't expect."""
 
     @property
     def unanswered(self) -> int:
@@ -236,7 +238,8 @@ class Searches:
             reply = reply.removeprefix(b"*1\r\n") if form == "queued" else reply
             is_refused = bool(_SCHEMA_ERROR.match(reply))
             if not is_refused and outcome_of(reply) is not Outcome.OK:
-                Checker.ANSWERS.require(not must_succeed, f"without any fault, a query got {reply!r}")
+                may_fail = not must_succeed or sent_us <= self.fault_us
+                Checker.ANSWERS.require(may_fail, f"without any fault, a query got {reply!r}")
                 self.counts["query_failed"] += 1
                 return
             fits = any(is_refused != (needed <= step < DROPPED) for step in range(done, of.begun + 1))

@@ -19,7 +19,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 
-from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, WATCH_BY_KEY
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ONE, bulk, integer
@@ -54,8 +53,6 @@ COMBINED_READS = 4
 
 Kind = Callable[[Process, Sequence[bytes]], None]
 """A function that starts one kind of transaction, given a node and the lists to use."""
-OnBegin = Callable[[Process, Sequence[int]], None]
-"""A callback that receives the coordinator and groups of a transaction that is about to start."""
 Commands = Sequence[list[bytes]]
 Reads = tuple[Read, ...]
 
@@ -73,7 +70,6 @@ class Transactions:
         self.counts = Counter[str]()
         """The number of transactions by outcome, and of other notable events."""
         self.unanswered = 0
-        self.on_begin: OnBegin = lambda _process, _groups: None
         self.scripts_share = 0.0
         """The fraction of transactions that are sent as Lua scripts."""
         self.think_ms: Sequence[int] = THINK_MS
@@ -120,17 +116,15 @@ class Transactions:
         """Append to one list, with a plain command."""
         number = len(self.history)
         appends = (Append(names[0].decode(), str(number)),)
-        self._execute(process, names[:1], [[b"RPUSH", names[0], b"%d" % number]], appends, is_plain=True)
+        self._execute(process, [[b"RPUSH", names[0], b"%d" % number]], appends, is_plain=True)
 
     def read(self, process: Process, names: Sequence[bytes]) -> None:
         """Read several lists atomically."""
-        self._execute(process, names, _ranges(names), (), partial(self._reads, names))
+        self._execute(process, _ranges(names), (), partial(self._reads, names))
 
     def read_one(self, process: Process, names: Sequence[bytes]) -> None:
         """Read one list, with a plain command."""
-        self._execute(
-            process, names[:1], _ranges(names[:1]), (), partial(self._reads, names[:1]), is_plain=True
-        )
+        self._execute(process, _ranges(names[:1]), (), partial(self._reads, names[:1]), is_plain=True)
 
     def use_one_list(self, process: Process, names: Sequence[bytes]) -> None:
         """Read or append to a single list.  As a script, this may run on a stale replica."""
@@ -148,7 +142,7 @@ class Transactions:
         others = [name for name in names if name not in written]
         commands = [*_ranges(others), *([b"RPUSH", name, number.encode()] for name in written), *also]
         appends = tuple(Append(name.decode(), number) for name in written)
-        self._execute(process, names, commands, appends, lambda got: self._reads(others, got[: len(others)]))
+        self._execute(process, commands, appends, lambda got: self._reads(others, got[: len(others)]))
 
     def write_combined(self, process: Process, names: Sequence[bytes]) -> None:
         """Append to lists in a transaction with a cross-group SUNION, which must read before it writes."""
@@ -181,7 +175,7 @@ class Transactions:
             number = str(len(self.history))
             commands = [[b"RPUSH", name, number.encode()] for name in written]
             appends = tuple(Append(name.decode(), number) for name in written)
-            self._execute(process, names, commands, appends, lambda _got: self._reads(names, found), session)
+            self._execute(process, commands, appends, lambda _got: self._reads(names, found), session)
             if is_disturbed:  # Put a conflicting write in the same request batch as the PREPARE.
                 self.append(process, names)
 
@@ -203,10 +197,10 @@ class Transactions:
                 return ()
 
             commands = [*_ranges(keys), *([b"PERSIST", key] for key in keys)]
-            self._execute(process, keys, commands, (), read, session)
+            self._execute(process, commands, (), read, session)
 
         commands = [words for key in keys for words in ([b"RPUSH", key, b""], [b"PEXPIRE", key, life])]
-        self._execute(process, keys, commands, (), created)
+        self._execute(process, commands, (), created)
 
     def watch_untouched(self, process: Process, names: Sequence[bytes]) -> None:
         """WATCH unwritten keys in the lists' slots, and check that EXEC succeeds unless slots migrate."""
@@ -224,7 +218,7 @@ class Transactions:
             number = str(len(self.history))
             commands = [[b"RPUSH", name, number.encode()] for name in names]
             appends = tuple(Append(name.decode(), number) for name in names)
-            self._execute(process, names, commands, appends, watching=session, on_changed=unchanged)
+            self._execute(process, commands, appends, watching=session, on_changed=unchanged)
 
         self._watch(process, keys, write)
 
@@ -247,7 +241,7 @@ class Transactions:
             self.counts["long_reply"] += 1
             return ()
 
-        self._execute(process, names, commands, tuple(Append(name.decode(), number) for name in names), read)
+        self._execute(process, commands, tuple(Append(name.decode(), number) for name in names), read)
 
     # ---- clocks ----
 
@@ -265,9 +259,7 @@ class Transactions:
                 some = rng.sample(keys, rng.randint(1, len(keys)))
                 read = partial(combined, some, left)
                 looks = rng.choice(([], [[b"SMEMBERS", key] for key in some] + [[b"EXISTS", *some]]))
-                self._execute(
-                    rng.choice(alive), some, [*looks, [b"SUNION", *some]], (), read, is_plain=not looks
-                )
+                self._execute(rng.choice(alive), [*looks, [b"SUNION", *some]], (), read, is_plain=not looks)
 
         def combined(some: list[bytes], left: int, replies: list[bytes]) -> Reads:
             found = set(words_in(replies[-1]))
@@ -286,7 +278,7 @@ class Transactions:
         commands = [[b"SADD", key, key] for key in keys] + [
             [b"PEXPIRE", key, b"%d" % life_ms] for key in keys
         ]
-        self._execute(process, keys, commands, (), created)
+        self._execute(process, commands, (), created)
 
     # ---- all keys ----
 
@@ -311,7 +303,7 @@ class Transactions:
                 return reads
 
             appends = tuple(Append(name.decode(), str(number)) for name in self.names)
-            self._execute(process, self.names, commands, appends, read, session)
+            self._execute(process, commands, appends, read, session)
 
         self._watch(process, self.names, delete, thinks=False)
 
@@ -327,7 +319,7 @@ class Transactions:
             )
             return self._reads(self.names, replies[1:])
 
-        self._execute(process, self.names, [[b"DBSIZE"], *_ranges(self.names)], (), read)
+        self._execute(process, [[b"DBSIZE"], *_ranges(self.names)], (), read)
 
     # ---- strings ----
 
@@ -343,7 +335,7 @@ class Transactions:
 
         command = [b"MSET", *(word for key in keys for word in (key, b"<%b>" % key))]
         appends = tuple(Append(key.decode(), number) for key in keys)
-        self._execute(process, names, [command], appends, read, is_plain=True)
+        self._execute(process, [command], appends, read, is_plain=True)
         self._get_anywhere(list(islice(reversed(self._strings), LATEST_STRINGS)))
 
     def _get_anywhere(self, keys: Sequence[bytes]) -> None:
@@ -353,7 +345,7 @@ class Transactions:
     def get_strings(self, process: Process, keys: Sequence[bytes]) -> None:
         """Read string keys with MGET, and record which of them exist."""
         read = partial(self._strings_read, keys, b"<%b>")
-        self._execute(process, (), [[b"MGET", *keys]], (), read, is_plain=True)
+        self._execute(process, [[b"MGET", *keys]], (), read, is_plain=True)
 
     def list_strings(self, process: Process, _names: Sequence[bytes]) -> None:
         """List the string keys with KEYS, and record which of them exist."""
@@ -361,7 +353,7 @@ class Transactions:
         def read(replies: list[bytes]) -> Reads:
             return self._strings_read(list(self._strings), b"%b", replies)
 
-        self._execute(process, (), [[b"KEYS", b"string:*"]], (), read, is_plain=True)
+        self._execute(process, [[b"KEYS", b"string:*"]], (), read, is_plain=True)
 
     def _strings_read(self, keys: Sequence[bytes], form: bytes, replies: list[bytes]) -> Reads:
         return tuple(
@@ -384,7 +376,6 @@ class Transactions:
                 )
 
         self.unanswered += 1
-        self._announce(process, names[:2])
         process.server.call(commands, answered)
 
     def append_in_order(self, process: Process, names: Sequence[bytes]) -> None:
@@ -419,7 +410,7 @@ class Transactions:
             self.counts["write_shared_key"] += 1
             return ()
 
-        self._execute(process, self.names, self._collections.writes(member), (), read)
+        self._execute(process, self._collections.writes(member), (), read)
 
     def read_members(self, process: Process, _names: Sequence[bytes]) -> None:
         """Read the shared collections of all groups atomically, and check that they are equal."""
@@ -428,7 +419,7 @@ class Transactions:
             self._collections.check_read(replies)
             return ()
 
-        self._execute(process, (), self._collections.reads(), (), read)
+        self._execute(process, self._collections.reads(), (), read)
 
     # ---- shared steps ----
 
@@ -463,7 +454,6 @@ class Transactions:
     def _execute(
         self,
         process: Process,
-        names: Sequence[bytes],
         commands: Commands,
         appends: tuple[Append, ...],
         read: Callable[[list[bytes]], Reads] = lambda _replies: (),
@@ -510,13 +500,7 @@ class Transactions:
             self.counts[f"transaction_{outcome.value}"] += 1
 
         self.unanswered += 1
-        self._announce(process, names)
         session.send(commands if is_plain else [[b"MULTI"], *commands, [b"EXEC"]], answered)
-
-    def _announce(self, process: Process, names: Sequence[bytes]) -> None:
-        owners = process.node.topology.group_of_slot
-        if len(groups := sorted({owners[key_slot(name)] for name in names})) > 1:
-            self.on_begin(process, groups)
 
     def _reads(self, names: Sequence[bytes], replies: Sequence[bytes]) -> Reads:
         """Convert LRANGE replies to reads for the checker, restoring the elements that FLUSHALL deleted."""

@@ -90,6 +90,8 @@ class Cluster:
         self.wrong_clocks = wrong_clocks
         self._disk_engines = disk_engines
         self.process_starts = 0
+        self.running: Process | None = None
+        """The process whose code is being executed."""
         self.fault_site = 0
         """The machine with the latest fault, which clients prefer to read from."""
         numbers = range(1, nodes + 1)

@@ -120,6 +120,7 @@ class SimulatedFileSystem:
         """A countdown of syncs.  The sync that brings it to 0 fails with EIO, so 0 or less disables it."""
         self.failing: FailingCalls | None = None
         """The system calls that currently fail, if any."""
+        self.on_call: Callable[[str], None] = lambda _call: None
         self.effect: Callable[[], None] = lambda: None
         self.on_work: Callable[[], None] = lambda: None
         """The callback that schedules a disk step when a simulated I/O thread gets work."""
@@ -159,6 +160,7 @@ class SimulatedFileSystem:
 
     def begin(self, call: str) -> None:
         """Raise OSError if a fault applies to `call`.  Every fallible system call begins with this."""
+        self.on_call(call)
         failing = self.failing
         if (
             failing is not None

@@ -158,6 +158,7 @@ class ClusterHooks(Protocol):
     config: Config
     machines: dict[int, Machine]
     map: ClusterMap
+    running: Process | None
 
     @property
     def founding(self) -> Topology: ...
@@ -490,7 +491,11 @@ class Process:
     def _run_guarded(self, action: Callable[[], None]) -> bool:
         """Run `action` as this process, turning fatal errors into its death.  Return whether it survived."""
         try:
-            action()
+            self._cluster.running = self
+            try:
+                action()
+            finally:
+                self._cluster.running = None
         except KilledError:
             self._cluster.process_died(self, "killed before an effect")
         except PlantedError:

@@ -19,6 +19,7 @@ class Checker(Enum):
     LEASES = "leases"
     CLUSTER_TIME = "cluster time"
     SEMANTICS = "semantics"
+    ATOMIC_COMMIT = "atomic commit"
     LOCK_RULES = "lock rules"
     CRASH_LOOPS = "crash loops"
     ASSERTIONS = "assertions"

@@ -51,6 +51,7 @@ from typing import Final
 import msgspec
 
 from redraft.base.apply_format import CLAIM_MS
+from redraft.base.rare_states import reached
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
@@ -145,6 +146,7 @@ def _begin(ctx: Context, number: int, args: list[bytes]) -> bytes:
     if attempt < known.attempt:
         raise CommandError(GAP)
     if attempt > known.attempt:
+        reached("a migration begins another attempt")
         known.attempt, known.frozen = attempt, False
         keyspace.set_ownership(ownership)
     return OK
@@ -158,6 +160,7 @@ def _freeze(ctx: Context, number: int, args: list[bytes]) -> bytes:
     if known is None or known.attempt != attempt or known.index == keyspace.index:
         raise CommandError(GAP)
     if keyspace.transactions.concern(known.slots):
+        reached("a transaction holds up a freeze")
         keyspace.transactions.keep_free(known.slots, ctx.now_ms + CLAIM_MS)
         return LOCKED
     if not known.frozen:
@@ -219,6 +222,7 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
         drop_imported(keyspace, known)
         known.attempt, known.number = attempt, 0
     elif attempt != known.attempt or count > known.number + 1:
+        reached("an import is out of order")
         raise CommandError(GAP)
     elif count == 1 and known.progress:
         # Another leader has used this attempt number to resume the copy, and kept the imported keys.
@@ -253,6 +257,7 @@ def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
         raise CommandError(DECIDED)
     known = ownership.incoming.get(number)
     if known is None or (known.attempt, known.number) != (attempt, count) or known.index == keyspace.index:
+        reached("ACCEPT comes without its imports")
         raise CommandError(GAP)
     if ctx.semantics >= COUNTED_MIGRATIONS and source.keys not in {None, keyspace.count(known.counts)}:
         raise CommandError(INCOMPLETE)
@@ -279,6 +284,7 @@ def _refuse(ctx: Context, number: int, _args: list[bytes]) -> bytes:
         decision = ownership.decided[number] = ImportDecision(False)
         known = ownership.incoming.pop(number, None)
         if known is not None:
+            reached("a cancelled migration drops its imports")
             drop_imported(keyspace, known)
         keyspace.set_ownership(ownership)
     return ACCEPTED if decision.accepted else REFUSED

@@ -20,6 +20,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.rare_states import reached
 from redraft.replica.state.migration.imported_keys import Operation
 from redraft.replica.state.migration.slot_copier import Cursor, SlotCopier
 from redraft.replica.state.migration.write_history import WriteHistory
@@ -59,8 +60,10 @@ class SlotCopy:
         if progress is not None:
             tracker.slots.update(history.slots - slots_in(cursor.waiting))
             if history.forgotten_index <= progress.index:
+                reached("a copy resumes from the write history")
                 history.replay(tracker, progress.index)
             else:
+                reached("a copy resumes without the write history")
                 cursor = self._repeat_changed_slots(cursor, progress.index)
         self.repeated_slots = len(self._outdated)
         self.keys = keyspace.count(tracker.slots - ({cursor.slot} if cursor.low is not None else set()))

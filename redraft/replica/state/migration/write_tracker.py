@@ -15,6 +15,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final
 
+from redraft.base.rare_states import reached
 from redraft.replica.state.migration.imported_keys import Operation
 from redraft.storage.engine.interface import MemberMap, scan_name
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -136,6 +137,7 @@ class WriteTracker:
     def collection_replaced(self, index: int, slot: int, number: int, size: int) -> None:
         """Record that a collection's whole contents were replaced by `size` members."""
         if slot in self.slots:
+            reached("a collection is replaced during its migration")
             changes = self._changes_of(index, slot)
             self._drop_full_copy(changes, number)
             changes.full_copies[number] = _FullCopy(max(1, size))
@@ -152,6 +154,7 @@ class WriteTracker:
 
     def slot_emptied(self, index: int, slot: int) -> None:
         if slot in self.slots:
+            reached("a slot is emptied during its migration")
             changes = self._changes_of(index, slot)
             self.remaining += 1 - len(changes)
             self._changes[slot] = _SlotChanges(changes.index, emptied=True)

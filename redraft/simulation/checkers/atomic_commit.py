@@ -1,0 +1,119 @@
+"""Holds each step of a cross-group transaction against what all its groups have done.
+
+- A group that has answered ASK with a no never votes yes, and one that has voted yes repeats that vote.
+- A group commits only if all groups have voted yes, and leaves out exactly the branches that any of them has.
+- No group drops its yes vote for a transaction that all groups vote for.
+- A group forgets a commit only after all groups have committed.
+- From a vote until its end, the group serves the slots of the transaction's keys, and withholds these keys.
+
+A step counts when the first replica applies it, which is before any node can know its reply.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from redraft.accel.scan import key_slot
+from redraft.commands.context import Context
+from redraft.replica.apply import Applier
+from redraft.replica.state import group_transactions
+from redraft.replica.state.group_transactions import NO, is_yes
+from redraft.simulation.world.first_applies import FirstApplies
+from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.storage.keyspace.group_votes import LOCKING, Phase, TransactionId, Vote
+
+
+@dataclass
+class _Transaction:
+    groups: set[int] = field(default_factory=set)
+    yes: dict[int, set[int]] = field(default_factory=dict)
+    """Maps each group that has voted yes to the branches that it has left out."""
+    no: set[int] = field(default_factory=set)
+    committed: set[int] = field(default_factory=set)
+    dropped: set[int] = field(default_factory=set)
+
+
+class AtomicCommit:
+    def __init__(self, applies: FirstApplies) -> None:
+        self._applies = applies
+        self._transactions = defaultdict[TransactionId, _Transaction](_Transaction)
+        self._broken: list[str] = []
+        """The violations in the current entry.  A command's handler would turn an exception into a reply."""
+        applies.observers.append(self._applied)
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        original = group_transactions.execute_step
+
+        def execute_step(ctx: Context, words: list[bytes], *callbacks: Any) -> bytes:
+            votes, group = ctx.keyspace.transactions.votes, self._applies.group_of(ctx.keyspace)
+            before = {name: vote.phase for name, vote in votes.items()} if group else {}
+            reply = original(ctx, words, *callbacks)
+            if group and words[2] in {b"PREPARE", b"ASK", b"COMMIT"}:
+                name = TransactionId.decode(words[3])
+                self._stepped(group, name, words, reply, votes.get(name))
+            for name in sorted(before.keys() - votes.keys()):
+                self._removed(group, name, before[name])
+            return reply
+
+        with replaced(group_transactions, execute_step=execute_step):
+            yield
+
+    def _stepped(
+        self, group: int, name: TransactionId, words: list[bytes], reply: bytes, vote: Vote | None
+    ) -> None:
+        known = self._transactions[name]
+        if is_yes(reply):
+            left_out = set(map(int, reply.split()[1:]))
+            if words[2] == b"PREPARE":
+                known.groups |= {group, *map(int, words[5].split(b","))}
+                known.yes.setdefault(group, left_out)
+            is_first = group not in known.no and known.yes.get(group) == left_out
+            self._require(is_first, name, f"group {group} has changed its vote to {reply!r}")
+            self._require(vote is not None and set(vote.groups) == known.groups, name, "its groups differ")
+            self._check_dropped(name)
+        elif words[2] == b"ASK" and reply == NO:
+            known.no.add(group)
+            may_deny = group not in known.yes or group in known.dropped or known.committed == known.groups
+            self._require(may_deny, name, f"group {group} denies its yes")
+        elif words[2] == b"COMMIT" and reply.startswith(b"$") and group not in known.committed:
+            known.committed.add(group)
+            self._require(group in known.groups == known.yes.keys(), name, "it commits without all votes")
+            is_same = set(map(int, words[4:])) == set().union(*known.yes.values())
+            self._require(is_same, name, f"group {group} commits without the branches {words[4:]}")
+
+    def _removed(self, group: int, name: TransactionId, phase: Phase) -> None:
+        known = self._transactions[name]
+        if group in known.committed and phase is not Phase.REFUSED:
+            self._require(known.committed == known.groups, name, f"group {group} has forgotten it too early")
+        elif phase is Phase.PREPARED:
+            known.dropped.add(group)
+            self._check_dropped(name)
+
+    def _check_dropped(self, name: TransactionId) -> None:
+        known = self._transactions[name]
+        is_decided = known.yes.keys() == known.groups
+        self._require(not (known.dropped and is_decided), name, "it is aborted although all have voted yes")
+
+    def _require(self, condition: bool, name: TransactionId, what: str) -> None:
+        if not condition:
+            self._broken.append(f"{name}: {what}: {self._transactions[name]}")
+
+    def _applied(self, group: int, applier: Applier) -> None:
+        if self._broken:
+            raise ViolationError(Checker.ATOMIC_COMMIT, self._broken[0])
+        keyspace = applier.keyspace
+        for name, vote in keyspace.transactions.votes.items():
+            if vote.phase not in LOCKING:
+                continue
+            taken = [branch for at, branch in enumerate(vote.branches) if at not in vote.left_out]
+            for key in [*(vote.keys or ()), *(key for branch in taken for key in branch.keys)]:
+                slot = key_slot(key)
+                is_locked = slot in (keyspace.guarded or ()) and keyspace.transactions.locks((slot,), (key,))
+                if not (is_locked and keyspace.serves(slot)):
+                    raise ViolationError(Checker.LOCK_RULES, f"{name} has lost {key!r} in group {group}")

@@ -1,0 +1,97 @@
+"""Checks that slots arrive as they have left, whether or not a client reads them.
+
+- Frozen slots are guarded, and their contents don't change.
+- The target of a migration accepts exactly these contents, with the same expiry times.
+- The target's clock is then no earlier than the source's was, and it won't reuse a collection's id.
+
+Reading a disk engine would change its cache, so only replicas in memory are compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from redraft.replica.apply import Applier
+from redraft.simulation.world.first_applies import FirstApplies
+from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.storage.engine.value_record import collection_id, shifted
+
+Contents = dict[bytes, tuple[bytes, object]]
+"""Maps each key to its record and members."""
+
+
+class _Frozen(NamedTuple):
+    attempt: int
+    slots: list[int]
+    contents: Contents
+    clock_ms: int
+    clock_offset_ms: int
+
+
+class MovedSlots:
+    def __init__(self, applies: FirstApplies) -> None:
+        self._frozen: dict[int, _Frozen | None] = {}
+        """Maps each frozen migration to its slots as of the freeze, or to None if they were on disk."""
+        self._accepted: set[int] = set()
+        applies.observers.append(self._applied)
+
+    def _applied(self, group: int, applier: Applier) -> None:
+        keyspace = applier.keyspace
+        if keyspace.ownership is None:
+            return
+        for number, outgoing in keyspace.ownership.outgoing.items():
+            if not outgoing.frozen:
+                self._frozen.pop(number, None)
+                continue
+            is_guarded = all(slot in (keyspace.guarded or ()) for slot in outgoing.slots)
+            Checker.SLOTS.require(is_guarded, f"group {group} doesn't guard the slots of migration {number}")
+            known = self._frozen.get(number)
+            if number not in self._frozen or (known and known.attempt != outgoing.attempt):
+                self._frozen[number] = _frozen(applier, outgoing.attempt, outgoing.slots)
+            elif known and applier.disk is None:
+                _compare(known.contents, _contents(applier, known.slots), f"while {number} was frozen")
+        for number, decision in keyspace.ownership.decided.items():
+            if decision.accepted and number not in self._accepted:
+                self._accepted.add(number)
+                Checker.SLOTS.require(number in self._frozen, f"migration {number} is accepted, not frozen")
+                if (known := self._frozen[number]) and applier.disk is None:
+                    _check_arrival(number, known, applier)
+
+
+def _frozen(applier: Applier, attempt: int, slots: list[int]) -> _Frozen | None:
+    if applier.disk is not None:
+        return None
+    return _Frozen(attempt, slots, _contents(applier, slots), applier.clock_ms, applier.clock_offset_ms)
+
+
+def _check_arrival(number: int, source: _Frozen, target: Applier) -> None:
+    shift_ms, keyspace = target.clock_offset_ms - source.clock_offset_ms, target.keyspace
+    expected = {
+        key: (shifted(record, shift_ms), members) for key, (record, members) in source.contents.items()
+    }
+    _compare(expected, _contents(target, source.slots), f"in migration {number}")
+    Checker.SLOTS.require(
+        target.clock_ms >= source.clock_ms + shift_ms, f"migration {number} has turned the clock back"
+    )
+    Checker.SLOTS.require(
+        all(collection_id(record) <= keyspace.collections_made for record, _members in expected.values()),
+        f"the target of migration {number} may reuse the id of a collection",
+    )
+
+
+def _contents(applier: Applier, slots: Iterable[int]) -> Contents:
+    engine = applier.keyspace.engine
+    return {
+        key: (record, (number := collection_id(record)) and list(engine.members(slot, number).range()))
+        for slot in filter(engine.slot_size, slots)
+        for key, record in list(engine.items(slot))
+    }
+
+
+def _compare(expected: Contents, found: Contents, when: str) -> None:
+    if expected != found:
+        key = min(key for key in expected | found if expected.get(key) != found.get(key))
+        raise ViolationError(
+            Checker.SLOTS, f"{key!r} has changed {when}, from {expected.get(key)} to {found.get(key)}"
+        )

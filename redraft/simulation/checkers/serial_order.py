@@ -1,0 +1,90 @@
+"""Checks that a few transactions of any commands are strictly serializable, by trying their orders.
+
+The reference is one keyspace that executes the commands one after the other.  Some order that respects real
+time must give it all the replies that the clients got.  A transaction with an unknown outcome may take effect
+at any time after its start, or never.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from math import inf
+
+from redraft.accel.words import slots_of_keys
+from redraft.base.long_reply import all_whole
+from redraft.base.resp import encode_request
+from redraft.commands.context import Context
+from redraft.commands.semantics import NEWEST
+from redraft.replica.state.execute import execute_batch
+from redraft.simulation.world.server import words_in
+from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.tools.consistency.history import Outcome
+
+UNORDERED = (b"SMEMBERS", b"SUNION", b"KEYS")
+"""The commands whose replies may have any order."""
+
+Commands = list[list[bytes]]
+
+
+@dataclass
+class Attempt:
+    """A transaction as its client saw it."""
+
+    commands: Commands
+    start: int
+    pointer: bytes = b""
+    """A counter that is incremented first.  Its last bit replaces the `#` that ends any argument."""
+    end: float = inf
+    outcome: Outcome = Outcome.UNKNOWN
+    replies: list[bytes] = field(default_factory=list)
+
+
+def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands) -> None:
+    """Raise ViolationError if no order explains the replies.  `state` reads all that later replies show."""
+    attempts = [each for each in attempts if each.outcome is not Outcome.FAILED]
+    context = Context(Keyspace(HashEngine(), set(slots_of_keys(keys)), (0, 0, 0)))
+    seen = set[object]()
+
+    def can_follow(done: Commands, left: tuple[int, ...]) -> bool:
+        first_end = min((attempts[at].end for at in left), default=inf)
+        if first_end == inf:
+            return True
+        for at in left:
+            if (attempt := attempts[at]).start > first_end:
+                continue
+            commands, before = attempt.commands, done
+            if attempt.pointer:
+                before = [*done, [b"INCR", attempt.pointer]]
+                bit = b"%d" % (before.count(before[-1]) % 2)
+                commands = [[word.replace(b"#", bit) for word in words] for words in commands]
+            replies = _execute(context, before + commands + state)[len(before) :]
+            rest = tuple(other for other in left if other != at)
+            reached = (rest, *replies[len(commands) :])
+            if reached not in seen and all(map(_are_alike, commands, attempt.replies, replies)):
+                seen.add(reached)
+                if can_follow(before + commands, rest):
+                    return True
+        return False
+
+    are_whole = all(len(each.replies) == len(each.commands) for each in attempts if each.end < inf)
+    likeliest = sorted(range(len(attempts)), key=lambda at: attempts[at].end)
+    if not (are_whole and can_follow([[b"DEL", *keys]], tuple(likeliest))):
+        shown = "\n".join(map(str, attempts))
+        raise ViolationError(Checker.SERIALIZABILITY, f"no order explains these transactions:\n{shown}")
+
+
+def _execute(context: Context, commands: Commands) -> list[bytes]:
+    context.begin(now_ms=1, write=True, version=NEWEST)
+    context.keyspace.budget.begin_batch()
+    replies = execute_batch(context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
+    assert len(replies) == len(commands)
+    return all_whole(replies)
+
+
+def _are_alike(command: list[bytes], got: bytes, expected: bytes) -> bool:
+    if command[0] in UNORDERED:
+        return sorted(words_in(got)) == sorted(words_in(expected))
+    return got == expected or (got, expected) == (b"$-1\r\n", b"*-1\r\n")  # Lua has only one null.

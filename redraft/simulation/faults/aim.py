@@ -1,0 +1,44 @@
+"""Decides at which points of a random run the aimed faults strike.
+
+Each run picks a few names of points as its targets.  The chance of a fault falls with the number of times
+that a name has come up, so a step that happens once is hit about as often as all heartbeats together.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter, defaultdict
+
+from redraft.simulation.faults.aimed_faults import AimedFaults
+from redraft.simulation.faults.context import FaultContext
+from redraft.simulation.faults.points import Point
+from redraft.simulation.world.event_queue import MS
+
+CALM_MS = (0, 100, 400, 900)
+"""The possible times between two faults of nodes.  Faults stall the clients, who must get work done too."""
+STEP_PROBABILITY_MIN = 0.05
+"""The least chance that a targeted step is hit, however often it has come up."""
+
+
+class Aim:
+    def __init__(self, context: FaultContext, faults: AimedFaults, rng: random.Random) -> None:
+        self._context, self._faults, self._rng = context, faults, rng
+        self._seen = Counter[str]()
+        share, steps_share = rng.choice((0.02, 0.05, 0.2)), rng.choice((0.2, 0.5, 1.0))
+        self._is_target = defaultdict[str, bool](lambda: rng.random() < share)
+        self._is_step_target = defaultdict[str, bool](lambda: rng.random() < steps_share)
+        self._calm_until_us = 0
+
+    def __call__(self, point: Point) -> None:
+        faults, rng, name = self._faults, self._rng, point.name
+        if not self._context.active:
+            return
+        self._seen[name] += 1
+        chance, now_us = 1 / (self._seen[name] + 1), self._context.cluster.events.now_us
+        is_due = self._is_target[name] and rng.random() < chance
+        if point.step and self._is_step_target[name] and rng.random() < chance + STEP_PROBABILITY_MIN:
+            faults.strike(rng.choice(faults.of_steps), point)
+            is_due |= rng.random() < chance  # The protocol now lingers in this state.
+        if is_due and faults.of_nodes and now_us >= self._calm_until_us:
+            self._calm_until_us = now_us + rng.choice(CALM_MS) * MS
+            faults.strike(rng.choice(faults.of_nodes if point.step else faults.possible_at(point)), point)

@@ -1,0 +1,205 @@
+"""Faults that strike at a point of a run (`redraft.simulation.faults.points`).
+
+A fault of a step does to one internal command what a lost leader or a slow link could do to it.  It needs no
+election and stalls no other client, so a run can afford many.  The other faults hit the node at the point.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+
+from redraft.base.resp import error
+from redraft.commands.errors import NO_LEADER
+from redraft.node.runtime.questions import Answer
+from redraft.replica.proposals import TIMEOUT
+from redraft.simulation.faults.administration import Administration
+from redraft.simulation.faults.injector import Faults
+from redraft.simulation.faults.points import Point
+from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
+from redraft.topology.slot_migrations import CancelMigration
+
+STEP_DELAYS_MS = (3, 10, 10, 30, 30, 30, 100, 400, 900)
+"""The possible delays of a step or its answer.  The longest let recovery end a transaction first."""
+PARTITIONS_MS = (450, 900)
+"""The possible durations of a partition.  They outlast an election."""
+CRASH_EFFECTS_MAX = 8
+"""The most side effects (file operations, messages and replies) between a point and a crash."""
+RELOAD_STEP_MS = 30
+"""The time that a reloading node gets for its snapshots, and then for catching up."""
+PROBES_MS = (0, 30, 250, 400)
+"""The possible times after a fault at which clients try the node that it has hit."""
+
+Fault = Callable[[Point], None]
+
+
+class AimedFaults:
+    def __init__(self, faults: Faults, administration: Administration, rng: random.Random) -> None:
+        self.counts = Counter[str]()
+        self._context, self._machines = faults.context, faults.machines
+        self._cluster = faults.context.cluster
+        self._administration = administration
+        self._rng = rng
+        self.of_steps: list[Fault] = [self.delay_step, self.delay_answer, self.refuse_step, self.lose_answer]
+        self.of_messages: list[Fault] = [self.withhold, self.delay, self.withhold_and_kill]
+        self.of_nodes: list[Fault] = [
+            self.kill,
+            self.isolate,
+            self.pause,
+            self.fill_disk,
+            self.hand_over,
+            self.reload_successor,
+            self.cut_all_power,
+        ]
+
+    def possible_at(self, point: Point) -> list[Fault]:
+        return (self.of_steps if point.step else self.of_messages if point.receiver else []) + self.of_nodes
+
+    def strike(self, fault: Fault, point: Point) -> None:
+        """Inject a fault.  The point's process is in the middle of a turn."""
+        number = point.process.number
+        self.counts[f"aimed_{fault.__name__}"] += 1
+        self._cluster.trace_event(number, f"{fault.__name__} at: {point.name}")
+        fault(point)
+        if fault not in self.of_steps:
+            self._cluster.fault_site = number
+            self._context.schedule(PROBES_MS, partial(self._context.probe, number))
+
+    # ---- steps ----
+
+    def delay_step(self, point: Point) -> None:
+        assert point.submit is not None
+        self._late(point.process, point.submit)
+        point.submit = None
+
+    def refuse_step(self, point: Point) -> None:
+        """Fail a step without executing it."""
+        assert point.step is not None
+        is_unknown = point.step.write and self._rng.random() < 0.5
+        self._late(point.process, partial(point.step.fail, TIMEOUT if is_unknown else error(NO_LEADER)))
+        point.submit = None
+
+    def delay_answer(self, point: Point, instead: Answer | None = None) -> None:
+        assert point.step is not None
+        then = point.step._then
+        point.step._then = lambda answer: self._late(point.process, partial(then, instead or answer))
+
+    def lose_answer(self, point: Point) -> None:
+        self.delay_answer(point, Answer(TIMEOUT))
+
+    def _late(self, process: Process, action: Callable[[], object]) -> None:
+        self._context.schedule(STEP_DELAYS_MS, partial(process.run_in_turn, action))
+
+    # ---- messages ----
+
+    def delay(self, point: Point) -> None:
+        """Delay a message, and those behind it, past an election."""
+        self._context.block_for([(point.process.number, point.receiver)], PARTITIONS_MS)
+
+    def withhold(self, point: Point) -> None:
+        """Lose a message by breaking its link."""
+        pair = (point.process.number, point.receiver)
+        self._context.block_for([pair], (10,))
+        self._after(5, partial(self._cluster.break_link, *pair, self._rng.choice((2, 300)) * MS))
+
+    def withhold_and_kill(self, point: Point) -> None:
+        """Kill a node when all its messages but this one have arrived."""
+        self._context.block_for([(point.process.number, point.receiver)], (10,))
+        self._after(5, partial(self._kill_now, point.process))
+
+    # ---- nodes ----
+
+    def kill(self, point: Point) -> None:
+        process, rng = point.process, self._rng
+        process.loses_power = rng.random() < 0.5
+        process.effects_until_crash = rng.choice((1, rng.randint(2, CRASH_EFFECTS_MAX)))
+
+    def cut_all_power(self, _point: Point) -> None:
+        for process in self._cluster.processes:
+            process.loses_power, process.effects_until_crash = True, self._rng.randint(1, CRASH_EFFECTS_MAX)
+
+    def isolate(self, point: Point) -> None:
+        """Cut a node off, before or just after it has sent this turn's messages.  Its links may break."""
+        number, rng = point.process.number, self._rng
+        others = [other for other in self._cluster.machines if other != number]
+        self._context.block_for([(other, number) for other in others], PARTITIONS_MS)
+        block = partial(self._context.block_for, [(number, other) for other in others], PARTITIONS_MS)
+        if rng.random() < 0.5:
+            block()
+        else:
+            self._after(0, block)
+        for other in rng.sample(others, rng.randint(0, len(others))):
+            self._after(2, partial(self._cluster.break_link, number, other, rng.choice((2, 300)) * MS))
+
+    def pause(self, point: Point) -> None:
+        def pause() -> None:
+            if point.process.alive and not point.process.paused:
+                self._machines.pause_process(point.process)
+
+        self._after(0, pause)
+
+    def fill_disk(self, point: Point) -> None:
+        self._machines.disk_full(point.process.number)
+
+    def hand_over(self, point: Point) -> None:
+        """Have another node lead the groups that this one leads."""
+        self._transfer(point.process, self._other_than(point.process).number)
+
+    def reload_successor(self, point: Point) -> None:
+        """Restart another node from fresh snapshots and let it lead, with nothing but what it has stored."""
+        other = self._other_than(point.process)
+
+        def restart() -> None:
+            self._kill_now(other)
+            self._machines.start(other.number)
+            for steps in (1, 3, 12):  # Nobody knows when its links are up.
+                self._after(steps * RELOAD_STEP_MS, partial(self._transfer, point.process, other.number))
+
+        other.run_in_turn(other.node.snapshots.saves.begin)
+        self._after(self._rng.randint(1, 4) * RELOAD_STEP_MS, restart)
+
+    def _other_than(self, process: Process) -> Process:
+        return self._rng.choice(
+            [each for each in self._cluster.processes if each is not process] or [process]
+        )
+
+    def _transfer(self, process: Process, target: int) -> None:
+        def transfer() -> None:
+            for replica in list(process.node.leaders.led.values()):
+                if replica.can_propose and process.number != target in replica.raft.configuration.voters:
+                    process.node.leader_balance.transfer(replica.group, target)
+
+        process.run_in_turn(transfer)
+
+    def _kill_now(self, process: Process) -> None:
+        if process.alive:
+            self._cluster.kill(process.number, power=self._rng.random() < 0.5)
+
+    def _after(self, delay_ms: int, action: Callable[[], object]) -> None:
+        def act() -> None:
+            if self._context.active:
+                action()
+
+        self._cluster.events.after(delay_ms * MS, act)
+
+    # ---- faults that only some runs can take ----
+
+    def operate(self, _point: Point) -> None:
+        """Cancel a migration, or split, merge or move a group."""
+
+        def operate() -> None:
+            administration, topology = self._administration, self._cluster.topology()
+            if topology is not None and topology.migrations and self._rng.random() < 0.7:
+                administration.submit(CancelMigration(self._rng.choice(topology.migrations).migration_id))
+            else:
+                self._rng.choice((administration.split_or_merge, administration.move))()
+
+        self._after(0, operate)
+
+    def fill_memory(self, _point: Point) -> None:
+        """Make all nodes believe that they exceed `maxmemory` until their next measurement."""
+        for process in self._cluster.processes:
+            process.node.health.over_memory = True

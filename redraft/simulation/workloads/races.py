@@ -1,0 +1,238 @@
+"""Races: a few clients run arbitrary transactions on the same few keys of several groups, all at once.
+
+Each race has keys of its own and is short, so `redraft.simulation.checkers.serial_order` can try every order.
+That check needs no knowledge of the commands, so races cover what lists alone can't: commands that combine
+keys, shared locks, and scripts whose keys depend on what they read.  The keys stay, and are read at the end
+of the run, after any number of migrations.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+
+from redraft.commands.reply import NULL_ARRAY
+from redraft.commands.semantics import NEWEST
+from redraft.simulation.checkers.serial_order import Attempt, check_order
+from redraft.simulation.workloads.clients import outcome_of
+from redraft.simulation.workloads.scripts import LIBRARY, Scripts
+from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.world.cluster import Cluster
+from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.server import Session, items_of
+from redraft.tools.consistency.history import Outcome
+
+FAMILIES = (
+    (
+        "GET $k; MGET $k $k $k; EXISTS $k $k; STRLEN $k",
+        "APPEND $k $v; SET $k $v GET; MSET $k $v $k $v; MSETNX $k $v $k $v; GETDEL $k; SETNX $k $v",
+    ),
+    ("GET $k; MGET $k $k", "INCRBY $k $v; INCR $k; MSET $k $v $k $v"),
+    (
+        "LRANGE $k 0 -1; LLEN $k; LINDEX $k -1",
+        "RPUSH $k $v $v $v; LMOVE $k $k LEFT RIGHT; LPOP $k; LMPOP 2 $k $k LEFT; SORT $k STORE $k",
+    ),
+    (
+        "SMEMBERS $k; SUNION $k $k; SINTERCARD 2 $k $k; SISMEMBER $k $m",
+        "SADD $k $m $v; SREM $k $m; SMOVE $k $k $m; SUNIONSTORE $k $k $k; SDIFFSTORE $k $k $k",
+    ),
+    ("HMGET $k 1 2 3; HLEN $k", "HSET $k $m $v; HDEL $k $m; HSET $k $m $v $m $v; HINCRBY $k $m $v"),
+    (
+        "ZRANGE $k 0 -1 WITHSCORES; ZUNION 2 $k $k; ZCOUNT $k 0 +inf",
+        "ZADD $k $v $m; ZREM $k $m; ZUNIONSTORE $k 2 $k $k; ZPOPMIN $k; ZRANGESTORE $k $k 0 1",
+    ),
+    ("XRANGE $k - +; XLEN $k", "XADD $k 1-* field $v; XDEL $k 1-$m; XTRIM $k MAXLEN 2"),
+)
+"""The reads and writes of each type.  The first read shows a whole value, and the first write creates one.
+
+`$k` stands for a key, `$m` for one of three members, and `$v` for a number that is used only once.
+"""
+ANY_TYPE = ["DEL $k $k", "COPY $a $b REPLACE", "EXPIRE $k 1000000 NX", "PERSIST $k"]
+"""Writes to keys of any type.  `$a` and `$b` are different keys."""
+ON_ALL_KEYS = "KEYS $p"
+"""A read that locks all keys.  `$p` is the pattern of the race's keys."""
+FORMS = ("plain", "multi", "multi", "watch", "script", "pointer", "function")
+"""The ways to send a transaction."""
+TURNS = 3
+"""The number of transactions that each client of a race sends."""
+
+Commands = list[list[bytes]]
+
+
+@dataclass
+class _Race:
+    prefix: bytes
+    keys: list[bytes]
+    """The keys.  Each has a twin whose last character is 1 instead of 0, for scripts to choose from."""
+    reads: list[str]
+    writes: list[str]
+    forms: list[str]
+    nodes: list[Process]
+    attempts: list[Attempt] = field(default_factory=list)
+    clients: int = 0
+
+    @property
+    def pointer(self) -> bytes:
+        return self.keys[0] + b":pointer"
+
+    @property
+    def all_keys(self) -> list[bytes]:
+        return [key[:-1] + last for key in self.keys for last in (b"0", b"1")]
+
+
+class Races:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self.counts = Counter[str]()
+        self.unanswered = 0
+        self.tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
+        self._cluster, self._rng = cluster, rng
+        self._active = True
+        self._has_library = False
+        self._scripts = Scripts(rng)
+        self._races: list[_Race] = []
+        self._numbers = count(10)
+        """The source of unique values and of logical times."""
+
+    def start(self, at_once: int) -> None:
+        def loaded(replies: list[bytes] | None) -> None:
+            self._has_library = outcome_of(replies[0] if replies else None) is Outcome.OK
+
+        self._cluster.processes[0].server.call([[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY]], loaded)
+        for _ in range(at_once):
+            self._begin()
+
+    def stop(self) -> None:
+        self._active = False
+
+    def _begin(self) -> None:
+        """Start a race with a few commands and forms.  All of them together would seldom meet."""
+        rng = self._rng
+        alive = [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]
+        reads, writes = (each.split("; ") for each in rng.choice(FAMILIES))
+        prefix = b"race%d:" % len(self._races)
+        race = _Race(
+            prefix,
+            [
+                b"%b%b0" % (prefix, tag)
+                for tag in rng.sample(self.tags, min(rng.randint(2, 4), len(self.tags)))
+            ],
+            reads,
+            [writes[0], *rng.sample(writes[1:] * 2 + ANY_TYPE, rng.randint(0, 3))],
+            rng.sample(FORMS, rng.randint(1, 3)),
+            rng.sample(alive, min(len(alive), rng.randint(1, 4))),
+            clients=rng.randint(3, 5),
+        )
+        self._races.append(race)
+        for _ in range(race.clients):
+            self._go_on(race, TURNS)
+
+    def _go_on(self, race: _Race, turns: int) -> None:
+        self._cluster.events.after(self._rng.choice((1, 1, 3 * MS)), partial(self._take_turn, race, turns))
+
+    def _take_turn(self, race: _Race, turns: int) -> None:
+        rng, alive = self._rng, [process for process in race.nodes if process.alive]
+        if not self._active:
+            return
+        if not (turns and alive):
+            race.clients -= 1
+            if not race.clients:
+                self._cluster.events.after(MS if alive else 100 * MS, self._begin)
+            return
+        form, session = rng.choice(race.forms), rng.choice(alive).server.session()
+        templates = rng.choice((race.reads, race.writes, race.writes, race.reads + race.writes))
+        chosen = rng.choices(templates, k=1 if form == "plain" else rng.randint(2, 3))
+        if form != "plain" and 0 not in self._cluster.map.group_of_slot and rng.random() < 0.1:
+            chosen.append(ON_ALL_KEYS)
+        commands = [self._filled(race, each, form) for each in chosen]
+        attempt = Attempt(commands, next(self._numbers), race.pointer if form == "pointer" else b"")
+
+        def then() -> None:
+            # Each unknown outcome multiplies the possible orders, so its client gives up.
+            self._go_on(race, 0 if attempt.outcome is Outcome.UNKNOWN else turns - 1)
+
+        if form == "watch":
+            self._watch(race, session, attempt, then)
+        else:
+            self._send(race, session, form, attempt, then)
+
+    def _filled(self, race: _Race, template: str, form: str) -> list[bytes]:
+        rng = self._rng
+        endings = (b"#",) if form == "pointer" else (b"0", b"1") if "pointer" in race.forms else (b"0",)
+        one, other = rng.sample(race.keys, 2)
+        words: dict[bytes, Callable[[], bytes]] = {
+            b"$k": lambda: rng.choice(race.keys)[:-1] + rng.choice(endings),
+            b"$a": lambda: one,
+            b"$b": lambda: other,
+            b"$m": lambda: b"%d" % rng.randint(1, 3),
+            b"$v": lambda: b"%d" % next(self._numbers),
+            b"$p": lambda: race.prefix + b"*",
+        }
+        return re.sub(rb"\$.", lambda found: words[found[0]](), template.encode()).split()
+
+    def _watch(self, race: _Race, session: Session, attempt: Attempt, then: Callable[[], None]) -> None:
+        """Watch and read some keys.  If EXEC succeeds, these reads count as part of the transaction."""
+        keys = self._rng.sample(race.keys, self._rng.randint(1, 2))
+        reads = _whole_values(race, keys)
+
+        def answered(replies: list[bytes] | None) -> None:
+            self.unanswered -= 1
+            if replies is None or any(outcome_of(reply) is not Outcome.OK for reply in replies):
+                session.close()
+                then()
+            else:
+                self._send(race, session, "multi", attempt, then)
+                attempt.commands, attempt.replies = reads + attempt.commands, replies[1:]
+
+        self.unanswered += 1
+        session.send([[b"WATCH", *keys], *reads], answered)
+
+    def _send(
+        self, race: _Race, session: Session, form: str, attempt: Attempt, then: Callable[[], None]
+    ) -> None:
+        is_function = form == "function" and self._has_library
+
+        def answered(replies: list[bytes] | None) -> None:
+            self.unanswered -= 1
+            session.release()
+            reply = replies[-1] if replies else None
+            has_changed = form == "multi" and reply == NULL_ARRAY[2] and attempt.replies
+            attempt.outcome = Outcome.FAILED if has_changed else outcome_of(reply)
+            if reply is not None and attempt.outcome is Outcome.OK:
+                attempt.end = next(self._numbers)
+                if form in {"plain", "multi"}:
+                    attempt.replies += [reply] if form == "plain" else items_of(reply)
+                else:
+                    attempt.replies += self._scripts.replies_in(reply, is_function=is_function)
+            self.counts[f"race_{attempt.outcome.value}"] += 1
+            then()
+
+        pipeline = attempt.commands
+        if form == "multi":
+            pipeline = [[b"MULTI"], *pipeline, [b"EXEC"]]
+        elif form != "plain":
+            pipeline = [self._scripts.call(pipeline, attempt.pointer, is_function=is_function)]
+        race.attempts.append(attempt)
+        self.unanswered += 1
+        session.send(pipeline, answered)
+
+    def read_all(self) -> None:
+        for race in self._races:
+            attempt = Attempt(_whole_values(race, race.all_keys), next(self._numbers))
+            session = self._rng.choice(self._cluster.processes).server.session()
+            self._send(race, session, "multi", attempt, lambda: None)
+
+    def check(self) -> None:
+        for race in self._races:
+            keys = race.all_keys
+            state = [*_whole_values(race, keys), *([b"TTL", key] for key in keys)]
+            check_order(race.attempts, [*keys, race.pointer], state)
+
+
+def _whole_values(race: _Race, keys: list[bytes]) -> Commands:
+    return [race.reads[0].encode().replace(b"$k", key).split() for key in keys]
