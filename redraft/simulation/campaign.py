@@ -23,6 +23,7 @@ from redraft.simulation.runs.random_run import RandomRun, RunOptions
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.runs.sweep import Sweep
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
+from redraft.simulation.state.run import StateRun
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError
 
@@ -36,6 +37,7 @@ class Way(Enum):
 
     CLUSTER = "cluster"
     SWEEP = "sweep"
+    STATE = "state"
 
 
 ROUND = (Way.CLUSTER, Way.SWEEP, Way.CLUSTER)
@@ -113,6 +115,8 @@ def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = 
             return RandomRun(seed, RunOptions(), trace)
         case Way.SWEEP:
             return Sweep(seed, swept, trace)
+        case Way.STATE:
+            return StateRun(seed, trace)
 
 
 def execute(run: Runnable) -> Summary:

@@ -141,10 +141,10 @@ def check_replicas(cluster: Cluster) -> None:
         )
         if (record := topology.group(group)) is not None:
             for replica in replicas.values():
-                _check_slots(group, replica.applier.keyspace, set(slots_in(record.slots)))
+                check_slots(group, replica.applier.keyspace, set(slots_in(record.slots)))
 
 
-def _check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:
+def check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:
     require = Checker.SLOTS.require
     require(set(keyspace.slots) == owned, f"group {group} owns other slots than in the topology")
     left = [slot for slot in _used_slots(keyspace) if slot not in owned]

@@ -1,6 +1,6 @@
 """Checks that a few transactions of any commands are strictly serializable, by trying their orders.
 
-The reference is one keyspace that executes the commands one after the other.  Some order that respects real
+The model is one keyspace that executes the commands one after the other.  Some order that respects real
 time must give it all the replies that the clients got.  A transaction with an unknown outcome may take effect
 at any time after its start, or never.
 """
@@ -42,10 +42,24 @@ class Attempt:
     replies: list[bytes] = field(default_factory=list)
 
 
+class Model:
+    """One keyspace that owns all of `keys`."""
+
+    def __init__(self, keys: list[bytes]) -> None:
+        self._context = Context(Keyspace(HashEngine(), set(slots_of_keys(keys)), (0, 0, 0)))
+
+    def execute(self, commands: Commands, now_ms: int = 1) -> list[bytes]:
+        self._context.begin(now_ms=now_ms, write=True, version=NEWEST)
+        self._context.keyspace.budget.begin_batch()
+        replies = execute_batch(self._context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
+        assert len(replies) == len(commands)
+        return all_whole(replies)
+
+
 def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands) -> None:
     """Raise ViolationError if no order explains the replies.  `state` reads all that later replies show."""
     attempts = [each for each in attempts if each.outcome is not Outcome.FAILED]
-    context = Context(Keyspace(HashEngine(), set(slots_of_keys(keys)), (0, 0, 0)))
+    model = Model(keys)
     seen = set[object]()
 
     def can_follow(done: Commands, left: tuple[int, ...]) -> bool:
@@ -60,10 +74,10 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
                 before = [*done, [b"INCR", attempt.pointer]]
                 bit = b"%d" % (before.count(before[-1]) % 2)
                 commands = [[word.replace(b"#", bit) for word in words] for words in commands]
-            replies = _execute(context, before + commands + state)[len(before) :]
+            replies = model.execute(before + commands + state)[len(before) :]
             rest = tuple(other for other in left if other != at)
             reached = (rest, *replies[len(commands) :])
-            if reached not in seen and all(map(_are_alike, commands, attempt.replies, replies)):
+            if reached not in seen and all(map(are_alike, commands, attempt.replies, replies)):
                 seen.add(reached)
                 if can_follow(before + commands, rest):
                     return True
@@ -76,15 +90,7 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
         raise ViolationError(Checker.SERIALIZABILITY, f"no order explains these transactions:\n{shown}")
 
 
-def _execute(context: Context, commands: Commands) -> list[bytes]:
-    context.begin(now_ms=1, write=True, version=NEWEST)
-    context.keyspace.budget.begin_batch()
-    replies = execute_batch(context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
-    assert len(replies) == len(commands)
-    return all_whole(replies)
-
-
-def _are_alike(command: list[bytes], got: bytes, expected: bytes) -> bool:
+def are_alike(command: list[bytes], got: bytes, expected: bytes) -> bool:
     if command[0] in UNORDERED:
         return sorted(words_in(got)) == sorted(words_in(expected))
     return got == expected or (got, expected) == (b"$-1\r\n", b"*-1\r\n")  # Lua has only one null.

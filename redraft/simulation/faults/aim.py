@@ -9,14 +9,18 @@ from __future__ import annotations
 import random
 from collections import Counter, defaultdict
 
-from redraft.simulation.faults.aimed_faults import AimedFaults
+from redraft.simulation.faults.aimed_faults import AimedFaults, Fault
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.faults.points import Point
 from redraft.simulation.world.event_queue import MS
 
 CALM_MS = (0, 100, 400, 900)
 """The possible times between two faults of nodes.  Faults stall the clients, who must get work done too."""
-STEP_PROBABILITY_MIN = 0.05
+JITTER_MS = (2, 8, 25)
+"""The short delays of many steps, in which other clients can finish whole transactions."""
+REPEATS = (0, 0, 0, 2, 6)
+"""How many more faults may hit the same step in the same group, as they would hit retries and recovery."""
+STEP_PROBABILITY_MIN = 0.03
 """The least chance that a targeted step is hit, however often it has come up."""
 
 
@@ -27,7 +31,9 @@ class Aim:
         share, steps_share = rng.choice((0.02, 0.05, 0.2)), rng.choice((0.2, 0.5, 1.0))
         self._is_target = defaultdict[str, bool](lambda: rng.random() < share)
         self._is_step_target = defaultdict[str, bool](lambda: rng.random() < steps_share)
+        self._jitter_probability = rng.choice((0.0, 0.1, 0.3))
         self._calm_until_us = 0
+        self._repeats = defaultdict[tuple[str, int], list[Fault]](list)
 
     def __call__(self, point: Point) -> None:
         faults, rng, name = self._faults, self._rng, point.name
@@ -36,9 +42,14 @@ class Aim:
         self._seen[name] += 1
         chance, now_us = 1 / (self._seen[name] + 1), self._context.cluster.events.now_us
         is_due = self._is_target[name] and rng.random() < chance
-        if point.step and self._is_step_target[name] and rng.random() < chance + STEP_PROBABILITY_MIN:
+        if point.step and (repeated := self._repeats[name, point.step.group]):
+            faults.strike(repeated.pop(), point)
+        elif point.step and self._is_step_target[name] and rng.random() < chance + STEP_PROBABILITY_MIN:
             faults.strike(rng.choice(faults.of_steps), point)
+            self._repeats[name, point.step.group] = rng.choices(faults.of_steps, k=rng.choice(REPEATS))
             is_due |= rng.random() < chance  # The protocol now lingers in this state.
+        elif point.step and rng.random() < self._jitter_probability:
+            faults.delay_step(point, JITTER_MS)
         if is_due and faults.of_nodes and now_us >= self._calm_until_us:
             self._calm_until_us = now_us + rng.choice(CALM_MS) * MS
             faults.strike(rng.choice(faults.of_nodes if point.step else faults.possible_at(point)), point)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from redraft.base.resp import error
@@ -20,6 +20,7 @@ from redraft.simulation.faults.injector import Faults
 from redraft.simulation.faults.points import Point
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import replaced
 from redraft.topology.slot_migrations import CancelMigration
 
 STEP_DELAYS_MS = (3, 10, 10, 30, 30, 30, 100, 400, 900)
@@ -44,6 +45,8 @@ class AimedFaults:
         self._administration = administration
         self._rng = rng
         self.of_steps: list[Fault] = [self.delay_step, self.delay_answer, self.refuse_step, self.lose_answer]
+        if self._cluster.has_front_ends:
+            self.of_steps.append(self.hurry_recovery)
         self.of_messages: list[Fault] = [self.withhold, self.delay, self.withhold_and_kill]
         self.of_nodes: list[Fault] = [
             self.kill,
@@ -70,10 +73,23 @@ class AimedFaults:
 
     # ---- steps ----
 
-    def delay_step(self, point: Point) -> None:
+    def delay_step(self, point: Point, delays_ms: Sequence[int] = STEP_DELAYS_MS) -> None:
         assert point.submit is not None
-        self._late(point.process, point.submit)
+        self._context.schedule(delays_ms, partial(point.process.run_in_turn, point.submit))
         point.submit = None
+
+    def hurry_recovery(self, point: Point) -> None:
+        """Delay a step, and have leaders recover their transactions meanwhile, which is safe at any time."""
+
+        def recover(process: Process) -> None:
+            recovery = process.server.front.coordinator.recovery
+            with replaced(recovery, abandoned_ms=0, slow_ms=0, kept_ms=0):
+                recovery.search()
+
+        self.delay_step(point, (10, 30, 100))
+        for process in self._cluster.processes:
+            for delay_ms in self._rng.sample((2, 5, 15, 40), 2):
+                self._after(delay_ms, partial(process.run_in_turn, partial(recover, process)))
 
     def refuse_step(self, point: Point) -> None:
         """Fail a step without executing it."""

@@ -167,7 +167,7 @@ class RandomRun(Run):
         self.clients.start(count=rng.choice((4, 8, 12)), think_ms=rng.choice((2, 10, 40)) * rarer)
         if self.shape.all_slots or kind is Kind.CACHES:
             self.clients.only_read()
-        elif kind is not Kind.BUSY:
+        elif kind not in {Kind.BUSY, Kind.RACES}:
             if (fields := self.rng_of("field clients")).random() < FIELDS_SHARE:
                 self.fields.start(mean_ms=fields.choice((5, 20)))
             if self.shape.wrong_clocks:

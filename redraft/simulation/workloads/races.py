@@ -9,7 +9,6 @@ of the run, after any number of migrations.
 from __future__ import annotations
 
 import random
-import re
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -22,47 +21,17 @@ from redraft.simulation.checkers.serial_order import Attempt, check_order
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import LIBRARY, Scripts
 from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.workloads.templates import ANY_TYPE, FAMILIES, filled, whole_values
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import Session, items_of
 from redraft.tools.consistency.history import Outcome
 
-FAMILIES = (
-    (
-        "GET $k; MGET $k $k $k; EXISTS $k $k; STRLEN $k",
-        "APPEND $k $v; SET $k $v GET; MSET $k $v $k $v; MSETNX $k $v $k $v; GETDEL $k; SETNX $k $v",
-    ),
-    ("GET $k; MGET $k $k", "INCRBY $k $v; INCR $k; MSET $k $v $k $v"),
-    (
-        "LRANGE $k 0 -1; LLEN $k; LINDEX $k -1",
-        "RPUSH $k $v $v $v; LMOVE $k $k LEFT RIGHT; LPOP $k; LMPOP 2 $k $k LEFT; SORT $k STORE $k",
-    ),
-    (
-        "SMEMBERS $k; SUNION $k $k; SINTERCARD 2 $k $k; SISMEMBER $k $m",
-        "SADD $k $m $v; SREM $k $m; SMOVE $k $k $m; SUNIONSTORE $k $k $k; SDIFFSTORE $k $k $k",
-    ),
-    ("HMGET $k 1 2 3; HLEN $k", "HSET $k $m $v; HDEL $k $m; HSET $k $m $v $m $v; HINCRBY $k $m $v"),
-    (
-        "ZRANGE $k 0 -1 WITHSCORES; ZUNION 2 $k $k; ZCOUNT $k 0 +inf",
-        "ZADD $k $v $m; ZREM $k $m; ZUNIONSTORE $k 2 $k $k; ZPOPMIN $k; ZRANGESTORE $k $k 0 1",
-    ),
-    ("XRANGE $k - +; XLEN $k", "XADD $k 1-* field $v; XDEL $k 1-$m; XTRIM $k MAXLEN 2"),
-)
-"""The reads and writes of each type.  The first read shows a whole value, and the first write creates one.
-
-`$k` stands for a key, `$m` for one of three members, and `$v` for a number that is used only once.
-"""
-ANY_TYPE = ["DEL $k $k", "COPY $a $b REPLACE", "EXPIRE $k 1000000 NX", "PERSIST $k"]
-"""Writes to keys of any type.  `$a` and `$b` are different keys."""
-ON_ALL_KEYS = "KEYS $p"
-"""A read that locks all keys.  `$p` is the pattern of the race's keys."""
 FORMS = ("plain", "multi", "multi", "watch", "script", "pointer", "function")
 """The ways to send a transaction."""
 TURNS = 3
 """The number of transactions that each client of a race sends."""
-
-Commands = list[list[bytes]]
 
 
 @dataclass
@@ -94,6 +63,8 @@ class Races:
         self._cluster, self._rng = cluster, rng
         self._active = True
         self._has_library = False
+        self._reader = rng.randrange(3)
+        """The node that gets only reads, if any.  A single write would make a whole batch take locks."""
         self._scripts = Scripts(rng)
         self._races: list[_Race] = []
         self._numbers = count(10)
@@ -114,7 +85,7 @@ class Races:
         """Start a race with a few commands and forms.  All of them together would seldom meet."""
         rng = self._rng
         alive = [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]
-        reads, writes = (each.split("; ") for each in rng.choice(FAMILIES))
+        reads, writes = rng.choice(FAMILIES)
         prefix = b"race%d:" % len(self._races)
         race = _Race(
             prefix,
@@ -125,7 +96,7 @@ class Races:
             reads,
             [writes[0], *rng.sample(writes[1:] * 2 + ANY_TYPE, rng.randint(0, 3))],
             rng.sample(FORMS, rng.randint(1, 3)),
-            rng.sample(alive, min(len(alive), rng.randint(1, 4))),
+            rng.sample(alive, min(len(alive), rng.choice((1, 2, 3, 3, 3)))),
             clients=rng.randint(3, 5),
         )
         self._races.append(race)
@@ -144,12 +115,20 @@ class Races:
             if not race.clients:
                 self._cluster.events.after(MS if alive else 100 * MS, self._begin)
             return
-        form, session = rng.choice(race.forms), rng.choice(alive).server.session()
+        form, process = rng.choice(race.forms), rng.choice(alive)
+        session = process.server.session()
         templates = rng.choice((race.reads, race.writes, race.writes, race.reads + race.writes))
+        if process.number == self._reader and len(alive) > 1:
+            templates = race.reads
         chosen = rng.choices(templates, k=1 if form == "plain" else rng.randint(2, 3))
+        keys = race.all_keys if "pointer" in race.forms else race.keys
+        if form == "pointer":
+            keys = [key[:-1] + b"#" for key in race.keys]
+        commands = [filled(each, keys, rng, self._numbers) for each in chosen]
+        if form != "plain" and templates is race.reads and rng.random() < 0.7:
+            commands = whole_values(race.reads, rng.sample(keys, len(keys)))
         if form != "plain" and 0 not in self._cluster.map.group_of_slot and rng.random() < 0.1:
-            chosen.append(ON_ALL_KEYS)
-        commands = [self._filled(race, each, form) for each in chosen]
+            commands.append([b"KEYS", race.prefix + b"*"])  # This locks all keys.
         attempt = Attempt(commands, next(self._numbers), race.pointer if form == "pointer" else b"")
 
         def then() -> None:
@@ -161,24 +140,10 @@ class Races:
         else:
             self._send(race, session, form, attempt, then)
 
-    def _filled(self, race: _Race, template: str, form: str) -> list[bytes]:
-        rng = self._rng
-        endings = (b"#",) if form == "pointer" else (b"0", b"1") if "pointer" in race.forms else (b"0",)
-        one, other = rng.sample(race.keys, 2)
-        words: dict[bytes, Callable[[], bytes]] = {
-            b"$k": lambda: rng.choice(race.keys)[:-1] + rng.choice(endings),
-            b"$a": lambda: one,
-            b"$b": lambda: other,
-            b"$m": lambda: b"%d" % rng.randint(1, 3),
-            b"$v": lambda: b"%d" % next(self._numbers),
-            b"$p": lambda: race.prefix + b"*",
-        }
-        return re.sub(rb"\$.", lambda found: words[found[0]](), template.encode()).split()
-
     def _watch(self, race: _Race, session: Session, attempt: Attempt, then: Callable[[], None]) -> None:
         """Watch and read some keys.  If EXEC succeeds, these reads count as part of the transaction."""
         keys = self._rng.sample(race.keys, self._rng.randint(1, 2))
-        reads = _whole_values(race, keys)
+        reads = whole_values(race.reads, keys)
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
@@ -223,16 +188,12 @@ class Races:
 
     def read_all(self) -> None:
         for race in self._races:
-            attempt = Attempt(_whole_values(race, race.all_keys), next(self._numbers))
+            attempt = Attempt(whole_values(race.reads, race.all_keys), next(self._numbers))
             session = self._rng.choice(self._cluster.processes).server.session()
             self._send(race, session, "multi", attempt, lambda: None)
 
     def check(self) -> None:
         for race in self._races:
             keys = race.all_keys
-            state = [*_whole_values(race, keys), *([b"TTL", key] for key in keys)]
+            state = [*whole_values(race.reads, keys), *([b"TTL", key] for key in keys)]
             check_order(race.attempts, [*keys, race.pointer], state)
-
-
-def _whole_values(race: _Race, keys: list[bytes]) -> Commands:
-    return [race.reads[0].encode().replace(b"$k", key).split() for key in keys]
