@@ -3,7 +3,7 @@
 - A group that has answered ASK with a no never votes yes, and one that has voted yes repeats that vote.
 - A group commits only if all groups have voted yes, and leaves out exactly the branches that any of them has.
 - No group drops its yes vote for a transaction that all groups vote for.
-- A group forgets a commit only after all groups have committed.
+- A group forgets a commit, and a node asks for that, only after all groups have committed.
 - From a vote until its end, the group serves the slots of the transaction's keys, and withholds these keys.
 
 A step counts when the first replica applies it, which is before any node can know its reply.
@@ -12,7 +12,7 @@ A step counts when the first replica applies it, which is before any node can kn
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -26,6 +26,7 @@ from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.keyspace.group_votes import LOCKING, Phase, TransactionId, Vote
+from redraft.transactions.commit import Steps
 
 
 @dataclass
@@ -48,7 +49,7 @@ class AtomicCommit:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        original = group_transactions.execute_step
+        original, original_forget = group_transactions.execute_step, Steps.forget
 
         def execute_step(ctx: Context, words: list[bytes], *callbacks: Any) -> bytes:
             votes, group = ctx.keyspace.transactions.votes, self._applies.group_of(ctx.keyspace)
@@ -61,7 +62,14 @@ class AtomicCommit:
                 self._removed(group, name, before[name])
             return reply
 
-        with replaced(group_transactions, execute_step=execute_step):
+        def forget(steps: Steps, groups: Iterable[int], *names: bytes) -> None:
+            for name in map(TransactionId.decode, names):
+                known = self._transactions[name]
+                is_over = known.yes.keys() != known.groups or known.committed == known.groups
+                self._require(is_over, name, f"node {steps.node.node_id} wants it forgotten too early")
+            original_forget(steps, groups, *names)
+
+        with replaced(group_transactions, execute_step=execute_step), replaced(Steps, forget=forget):
             yield
 
     def _stepped(

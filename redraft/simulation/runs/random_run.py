@@ -43,7 +43,7 @@ SPLITS_SHARE = 0.3
 """The fraction of runs with faults in which groups are repeatedly split in place."""
 FIELDS_SHARE = 0.4
 """The fraction of runs that use expiring hash fields, among those without flushes, eviction or busy nodes."""
-TWO_NODES_SHARE = 0.4
+TWO_NODES_SHARE = 0.5
 """The fraction of runs about transactions that have two nodes, and so get three times as many done."""
 DELEGATING_SHARE = 0.7
 ADAPTIVE_SHARE = 0.15

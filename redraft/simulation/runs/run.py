@@ -30,6 +30,7 @@ from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.checkers.moved_slots import MovedSlots
+from redraft.simulation.checkers.read_sets import ReadSets
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.aimed_faults import AimedFaults
@@ -242,7 +243,7 @@ class Run(ABC):
     def _surroundings(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
-            for watcher in (self.points, self._applies, AtomicCommit(self._applies)):
+            for watcher in (self.points, self._applies, AtomicCommit(self._applies), ReadSets(self._applies)):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
             # are too short to leave gaps in the change feed.

@@ -1,0 +1,47 @@
+"""Checks that an optimistic attempt fails if a key that it has read changed before it began to commit.
+
+Clients notice a missed conflict only if the stale value also contradicts something else that they have seen.
+The one exception is a read of a single group after a linearizable read, which shows that earlier instant.
+"""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from typing import Any
+
+from redraft.accel.scan import key_slot
+from redraft.replica.apply import Applier
+from redraft.simulation.world.first_applies import FirstApplies
+from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.violations import Checker
+from redraft.transactions.attempt import Attempt
+from redraft.transactions.workspace import Workspace
+
+
+class ReadSets:
+    def __init__(self, applies: FirstApplies) -> None:
+        self._newest: dict[int, Applier] = {}
+        applies.observers.append(self._newest.__setitem__)
+
+    def watching(self) -> AbstractContextManager[None]:
+        original = Attempt.commit
+
+        def commit(attempt: Attempt, workspace: Workspace, *arguments: Any) -> None:
+            changed = self._changed_keys(workspace)
+            original(attempt, workspace, *arguments)
+            Checker.SERIALIZABILITY.require(not changed, f"an attempt has missed changes of {changed}")
+
+        return replaced(Attempt, commit=commit)
+
+    def _changed_keys(self, workspace: Workspace) -> list[bytes]:
+        reads = workspace.reads
+        views = {group: view for group, view in reads.views.items() if view.records}
+        changed = [
+            key
+            for group, view in views.items()
+            for key in reads.unlocked(view.records)
+            if group in self._newest
+            and self._newest[group].keyspace.has_changed(key_slot(key), key, view.index)
+        ]
+        is_one_instant = len(views) == 1 and all(view.taken_ms is None for view in views.values())
+        return [] if changed and is_one_instant and not workspace.engine.written() else changed
