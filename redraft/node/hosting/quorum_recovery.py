@@ -44,7 +44,14 @@ from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
-from redraft.replica.request_batch import decode_header, decode_split, encode_batch, encode_payload, mark
+from redraft.replica.request_batch import (
+    decode_header,
+    decode_split,
+    encode_batch,
+    encode_payload,
+    encode_split,
+    mark,
+)
 from redraft.replica.snapshot_conversion import (
     SnapshotBuilder,
     checkpoint_header,
@@ -53,7 +60,7 @@ from redraft.replica.snapshot_conversion import (
     open_checkpoint,
     stored_ownership,
 )
-from redraft.replica.state.splits import Action
+from redraft.replica.state.splits import Action, SplitStep
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.replica.witness import Witness
 from redraft.storage.engine.hash_engine import HashEngine
@@ -328,11 +335,35 @@ def _holders(survivors: Sequence[Survivor]) -> dict[int, Survivor]:
         group: _furthest((each for each in survivors if group in each.plan.present_groups), group)
         for group in sorted({group for each in survivors for group in each.plan.present_groups})
     }
+    topology = _furthest(survivors, TOPOLOGY_GROUP).plan.topology
     for each in survivors:
         for child, parent in each.plan.unborn_groups.items():
-            if holders.get(parent) is each:
+            if holders.get(parent) is each and not _has_missed_split(each.plan, topology, child):
                 holders.setdefault(child, each)
     return holders
+
+
+def _has_missed_split(plan: RecoveryPlan, topology: Topology, child: int) -> bool:
+    """Return whether a split is over in `topology`, so that a parent that lacks its BEGIN will never get it.
+
+    The saved topology, which may be older, then still lists the split.
+    """
+    birth = record.birth if (record := topology.group(child)) is not None else None
+    if birth is None or topology.migration(birth.migration) or birth.parent not in plan.holdings:
+        return False
+    ownership = plan.holdings[birth.parent].ownership
+    return not (birth.migration in ownership.outgoing or ownership.is_closed(birth.migration))
+
+
+def _end_forgotten_splits(survivor: Survivor, group: int, topology: Topology, unborn: set[int]) -> None:
+    """Append END to the parent of each `unborn` group whose split `topology` no longer drives."""
+    holding, view = survivor.plan.holdings[group], survivor.log.group(group)
+    for migration, each in holding.ownership.outgoing.items():
+        is_over = topology.group(each.target) and not topology.migration(migration)
+        if each.split is not None and each.target in unborn and is_over:
+            step = SplitStep(Action.END, migration, each.target, tuple(ranges_of(each.slots)))
+            payload = encode_split(holding.clock_ms, step, each.split.semantics)
+            view.append([Entry(_term(view), view.last_index + 1, EntryKind.SPLIT, payload)])
 
 
 def _slot_repair(survivors: Sequence[Survivor]) -> SlotRepair | None:
@@ -364,6 +395,9 @@ def recover(survivors: Sequence[Survivor]) -> str:
         if repair and (requests := repair.requests.get(group)):
             _append(holder, group, requests, holder.plan.holdings[group].clock_ms, SLOT_RECOVERY)
     first = _furthest(survivors, TOPOLOGY_GROUP)
+    unborn = {group for group, holder in holders.items() if group not in holder.plan.holdings}
+    for group in sorted(holders.keys() - unborn):
+        _end_forgotten_splits(holders[group], group, first.plan.topology, unborn)
     commands = [topology_request(command) for command in _commands(survivors, first, holders, repair)]
     _take_over(first, TOPOLOGY_GROUP, survivors)
     _append(first, TOPOLOGY_GROUP, commands, first.plan.clock_ms, SLOT_RECOVERY if repair else OLDEST)

@@ -11,6 +11,7 @@ from redraft.base.errors import CorruptionError
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.group_changes import SplitGroup
+from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP, Drain
 from tests.support.campaign import first_then_slow
 from tests.support.node.engines import Make, made
@@ -59,6 +60,34 @@ def test_child_without_a_snapshot_is_made_again(made: Make) -> None:
     assert not recover_survivor(cluster)
     comes_to(cluster, 1, 2)
     assert read_all(cluster, SURVIVOR) == VALUE
+
+
+@pytest.mark.parametrize("has_begin", [False, True])
+def test_split_that_is_over_only_in_the_topologys_log_is_settled(made: Make, has_begin: bool) -> None:
+    """The saved topology still lists the split.  The parent lacks END, and the child has no state."""
+    cluster = filled(made, "hash")
+    assert cluster.run(WITHIN_MS, until=lambda: cluster.leader(1) == 1)
+    node, files = cluster.nodes[SURVIVOR], cluster.snapshot_files[SURVIVOR]
+    capacity, files.capacity = files.capacity, 0
+    on_frame, log, listing = node.on_frame, node.replicas[1].raft.log, []
+    last_index = log.last_index + has_begin
+
+    def lag(peer: int, group: int, message: object) -> None:
+        if node.topology.current.migrations:
+            listing.append(node.topology.current)
+        if group != 2 and (group != 1 or log.last_index < last_index):
+            on_frame(peer, group, message)
+
+    node.on_frame = lag
+    put(cluster, SplitGroup(1))
+    assert cluster.run(WITHIN_MS, until=lambda: listing and not node.topology.current.migrations)
+    cluster.memories[SURVIVOR].topology, files.capacity = listing[-1], capacity
+    assert not recover_survivor(cluster)
+    comes_to(cluster, 1, 2 if has_begin else 3)
+    assert read_all(cluster, SURVIVOR) == VALUE
+    replicas = cluster.nodes[SURVIVOR].replicas
+    keyspaces = [each.applier.keyspace for group, each in replicas.items() if group != TOPOLOGY_GROUP]
+    assert cluster.run(WITHIN_MS, until=lambda: sum(len(each.slots) for each in keyspaces) == SLOTS)
 
 
 def test_child_that_was_damaged_and_is_blank_is_refused(made: Make) -> None:
