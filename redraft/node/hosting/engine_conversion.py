@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import shutil
 from collections.abc import Callable, Collection, Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -41,23 +41,18 @@ def find_checkpoints(path: Path) -> dict[int, bytes]:
     """
     found: dict[int, bytes] = {}
     for kind, group in _groups(path):
-        for generation in reversed(generations(path / kind, group)):
-            checkpoint = _checkpoint(kind, generation)
-            if checkpoint is not None:
-                both = found.get(group, checkpoint), checkpoint
-                found[group] = max(both, key=lambda each: checkpoint_header(each).index)
-                break
+        if (latest := _latest(path / kind, kind, group)) is not None:
+            both = found.get(group, latest[1]), latest[1]
+            found[group] = max(both, key=lambda each: checkpoint_header(each).index)
     return found
 
 
 def open_engine_at(path: Path, group: int, checkpoint: bytes) -> DiskEngine:
     """Open the engine that contains a checkpoint returned by `find_checkpoints`."""
     return next(
-        DiskEngine(opener(kind)(generation))
+        DiskEngine(opener(kind)(latest[0]))
         for kind, number in _groups(path)
-        if number == group
-        for generation in reversed(generations(path / kind, group))
-        if _checkpoint(kind, generation) == checkpoint
+        if number == group and (latest := _latest(path / kind, kind, group)) and latest[1] == checkpoint
     )
 
 
@@ -67,6 +62,19 @@ def _groups(path: Path) -> Iterator[tuple[str, int]]:
         below = path / kind
         if below.exists():
             yield from ((kind, int(each.name)) for each in sorted(below.iterdir()) if each.name.isdecimal())
+
+
+def _latest(path: Path, kind: str, group: int) -> tuple[Path, bytes] | None:
+    """Return the store that a start would open, and its checkpoint.  Raises CorruptionError and OSError.
+
+    That need not be the newest generation, which may hold a snapshot that arrived too late.
+    """
+    found: list[tuple[Path, bytes]] = []
+    for generation in reversed(generations(path, group)):
+        with suppress(CorruptionError, OSError) if found else nullcontext():
+            if (checkpoint := _checkpoint(kind, generation)) is not None:
+                found.append((generation, checkpoint))
+    return max(found, key=lambda each: checkpoint_header(each[1]).index, default=None)
 
 
 def _checkpoint(kind: str, generation: Path) -> bytes | None:
@@ -120,11 +128,8 @@ def _convert_group(
     path: Path, kind: str, group: int, store: SnapshotStore, is_stopped: Callable[[], bool]
 ) -> bool:
     """Convert a group's newest checkpoint to a snapshot.  Returns False if asked to stop first."""
-    for generation in reversed(generations(path, group)):
-        checkpoint = _checkpoint(kind, generation)
-        header = checkpoint_header(checkpoint) if checkpoint is not None else None
-        if header is None:
-            continue
+    if (latest := _latest(path, kind, group)) is not None:
+        generation, header = latest[0], checkpoint_header(latest[1])
         known = store.newest.get(group)
         if known is None or known.index < header.index:
             log.info(
@@ -136,7 +141,6 @@ def _convert_group(
             with closing(DiskEngine(opener(kind)(generation))) as engine:
                 keys = sum(engine.sizes.nonzero().values())
                 return write_snapshot(SnapshotBuilder.of_checkpoint(engine), keys, store, is_stopped)
-        return True
     return True
 
 

@@ -17,6 +17,7 @@ import pytest
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.hosting import transfer_directories
+from redraft.node.hosting.engine_conversion import find_checkpoints
 from redraft.node.runtime.pacer import REPAIR_BYTES_PER_S
 from redraft.node.snapshots import (
     outgoing_snapshot,
@@ -28,6 +29,7 @@ from redraft.node.snapshots import (
 from redraft.node.snapshots.received_files import check_file_list
 from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from redraft.raft.messages import InstallSnapshot
+from redraft.replica.snapshot_conversion import checkpoint_header
 from redraft.storage.snapshot.file_tree import OsFileTree
 from redraft.storage.stores.disk_store import StoreCorruptionError, damage_note
 from redraft.storage.stores.rocksdb import RocksDBStore
@@ -243,8 +245,10 @@ def test_damaged_chunk_of_a_file_is_sent_again(begin: Begin, caplog: pytest.LogC
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_late", [False, True])
-def test_start_opens_the_generation_with_the_latest_checkpoint(begin: Begin, is_late: bool) -> None:
+@pytest.mark.parametrize(("is_late", "engine"), [(False, "rocksdb"), (True, "rocksdb"), (True, "hash")])
+def test_start_opens_the_generation_with_the_latest_checkpoint(
+    begin: Begin, is_late: bool, engine: str
+) -> None:
     """A snapshot may become a generation when the replica is already beyond it."""
     transfer = begin()
     cluster = transfer.cluster
@@ -260,10 +264,14 @@ def test_start_opens_the_generation_with_the_latest_checkpoint(begin: Begin, is_
     index = cluster.nodes[2].replicas[1].applier.keyspace.engine.durable_index
     cluster.crash(2)
     stale.rename(current.with_name(str(int(current.name) + (1 if is_late else -1))))
-    applier = cluster.start(2).replicas[1].applier
-    assert (applier.keyspace.engine.durable_index, applier.keyspace.key_count) == (index, KEYS + 1)
+    found = find_checkpoints(cluster.path / "2")
+    cluster.engines = ("rocksdb", engine)
+    node = cluster.start(2)
+    replica = node.replicas[1]
+    assert (node.snapshots.durable_index(replica), replica.applier.keyspace.key_count) == (index, KEYS + 1)
+    assert checkpoint_header(found[1]).index == index
     cluster.run(500)
-    assert list(current.parent.iterdir()) == [current]
+    assert list(current.parent.glob("*")) == ([] if engine == "hash" else [current])
 
 
 def flip_bit(path: Path) -> None:
