@@ -57,6 +57,11 @@ SHORTAGE_IS_NOT_DAMAGE = Rule(
     without_it="A node discards intact state, or exits unnecessarily.",
     mutations=("unreadable-snapshot-taken-for-damaged", "unsaved-topology-ends-node"),
 )
+RECOVERED_SLOTS_HAVE_ONE_OWNER = Rule(
+    "After a recovery from a lost quorum, the groups and the topology agree on one owner for each slot.",
+    without_it="Keys that the surviving node had are unreachable, or exist in two groups.",
+    mutations=("recovery-leaves-slots-alone",),
+)
 RECEIVED_FILES_VERIFIED = Rule(
     "A received file gets its final name only when it is complete and synced, and each of its chunks is "
     "verified. A generation has a checkpoint before it is installed.",

@@ -55,6 +55,7 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
 @checks(raft_rules.BUSY_PEER_KEEPS_LINK)
 @checks(raft_rules.EARLIEST_CLOCK_ACROSS_GROUPS)
 @checks(storage_rules.SHORTAGE_IS_NOT_DAMAGE)
+@checks(storage_rules.RECOVERED_SLOTS_HAVE_ONE_OWNER)
 @checks(transaction_rules.BACKUP_LOCKS_ALL_SLOTS)
 @checks(delegation_rules.RESULTS_COMMITTED_WITH_WRITES)
 @checks(delegation_rules.RECALL_BEFORE_RERUN)

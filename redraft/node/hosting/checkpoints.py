@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.limits import TICK_MS
+from redraft.base.rare_states import reached
 from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.hosting.memtables import Memtables
 from redraft.node.runtime.awake import ALWAYS, NEVER
@@ -189,6 +190,7 @@ class Checkpoints:
                 run_job(self.worker.submit, partial(_write_store, engine, engine.write_checkpoint))
                 return
             except OSError as error:
+                reached("a checkpoint fails")
                 why, number = error.strerror or str(error), error.errno or 0
             if not self.is_current(replica, engine):
                 return

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.rare_states import reached
 from redraft.base.wiring import unwired
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.replica_loader import ReplicaLoader
@@ -245,11 +246,13 @@ class HostedReplicas:
             return False
         if group in self._metadata.dropped:
             # What the replica acknowledges from now on must survive a restart.
+            reached("a dropped replica returns")
             self._returning.add(group)
             try:
                 run_job(self._submit, partial(self._metadata.clear_dropped, group))
             finally:
                 self._returning.remove(group)
+        reached("a snapshot is installed")
         is_restored = replica.raft.restore(index, term, configuration)
         assert is_restored, "a blank replica takes no entries while it waits"
         self.before_release(replica)
@@ -307,6 +310,7 @@ class HostedReplicas:
             except OSError as error:
                 self._log_failure(f"group {group} can't be dropped yet: {error.strerror or error}")
                 sleep(RETRY_MS)
+        reached("a replica is dropped")
         replica.raft.retire(index, term)
         self._log.flush()
         try:

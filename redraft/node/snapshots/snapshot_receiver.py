@@ -22,6 +22,7 @@ from typing import Final
 
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.limits import SNAPSHOT_RECEIVES_MAX, SNAPSHOT_STALLED_MS
+from redraft.base.rare_states import reached
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.replica_loader import ReplicaLoader
@@ -195,6 +196,7 @@ class SnapshotReceiver:
         else:
             header = _load_stream(incoming, applier)
             incoming.is_installing = True
+            reached("a disk engine has received a stream")
             run_job(store.worker.submit, applier.disk.finish_load)
             applier.disk.begin_checkpoint(
                 encode_checkpoint(applier, group, header.term, header.configuration)
@@ -222,6 +224,7 @@ class SnapshotReceiver:
                 incoming.answer()
             incoming.is_installing = True
             run_job(storage.incoming.submit, partial(storage.incoming.files.sync_directory, path))
+            reached("received files become a store")
             applier, header = storage.stage_files(incoming.replica.group, incoming.replica.raft.log, path)
             if (header.group, header.index, header.term) != (group, offer.index, offer.snapshot_term):
                 raise CorruptionError(f"they are of group {header.group}, entry {header.index}")

@@ -20,6 +20,7 @@ import logging
 from pathlib import Path
 from typing import Final
 
+from redraft.base.rare_states import reached
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.defrag import Defrag
 from redraft.node.hosting.hosted_replicas import HostedReplicas
@@ -289,6 +290,7 @@ class SnapshotScheduler:
         try:
             run_job(writer.submit, writer.finish)
         except OSError as error:
+            reached("a snapshot can't be written")
             self._context.measurements.snapshots_failed += 1
             self._retry_ms = self._context.now_ms() + RETRY_MS
             if (why := error.strerror or str(error)) != self._failure:

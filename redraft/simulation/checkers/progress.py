@@ -11,20 +11,18 @@ Afterwards, the replicas of each group must be equal.  `queue_history` checks th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
 
-from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
+from redraft.simulation.checkers.states import require_equal, used_slots
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.violations import Checker
-from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.value_record import EXPIRING, collection_id, memory_bytes
+from redraft.storage.engine.value_record import EXPIRING, memory_bytes
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.records import Topology
-from redraft.topology.slots import SLOTS, slots_in
+from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 
 ANSWERED_MS = 5000
@@ -126,18 +124,14 @@ def check_replicas(cluster: Cluster) -> None:
     assert topology is not None
     for group in _groups(topology):
         replicas = _replicas(cluster, group)
-        (first, expected), *others = [(number, _state(each.applier)) for number, each in replicas.items()]
+        (first, expected), *others = [(number, each.applier) for number, each in replicas.items()]
         for number, state in others:
-            for field, value in state.items():
-                if value != expected[field]:
-                    Checker.REPLICAS.require(
-                        False,
-                        f"replicas of group {group} differ in {field}:"
-                        f" node {first} has {expected[field]!r}, node {number} {value!r}",
-                    )
+            require_equal(
+                state, expected, f"node {number} differs from node {first} in group {group}, namely"
+            )
         committed = len(cluster.invariants.committed.get(group, []))
         Checker.REPLICAS.require(
-            expected["applied_index"] >= committed, f"entry {committed} of group {group} was lost"
+            expected.applied_index >= committed, f"entry {committed} of group {group} was lost"
         )
         if (record := topology.group(group)) is not None:
             for replica in replicas.values():
@@ -147,9 +141,9 @@ def check_replicas(cluster: Cluster) -> None:
 def _check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:
     require = Checker.SLOTS.require
     require(set(keyspace.slots) == owned, f"group {group} owns other slots than in the topology")
-    left = [slot for slot in _used_slots(keyspace) if slot not in owned]
+    left = [slot for slot in used_slots(keyspace) if slot not in owned]
     require(not left, f"group {group} has keys in slots {left}, which it does not own")
-    for slot in _used_slots(keyspace):
+    for slot in used_slots(keyspace):
         items = list(keyspace.engine.items(slot))
         expiring = sum(record[0] == EXPIRING for _key, record in items)
         weight = expiring, sum(len(key) + memory_bytes(record) for key, record in items)
@@ -158,34 +152,3 @@ def _check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:
     if (ownership := keyspace.ownership) is not None:
         ended = [*ownership.outgoing, *ownership.incoming]
         require(not ended, f"group {group} still has ended migrations: {ended}")
-
-
-def _used_slots(keyspace: Keyspace) -> Iterable[int]:
-    engine = keyspace.engine
-    return (
-        engine.table.used_slots()
-        if isinstance(engine, HashEngine)
-        else filter(engine.slot_size, range(SLOTS))
-    )
-
-
-def _state(applier: Applier) -> dict[str, Any]:
-    keyspace = applier.keyspace
-    return {
-        "applied_index": applier.applied_index,
-        "clock_ms": applier.clock_ms,
-        "clock_offset_ms": applier.clock_offset_ms,
-        "timelines": keyspace.timelines,
-        "keys": {slot: dict(keyspace.engine.items(slot)) for slot in _used_slots(keyspace)},
-        "members": {
-            key: list(keyspace.engine.members(slot, number).range())
-            for slot in _used_slots(keyspace)
-            for key, record in list(keyspace.engine.items(slot))
-            if (number := collection_id(record))
-        },
-        "modified": (keyspace.index, keyspace.modified and keyspace.modified_slots()),
-        "recent_writes": keyspace.recent_writes.dump(),
-        "transactions": keyspace.transactions.encode(),
-        "counts": (keyspace.key_count, keyspace.expiring_count, keyspace.data_bytes),
-        "sessions": applier.sessions.copy_states(),
-    }

@@ -23,7 +23,7 @@ from redraft.topology.state import TOPOLOGY_GROUP, Command, Join, Place, Remove
 
 RETRY_MS = (100, 500)
 REPLY_TIMEOUT_MS = 4000
-"""The time after which an operator command is resent, in case its node is dead or paused."""
+"""The time after which an operator command is resent, in case its node is cut off or paused."""
 JOINED_MAX = 4
 """The largest number of nodes that join in one run."""
 PROCESS_SHARE = 0.4
@@ -51,6 +51,9 @@ class Administration:
         """The machines that are permanently lost."""
         self._reserved = 0
         """The machine whose disk may have been corrupted, or 0.  While set, no other node is removed."""
+        self._resends: dict[int, list[Callable[[], None]]] = {}
+        """The callbacks that resend the commands that each node's process was given, if it dies."""
+        cluster.on_death.append(self._died)
 
     @property
     def done(self) -> bool:
@@ -204,10 +207,17 @@ class Administration:
         if ready:
             process = rng.choice([each for each in ready if each.number == self.preferred] or ready)
             process.run_in_turn(partial(self._deliver, process, pending, pending.attempt))
+            self._resends.setdefault(process.number, []).append(
+                partial(self._send_again, pending, pending.attempt)
+            )
         cluster.events.after(
             (REPLY_TIMEOUT_MS if ready else rng.choice(RETRY_MS)) * MS,
             partial(self._send_again, pending, pending.attempt),
         )
+
+    def _died(self, process: Process) -> None:
+        for resend in self._resends.pop(process.number, ()):
+            self._cluster.events.after(RETRY_MS[0] * MS, resend)
 
     def _send_again(self, pending: _PendingCommand, attempt: int) -> None:
         if pending.attempt == attempt and not pending.decided:

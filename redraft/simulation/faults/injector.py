@@ -24,6 +24,10 @@ from redraft.simulation.world.network import NetworkConditions
 
 BURST_INTERVAL_US = 15 * MS
 """The mean time between the faults of a burst."""
+JOB_DELAYS_MS = (0, 0, 10, 80)
+FIRST_FAULT_MS = (20, 50, 100, 200)
+RESTART_MS = (100, 200, 400, 800)
+"""The possible times of a fault that restarts nodes, which a run has whatever other kinds it draws."""
 FAILING_CALLS_PROBABILITY = 0.3
 """The probability that a run has failing system calls."""
 BUSY_PROBABILITY = 0.3
@@ -67,6 +71,7 @@ class Faults:
         network = NetworkFaults(context)
         frequent: list[Callable[[], None]] = [
             machines.crash,
+            machines.graceful_stop,
             machines.pause,
             machines.clock_step,
             machines.drift,
@@ -96,6 +101,11 @@ class Faults:
         if rng.random() < 0.5:
             self._kinds += rare
             self._weights += [rng.choice((1, 2, 4)) for _kind in rare]
+        restart = rng.choice(
+            (machines.crash_twice, machines.blackout, machines.damage_files, machines.graceful_stop)
+        )
+        self._kinds.append(restart)
+        self._weights.append(1 + sum(self._weights) // 12)
         if only_busy:
             self._kinds, self._weights = [], []
             cluster.network.conditions = NetworkConditions(slow_probability=0.0)
@@ -112,7 +122,14 @@ class Faults:
         self._kinds += added
         self._weights += [rng.choice((4, 8, 20)) for _kind in added]
         machines.starts_fail = machines.crash in self._kinds
-        self._next(in_burst=False)
+        machines.starts_vary = not only_busy
+        for machine in () if only_busy else cluster.machines.values():
+            machine.job_delay_us = rng.choice(JOB_DELAYS_MS) * MS
+        if only_busy:
+            self._next(in_burst=False)
+        else:  # A run may be shorter than the mean time between its faults.
+            context.schedule(FIRST_FAULT_MS, self._inject)
+            context.schedule(RESTART_MS, partial(self._inject_kind, restart))
 
     def _next(self, *, in_burst: bool) -> None:
         mean_us = BURST_INTERVAL_US if in_burst else self.mean_us
@@ -126,12 +143,15 @@ class Faults:
         if not context.active:
             return
         in_burst = context.next_fault()
-        kind = context.rng.choices(self._kinds, self._weights)[0]
-        self.counts[kind.__name__] += 1
-        kind()
+        self._inject_kind(context.rng.choices(self._kinds, self._weights)[0])
         for _ in range(context.rng.choice((0, 0, 1, 3))):
             context.schedule((0, 20, 100, 250, 400), partial(context.probe, context.cluster.fault_site))
         self._next(in_burst=in_burst)
+
+    def _inject_kind(self, kind: Callable[[], None]) -> None:
+        if self.context.active:
+            self.counts[kind.__name__] += 1
+            kind()
 
     def restart_later(self, process: Process) -> None:
         """Restart a node after it died, or replace its machine if the node has found its disk corrupt."""
@@ -152,18 +172,18 @@ class Faults:
         cluster.network.unblock(sorted(cluster.network.blocked))
         for number, machine in cluster.machines.items():
             machine.sync_latency_us, machine.disk_hangs = (50, 1000), False
+            machine.job_delay_us = 0
             machine.files.capacity = BOUNDLESS
             machine.files.sync_fails_in = 0
             machine.files.failing = None
             process = machine.process
-            if (
-                process is not None
-                and process.main_thread.busy_until_us > cluster.events.now_us + BUSY_END_US
+            if process is not None and (
+                process.is_stopping or process.main_thread.busy_until_us > cluster.events.now_us + BUSY_END_US
             ):
                 cluster.kill(number, power=False)
                 process = None
             if process is not None:
-                process.effects_until_crash = 0
+                process.effects_until_crash = process.job_effects_until_crash = 0
                 if process.paused:
                     process.resume()
             elif not machine.retired:

@@ -1,8 +1,8 @@
 """Machine faults: crashed and paused processes, wrong clocks and failing disks.
 
 The faults stay within redraft's fault model.  A disk loses synced data only through corruption or total loss,
-and its machine then leaves the cluster permanently.  That fault is injected only while every group can afford
-to lose a voter.
+and its node then heals or leaves the cluster permanently.  That fault is injected only while every group can
+afford to lose a voter.
 """
 
 from __future__ import annotations
@@ -10,21 +10,26 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from redraft.replica.replica import Replica
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
+from redraft.simulation.faults.damage import damage
 from redraft.simulation.world.clock import DRIFT, EPOCH_MS
-from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls
+from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls, SimulatedFileSystem
 from redraft.simulation.world.event_queue import MS
-from redraft.simulation.world.machine import LOG, SNAPSHOTS, Process
+from redraft.simulation.world.machine import LOG_END, LOG_OPTIONS, SNAPSHOTS, Machine, Process, segments_on
+from redraft.simulation.world.offline import change_engine
+from redraft.storage.wal.durable_mark import read_mark
 from redraft.storage.wal.file_system import EXHAUSTED
 
 FULL_BYTES = 8 << 10
 """The most free space that is left on a disk that is made full."""
 CRASH_EFFECTS_MAX = 40
 """The most side effects (file operations, messages and replies) before a scheduled crash happens."""
+JOB_EFFECTS_MAX = 12
 TRIES = 4
 """How often a disk loss is retried if the cluster can't afford it yet."""
 HOUR_MS = 3_600_000.0
@@ -35,6 +40,8 @@ ERRORS = (errno.ENOSPC, errno.EMFILE, errno.EIO, errno.EINVAL, errno.ENOBUFS, er
 READS = frozenset(("open", "read"))
 HANG_PROBABILITY = 0.3
 """The probability that a slow disk stops altogether."""
+OTHER_ENGINE_PROBABILITY = 0.2
+"""The probability that a node restarts on the other engine, in a run that has both."""
 
 
 class MachineFaults:
@@ -43,8 +50,12 @@ class MachineFaults:
     def __init__(self, context: FaultContext, administration: Administration) -> None:
         self._context = context
         self._administration = administration
+        self._doomed: set[int] = set()
+        """The nodes that lose power soon after their next start."""
         self.starts_fail = False
         """Whether processes may also die while they start."""
+        self.starts_vary = False
+        """Whether a node may restart with another engine, and with other sizes for its log."""
 
     # ---- processes ----
 
@@ -58,6 +69,28 @@ class MachineFaults:
             self._context.cluster.kill(process.number, power=process.loses_power)
         else:
             process.effects_until_crash = self._context.rng.randint(1, CRASH_EFFECTS_MAX)
+
+    def crash_twice(self) -> None:
+        """Kill a node, preferably in a job of its worker, and cut its power soon after its restart."""
+        cluster, rng = self._context.cluster, self._context.rng
+        if (process := cluster.machines[self._context.victim()].process) is not None:
+            process.loses_power, process.effects_until_crash = False, rng.randint(1, 10 * CRASH_EFFECTS_MAX)
+            process.job_effects_until_crash = rng.randint(1, JOB_EFFECTS_MAX)
+            self._doomed.add(process.number)
+
+    def blackout(self) -> None:
+        """Cut the power of all machines at once."""
+        while processes := self._context.cluster.processes:
+            self._context.cluster.kill(processes[0].number, power=True)
+
+    def graceful_stop(self) -> None:
+        if (process := self._context.cluster.machines[self._context.victim()].process) is not None:
+            self.stop_gracefully(process)
+
+    def stop_gracefully(self, process: Process) -> None:
+        """Send SIGTERM to a process.  It begins to stop in its next turn."""
+        self._context.cluster.trace_event(process.number, "gets SIGTERM")
+        process.stop()
 
     def restart_later(self, process: Process) -> None:
         """Restart a node after it died, or replace its machine if the node has found its disk corrupt."""
@@ -73,7 +106,26 @@ class MachineFaults:
             return
         dies_again = self._context.active and self.starts_fail and rng.random() < 0.1
         effects = rng.randint(1, CRASH_EFFECTS_MAX) if dies_again else 0
-        self._context.cluster.start(number, effects_until_crash=effects, power=rng.random() < 0.5)
+        power = rng.random() < 0.5
+        if self._context.active and number in self._doomed:
+            self._doomed.remove(number)
+            effects, power = rng.randint(1, 4 * CRASH_EFFECTS_MAX), True
+        if self.starts_vary:
+            self._vary(machine)
+        self._context.cluster.start(number, effects_until_crash=effects, power=power)
+
+    def _vary(self, machine: Machine) -> None:
+        cluster, rng = self._context.cluster, self._context.rng
+        machine.log_options = replace(
+            LOG_OPTIONS,
+            segment_bytes=rng.choice((32, 64)) << 10,
+            first_segment_bytes=16 << 10,
+            cache_bytes=rng.choice((0, 2, 16)) << 10,
+        )
+        may_change = cluster.disk_engines and machine.files.works and not machine.corrupted
+        if may_change and rng.random() < OTHER_ENGINE_PROBABILITY:
+            cluster.trace_event(machine.number, "changes its engine")
+            change_engine(machine)
 
     def pause(self) -> None:
         """Pause a process (SIGSTOP, a slow or suspended machine) while time continues."""
@@ -205,11 +257,7 @@ class MachineFaults:
         """Flip one synced bit in an older log segment, a snapshot or a store file."""
         number, rng = self._context.victim(), self._context.rng
         machine = self._context.cluster.machines[number]
-        logs = [
-            path for path in machine.files.paths() if path.startswith(f"{LOG}/") and path.endswith(".log")
-        ]
-        paths = logs[:-2] + [path for path in machine.files.paths() if path.startswith(f"{SNAPSHOTS}/")]
-        paths += [name for name in machine.files.walk().values() if name and machine.files.size_of(name)]
+        paths = segments_on(machine.files)[:-2] + state_files(machine)
         if not paths or not self._administration.reserve_loss(number):
             self._try_again(self.corrupt_disk, tries)
             return
@@ -221,6 +269,36 @@ class MachineFaults:
             self._context.cluster.trace_event(number, f"a bit of {path} flips at offset {offset}")
             machine.corrupted = True
             machine.files.flip_bit(path, offset, rng.randrange(8))
+
+    def damage_files(self) -> None:
+        """Copy a node's disk.  Later, kill the node and damage its log, its mark, a snapshot or a store."""
+        machine = self._context.cluster.machines[self._context.victim()]
+        older = machine.files.copy(self._context.rng)
+        self._context.schedule((5, 50, 300), partial(self._damage, machine, older, TRIES))
+
+    def _damage(self, machine: Machine, older: SimulatedFileSystem, tries: int) -> None:
+        cluster, rng, files, process = (
+            self._context.cluster,
+            self._context.rng,
+            machine.files,
+            machine.process,
+        )
+        if not (self._context.active and files.works) or process is None:
+            return
+        mark = read_mark(files, LOG_END)
+        if mark is None or mark.sequence < process.log.progress()[0]:
+            return  # A write of the mark has failed, and a loss after the mark can't be noticed.
+        path = rng.choice(rng.choice((segments_on(files), [], *[state_files(machine)] * 4)) or [str(LOG_END)])
+        if path != str(LOG_END):  # Damage to the mark alone must be harmless.
+            if not (machine.corrupted or self._administration.reserve_loss(machine.number)):
+                self._try_again(partial(self._damage, machine, older), tries)
+                return
+            machine.corrupted = True
+        elif machine.corrupted:
+            return
+        cluster.kill(machine.number, power=False)
+        files.overwrite(str(LOG_END), mark.encode())  # The kernel has written it back by now.
+        cluster.trace_event(machine.number, damage(files, older, path, rng))
 
     def lose_disk(self, tries: int = TRIES) -> None:
         """Lose a disk with all its data."""
@@ -247,3 +325,10 @@ class MachineFaults:
             machine.sync_latency_us, machine.disk_hangs = (50, 1000), False
 
         self._context.schedule((1000, 6000) if machine.disk_hangs else (200, 1000), end)
+
+
+def state_files(machine: Machine) -> list[str]:
+    """Return the files of a machine's snapshots and stores."""
+    files = machine.files
+    snapshots = [path for path in files.paths() if path.startswith(f"{SNAPSHOTS}/")]
+    return snapshots + [name for name in files.walk().values() if name and files.size_of(name)]

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.hosting import quorum_recovery
 from redraft.node.hosting.transfer_directories import TransferDirectories
 from redraft.node.snapshots import incoming_snapshot, outgoing_snapshot, received_files
 from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
@@ -250,6 +251,15 @@ def abandoned_files_kept() -> Iterator[None]:
             sweep_later(directories, only, delay_ms)
 
     with replaced(TransferDirectories, _sweep_later=sweep_now_or_never):
+        yield
+
+
+# ---- a lost quorum ----
+
+
+@mutation("recovery from a lost quorum makes the groups and the topology agree on each slot's owner")
+def recovery_leaves_slots_alone() -> Iterator[None]:
+    with replaced(quorum_recovery, plan_repair=lambda *_logs: None):
         yield
 
 

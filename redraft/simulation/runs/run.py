@@ -28,6 +28,8 @@ from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
+from redraft.simulation.checkers.power_cuts import PowerCuts
+from redraft.simulation.checkers.states import States
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.injector import Faults
@@ -172,6 +174,7 @@ class Run(ABC):
         self._counts = [self.faults.counts, self.layouts.counts, *(each.counts for each in self._workloads)]
         self._counts += [Leases(cluster).counts, true_time.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
+        PowerCuts(cluster, States(cluster), self.rng_of("power cuts"))
         if shape.only_busy:
             Availability(cluster)
             Contacts(cluster)

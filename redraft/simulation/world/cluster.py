@@ -75,6 +75,7 @@ class Cluster:
         self.on_death: list[Callable[[Process], None]] = []
         self.on_tick: list[Callable[[Process], None]] = []
         self.on_turn: list[Callable[[Process], None]] = []
+        self.on_log_write: list[Callable[[Process], None]] = []
         self.on_message: list[Callable[[int, int, int, Any], None]] = []
         """Callbacks that receive (sender, receiver, group, message) before a message is queued."""
         self.on_long_entry: Callable[[Process, int, int], None] = lambda _process, _group, _index: None
@@ -88,7 +89,7 @@ class Cluster:
         self.busy_max_s = BUSY_MAX_S
         """How long a node may be busy before its keepalives end; less than in production in some runs."""
         self.wrong_clocks = wrong_clocks
-        self._disk_engines = disk_engines
+        self.disk_engines = disk_engines
         self.process_starts = 0
         self.fault_site = 0
         """The machine with the latest fault, which clients prefer to read from."""
@@ -123,8 +124,8 @@ class Cluster:
             clock.offset_ms = self.wrong_clocks.get(number, 0.0)
         machine = Machine(number, replace(member, node_id=number), clock, rng)
         draw = rng.random()
-        machine.has_disk_engine = draw < self._disk_engines
-        if draw < OTHER_FORMAT_SHARE * self._disk_engines:
+        machine.has_disk_engine = draw < self.disk_engines
+        if draw < OTHER_FORMAT_SHARE * self.disk_engines:
             machine.file_format = "other tables"
         return machine
 

@@ -24,7 +24,7 @@ COLD_SHARE: Final = 0.5
 DELAYS_US: Final = (50, 200, 1 * MS, 1 * MS, 5 * MS, 30 * MS)
 """The possible upper limits of the random delay before a prefetch runs, and again before it completes."""
 EVICTION_MS_MAX: Final = 100
-CHECKPOINT_PROBABILITY: Final = 0.2
+CHECKPOINT_PROBABILITY: Final = 0.4
 """The probability of a checkpoint whenever the caches are emptied.  Only checkpointed data can miss."""
 
 

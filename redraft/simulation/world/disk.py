@@ -22,7 +22,7 @@ import random
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from redraft.accel.writer import PythonWriter, Writer
 
@@ -58,6 +58,12 @@ class _File:
         """Maps each dirty sector to its contents before each unsynced write.  The first is on disk."""
         self.unsynced: dict[int, bytes] = {}
         """Maps each sector that a failed sync wrongly marked as clean to its real contents on disk."""
+
+    def copy(self) -> _File:
+        copy = _File()
+        copy.cache, copy.size, copy.unsynced = self.cache.copy(), self.size, self.unsynced.copy()
+        copy.versions = {sector: old.copy() for sector, old in self.versions.items()}
+        return copy
 
     def write(self, data: bytes, offset: int) -> None:
         cache, versions = self.cache, self.versions
@@ -121,6 +127,8 @@ class SimulatedFileSystem:
         self.failing: FailingCalls | None = None
         """The system calls that currently fail, if any."""
         self.effect: Callable[[], None] = lambda: None
+        self.on_name_change: Callable[[str, str], None] = lambda _call, _directory: None
+        """The callback that follows each rename, removal and sync of a directory."""
         self.on_work: Callable[[], None] = lambda: None
         """The callback that schedules a disk step when a simulated I/O thread gets work."""
         self.hand_over: Callable[[Callable[[], None]], None] = lambda job: job()
@@ -142,20 +150,39 @@ class SimulatedFileSystem:
 
     # ---- faults ----
 
+    @property
+    def works(self) -> bool:
+        """Whether no fault will make a call fail."""
+        return self.capacity == BOUNDLESS and self.failing is None and self.sync_fails_in <= 0
+
+    def copy(self, rng: random.Random, *, power: bool = False) -> Self:
+        """Return a disk without faults, as kill -9 or, with `power`, a power cut would leave this one."""
+        copy = type(self)(rng)
+        names = self._surviving_names(rng) if power else self._names
+        copy._names = {name: file.copy() for name, file in names.items()}
+        copy._durable = dict(copy._names)
+        copy.crash(power=power)
+        return copy
+
     def crash(self, *, power: bool) -> int:
         """Simulate kill -9 or, with `power`, a power cut; return the number of sectors that reverted."""
         self._open.clear()
-        self.writer = None
+        self.writer, self.effect, self.on_name_change = None, lambda: None, lambda _call, _directory: None
         self.close_event_fds()
         if not power:
             return 0
-        choose = self._rng.choice((lambda _count: 0, self._rng.randrange, self._rng.randrange))
-        for _directory, changes in sorted(self._journal.items()):
-            for change in changes[: choose(len(changes) + 1)]:
-                change(self._durable)
+        self._durable = self._surviving_names(self._rng)
         self._journal.clear()
         self._names = dict(self._durable)
+        choose = self._rng.choice((lambda _count: 0, self._rng.randrange))
         return sum(file.lose(choose) for _name, file in sorted(self._names.items()))
+
+    def _surviving_names(self, rng: random.Random) -> _Names:
+        names = dict(self._durable)
+        for _directory, changes in sorted(self._journal.items()):
+            for change in changes[: rng.choice((0, 0, len(changes), rng.randint(0, len(changes))))]:
+                change(names)
+        return names
 
     def begin(self, call: str) -> None:
         """Raise OSError if a fault applies to `call`.  Every fallible system call begins with this."""
@@ -173,6 +200,19 @@ class SimulatedFileSystem:
 
     def size_of(self, path: str) -> int:
         return len(self._names[path].cache)
+
+    def content(self, path: str) -> bytes | None:
+        return bytes(self._names[path].cache) if path in self._names else None
+
+    def overwrite(self, path: str, content: bytes | None) -> None:
+        """Durably replace a file from outside the node, or delete it if `content` is None."""
+        self._commit(path.rpartition("/")[0])
+        file = self._names[path] = self._durable[path] = _File()
+        if content is None:
+            del self._names[path], self._durable[path]
+        else:
+            file.cache += content
+            file.sync()
 
     def flip_bit(self, path: str, offset: int, bit: int) -> None:
         """Flip one bit of a file's synced data."""
@@ -259,7 +299,12 @@ class SimulatedFileSystem:
     def sync_directory(self, directory: Path) -> None:
         self.begin("sync_directory")
         self.effect()
-        for change in self._journal.pop(str(directory), []):
+        if str(directory) in self._journal:
+            self._commit(str(directory))
+            self.on_name_change("sync of a directory", str(directory))
+
+    def _commit(self, directory: str) -> None:
+        for change in self._journal.pop(directory, []):
             change(self._durable)
 
     def rename(self, old: Path, new: Path) -> None:
@@ -275,12 +320,14 @@ class SimulatedFileSystem:
                 names[after] = file
 
         self._change(new.parent, change)
+        self.on_name_change("rename", str(new.parent))
 
     def remove(self, path: Path) -> None:
         self.begin("remove")
         self.effect()
         name = str(path)
         self._change(path.parent, lambda names: names.pop(name, None))
+        self.on_name_change("removal", str(path.parent))
 
     def truncate(self, path: Path, size: int) -> None:
         """Truncate a file to `size`, and sync it."""

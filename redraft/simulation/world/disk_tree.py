@@ -10,6 +10,7 @@ import errno
 import os
 import random
 from pathlib import Path
+from typing import Self
 
 from redraft.simulation.world.disk import SimulatedFileSystem, _File, _Names
 
@@ -24,6 +25,9 @@ class _Directory(_File):
     def __init__(self, key: Path) -> None:
         super().__init__()
         self.key = key
+
+    def copy(self) -> _File:
+        return self
 
 
 class SimulatedFileTree(SimulatedFileSystem):
@@ -60,6 +64,11 @@ class SimulatedFileTree(SimulatedFileSystem):
             else:
                 found[directory / name] = f"{key}/{name}"
         return found
+
+    def copy(self, rng: random.Random, *, power: bool = False) -> Self:
+        copy = super().copy(rng, power=power)
+        copy._made = self._made
+        return copy
 
     def crash(self, *, power: bool) -> int:
         """Simulate a crash, and discard the contents of any directory that a power cut has undone."""
@@ -120,8 +129,7 @@ class SimulatedFileTree(SimulatedFileSystem):
         directory = self._names[str(before)]
         assert str(after) not in self._names, f"{new} exists"
         if before.parent != after.parent:  # A journal commits the source's earlier changes first.
-            for earlier in self._journal.pop(str(before.parent), []):
-                earlier(self._durable)
+            self._commit(str(before.parent))
 
         def change(names: _Names) -> None:
             if names.get(str(before)) is directory:
@@ -129,6 +137,7 @@ class SimulatedFileTree(SimulatedFileSystem):
             names[str(after)] = directory
 
         self._change(after.parent, change)
+        self.on_name_change("move of a directory", str(after.parent))
 
     def remove_tree(self, directory: Path) -> None:
         try:

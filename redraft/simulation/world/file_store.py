@@ -43,6 +43,7 @@ class FileStore(MemoryStore):
         self._tables: _Tables = {}
         names = files.children(path)
         if MANIFEST in names:
+            files.sync_directory(path)  # A killed process may have left the manifest's name unsynced.
             data = self._read(MANIFEST)
             self._check(MANIFEST, crc32(data[4:]).to_bytes(4, "little") == data[:4] and len(data) > 4)
             self._tables = msgspec.msgpack.decode(data[4:], type=_Tables)

@@ -30,7 +30,7 @@ from redraft.base.limits import TICK_MS
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
 from redraft.commands.gates import ANNOUNCED_TIMING
-from redraft.node.driver import IDLE_TICK_MS
+from redraft.node.driver import HAND_OVER_S, IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
@@ -40,6 +40,7 @@ from redraft.node.transport import link as transport_link
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
 from redraft.node.transport.node_messages import NO_GROUP, Published
 from redraft.node.transport.reactor import LONG_CYCLE_S
+from redraft.raft.entry import HardState
 from redraft.raft.log_view import LogView
 from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
@@ -69,12 +70,14 @@ from redraft.storage.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
 from redraft.storage.snapshot.worker import Done, Job, Lane, Worker
 from redraft.storage.stores.disk_store import StoreCorruptionError
 from redraft.storage.wal import WalOptions, WriteAheadLog
+from redraft.storage.wal.segment_format import SUFFIX
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import NodeRecord, Topology
 
 LOG = Path("/node/log")
 LOG_END = Path("/node/log-end")
 SNAPSHOTS = Path("/node/snapshots")
+STORES = ENGINES / "tables"
 LOG_OPTIONS = WalOptions(
     segment_bytes=64 << 10,
     first_segment_bytes=32 << 10,
@@ -155,6 +158,7 @@ class ClusterHooks(Protocol):
     reads_all: bool
     busy_max_s: float
     on_long_entry: Callable[[Process, int, int], None]
+    on_log_write: list[Callable[[Process], None]]
     config: Config
     machines: dict[int, Machine]
     map: ClusterMap
@@ -181,7 +185,9 @@ class Machine:
         "files",
         "has_disk_engine",
         "incarnation",
+        "job_delay_us",
         "load_fails",
+        "log_options",
         "member",
         "metadata",
         "number",
@@ -207,10 +213,13 @@ class Machine:
         """The duration of a turn; all inputs that arrive meanwhile are handled in the next one."""
         self.sync_latency_us = (50, 1000)
         """The shortest and longest duration of a disk write, including its sync."""
+        self.job_delay_us = 0
+        """The longest time by which a job of the worker falls behind the log."""
         self.disk_hangs = False
         """Whether no write of the log or the worker ends."""
         self.chunk_keys = rng.choice((0, 1, 2))
         """The most keys per snapshot chunk, or 0 for the production limit."""
+        self.log_options = LOG_OPTIONS
         self.has_disk_engine = False
         self.file_format = "tables"
         """The format of the machine's stores.  Only machines with equal formats exchange store files."""
@@ -238,6 +247,7 @@ class Process:
         "_events",
         "_heard_busy",
         "_inbox",
+        "_job_scheduled",
         "_members",
         "_scheduled",
         "_server",
@@ -250,6 +260,8 @@ class Process:
         "cold_reads",
         "effects_until_crash",
         "found_corruption",
+        "is_stopping",
+        "job_effects_until_crash",
         "log",
         "loses_power",
         "machine",
@@ -257,6 +269,7 @@ class Process:
         "node",
         "number",
         "paused",
+        "runs_job",
         "semantics",
         "worker",
     )
@@ -273,6 +286,9 @@ class Process:
         self.semantics = machine.semantics
         self.alive = True
         self.paused = False
+        self.is_stopping = False
+        self.runs_job = False
+        """Whether the worker is in the middle of a job."""
         self.found_corruption = False
         """Whether the process exited because it detected disk corruption."""
         self.effects_until_crash = 0
@@ -280,6 +296,8 @@ class Process:
 
         The process dies just before the operation that brings it to 0.  A value of 0 disables it.
         """
+        self.job_effects_until_crash = 0
+        """A second countdown, of only the changes that the worker makes to files."""
         self.loses_power = False
         """Whether the process's death is a power cut, which loses unsynced data."""
         self._cluster = cluster
@@ -300,7 +318,7 @@ class Process:
         self._scheduled = False
         self._timer_ms = math.inf
         self._check_all_us = 0
-        self._disk_scheduled = False
+        self._disk_scheduled = self._job_scheduled = False
         self._slow_turns = 0
         """The remaining turns in which the process handles only part of its backlog after a pause."""
 
@@ -323,7 +341,9 @@ class Process:
         files.effect = self.effect
         files.on_work = self._schedule_disk
         files.hand_over = self.at_own_time
-        self.log = WriteAheadLog.open(LOG, LOG_OPTIONS, files, mark=LOG_END)
+        if machine.corrupted and not segments_on(files):  # This mirrors `redraft.cli.serve.wiring`.
+            raise CorruptionError(f"{LOG} is missing.")
+        self.log = WriteAheadLog.open(LOG, machine.log_options, files, mark=LOG_END)
         cluster.invariants.recovered(self.number, self._views())
         self.worker = _Worker(files)
         self.cold_reads = ColdReads(self._events, rng, self.run_in_turn)
@@ -333,15 +353,16 @@ class Process:
         )
         machine.load_fails = False
         had_entries = {group for group, view in self._views() if view.last_index >= view.first_index}
+        promised = {group: (view.hard_state, self._last_committed(group)) for group, view in self._views()}
         with replaced(files, failing=failing):
             self.node = Node(
                 replace(cluster.config, **machine.settings) if machine.settings else cluster.config,
-                self._startup_state(),
+                self.startup_state(),
                 machine.incarnation,
                 _WatchedLog(self, cluster.invariants),
                 machine.clock,
                 store=snapshots,
-                storage=self._storage(),
+                storage=self.storage_on(files, self.worker),
                 rng=random.Random(rng.getrandbits(64)),
                 first_start=machine.incarnation == 1,
                 read_threads=self.cold_reads,
@@ -357,6 +378,8 @@ class Process:
                 machine.corrupted or group not in had_entries or not replica.raft.is_uninitialized,
                 f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
             )
+            if group in promised:
+                self._check_promises(group, *promised[group])
         self.node.semantics_upgrade.newest = self.semantics
         self.node.semantics_upgrade.founding_semantics = self._cluster.founding_semantics
         if machine.has_disk_engine and rng.random() < COLD_SHARE:
@@ -376,17 +399,67 @@ class Process:
         self._schedule_disk()
         self._events.after(rng.randrange(TICK_MS * MS), self._tick)
 
-    def _storage(self) -> ReplicaStorage:
-        if not self.machine.has_disk_engine:
-            return MemoryStorage(partial(_make_applier, self))
-        memory_bytes, files = self._cluster.config.engine_memory_bytes, self.machine.files
-        return DiskStorage(
-            ENGINES / "tables", self._open_store, self.worker, memory_bytes=memory_bytes, files=files
+    def _last_committed(self, group: int) -> int:
+        """Return the index of the last committed entry that a group's log has, or has compacted."""
+        view, terms = self.log.group(group), self._cluster.invariants.committed.get(group, [])
+        index = min(view.last_index, len(terms))
+        while index >= view.first_index and view.term(index) != terms[index - 1]:
+            index -= 1
+        return index
+
+    def _check_promises(self, group: int, hard_state: HardState, index: int) -> None:
+        """Check that opening a replica, even a damaged one, has kept its vote and the end of its log."""
+        raft, who = self.node.replicas[group].raft, f"node {self.number} in group {group}"
+        Checker.RECOVERY.require(
+            raft.log.hard_state.term > hard_state.term or raft.log.hard_state == hard_state,
+            f"{who} has forgotten {hard_state}",
+        )
+        Checker.RECOVERY.require(raft.log.last_index >= index, f"{who} has forgotten entry {index}")
+        Checker.RECOVERY.require(
+            not (index and raft.is_uninitialized and raft.votes_uninitialized),
+            f"{who} has lost its state, but may vote",
         )
 
-    def _open_store(self, path: Path) -> FileStore:
+    def stop(self) -> None:
+        """Hand over the node's leaderships, close its log and exit, as SIGTERM makes a node do."""
+        self.is_stopping = True
+        self._hand_over(self._events.now_us + int(HAND_OVER_S * 1000) * MS)
+
+    def _hand_over(self, until_us: int) -> None:
+        def ask() -> None:
+            is_done = (self.node.hand_over() and self.node.drained) or self._events.now_us >= until_us
+            self._events.after(
+                TICK_MS * MS // 4, self._exit if is_done else partial(self._hand_over, until_us)
+            )
+
+        self.run_in_turn(ask)
+
+    def _exit(self) -> None:
+        is_busy = self.main_thread.busy_until_us >= self._events.now_us
+        if self.alive and (
+            is_busy or self.paused or self.machine.disk_hangs or self._run_guarded(self._close)
+        ):
+            self._cluster.process_died(self, "stopped by SIGTERM")
+
+    def _close(self) -> None:
+        self.effects_until_crash = 0
+        sequence = _WatchedLog(self, self._cluster.invariants).flush()
+        self.machine.files.event_fds.remove(self.log.fileno())
+        self.log.close()
+        self._cluster.invariants.durable(self.number, sequence)
+
+    def storage_on(self, files: SimulatedFileTree, worker: Worker) -> ReplicaStorage:
+        """Return the storage of the machine's engine, on its disk or on a copy."""
+        if not self.machine.has_disk_engine:
+            return MemoryStorage(partial(_make_applier, self))
+        memory_bytes = self._cluster.config.engine_memory_bytes
+        return DiskStorage(
+            STORES, partial(self._open_store, files), worker, memory_bytes=memory_bytes, files=files
+        )
+
+    def _open_store(self, files: SimulatedFileTree, path: Path) -> FileStore:
         try:
-            return FileStore(self.machine.files, path, self.machine.file_format, self._open_store)
+            return FileStore(files, path, self.machine.file_format, partial(self._open_store, files))
         except StoreCorruptionError as error:  # The files may have come from any machine's disk.
             is_expected = any(machine.corrupted for machine in self._cluster.machines.values())
             Checker.RECOVERY.require(is_expected, f"no disk was corrupted, but at node {self.number} {error}")
@@ -398,7 +471,7 @@ class Process:
         except OSError as error:  # This mirrors `redraft.cli.serve.wiring`.
             raise DirectoryError(f"The snapshots can't be opened: {error.strerror}.") from error
 
-    def _startup_state(self) -> StartupState:
+    def startup_state(self) -> StartupState:
         """Return what the node knows at its start: the initial topology, and its metadata on disk."""
         first, metadata = self._cluster.map, self.machine.metadata
         metadata.effect = self._change_metadata
@@ -471,6 +544,10 @@ class Process:
 
     def effect(self) -> None:
         """Count an externally visible action, and raise KilledError if the process must crash before it."""
+        if self.runs_job and self.job_effects_until_crash:
+            self.job_effects_until_crash -= 1
+            if not self.job_effects_until_crash:
+                raise KilledError
         if self.effects_until_crash:
             self.effects_until_crash -= 1
             if not self.effects_until_crash:
@@ -719,9 +796,31 @@ class Process:
     def _step_disk(self) -> None:
         self.log.step()
         self._put(DISK, self.node.on_durable)
+        for observe in self._cluster.on_log_write:
+            observe(self)
+        if not self.machine.job_delay_us:
+            self._step_worker()
+        elif self.worker.busy and not self._job_scheduled:
+            self._job_scheduled = True
+            self._events.after(
+                int(self.machine.job_delay_us * self.machine.rng.random() ** 3), self._late_job
+            )
+        if self.log.disk_full:
+            self._schedule_disk()
+
+    def _late_job(self) -> None:
+        self._job_scheduled = False
+        if self.paused or self.machine.disk_hangs:
+            self._schedule_disk()
+        elif self.alive:
+            self._run_guarded(self._step_worker)
+
+    def _step_worker(self) -> None:
+        self.runs_job = True
         if self.worker.step():
             self._put(DISK, self.worker.take_done)
-        if self.log.disk_full or self.worker.busy:
+        self.runs_job = False
+        if self.worker.busy:
             self._schedule_disk()
 
 
@@ -785,6 +884,11 @@ class _WatchedLog:
         sequence = self._log.take_durable()
         self._invariants.durable(self._process.number, sequence)
         return sequence
+
+
+def segments_on(files: SimulatedFileSystem) -> list[str]:
+    """Return the paths of the log's segments, oldest first."""
+    return [path for path in files.paths() if path.startswith(f"{LOG}/") and path.endswith(SUFFIX)]
 
 
 def _make_applier(process: Process, group: Group, view: LogView) -> Applier:

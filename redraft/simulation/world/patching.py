@@ -2,9 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+
+from redraft.base import rare_states
+
+
+@contextmanager
+def unobserved() -> Iterator[None]:
+    """Keep the production code that a checker runs out of the trace and the counts of rare states."""
+    level = logging.root.manager.disable
+    logging.disable()
+    try:
+        with replaced(rare_states, observers=[]):
+            yield
+    finally:
+        logging.disable(level)
 
 
 @contextmanager

@@ -47,6 +47,7 @@ from redraft.accel.record import (
     crc32c,
 )
 from redraft.base.errors import CorruptionError, DirectoryError, LogEndLostError
+from redraft.base.rare_states import reached
 from redraft.raft.entry import HardState
 from redraft.storage.wal.durable_mark import read_mark
 from redraft.storage.wal.file_system import FileSystem
@@ -319,6 +320,7 @@ class Recovery:
             if not witness:
                 witness = self._find_witness(position, end.offset if position == end.position else DATA_START)
         if witness:
+            reached("a synced batch of the log is damaged")
             path = self._directory / segment_name(self._headers[end.position].number)
             of_group = f", in a record of group {end.failed_group}" if end.failed_group >= 0 else ""
             raise CorruptionError(
@@ -344,6 +346,7 @@ class Recovery:
                 f"back. If you are sure that this is it, delete {mark_path}."
             )
         if mark.sequence >= self._sequence:
+            reached("a log has lost its end")
             raise LogEndLostError(
                 f"The log has lost its end: it stops after batch {self._sequence - 1}, at offset "
                 f"{end.offset} of {self._directory / segment_name(header.number)}, but {mark_path} shows "
@@ -354,6 +357,7 @@ class Recovery:
         """Remove segments before the start of the log, whose removal a crash interrupted or undid."""
         self._old_segments += self._segments.drop_before(self._oldest_in_records)
         for number in reversed(self._old_segments):
+            reached("recovery finishes the removal of a segment")
             self._files.remove(self._directory / segment_name(number))
 
     def _find_witness(self, position: int, offset: int) -> str:
@@ -414,6 +418,7 @@ class Recovery:
         sequence = self._sequence - 1
         fd, size = self._create_segment(header, content)
         if content:
+            reached("recovery copies the unconfirmed end of the log")
             sequence += 1
             seal = encode_batch(sequence, b"", 0)
             chain = batch_seal(seal, seed, chain, sequence - 1)

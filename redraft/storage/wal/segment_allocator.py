@@ -18,6 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from redraft.base.rare_states import reached
 from redraft.storage.wal.file_system import EXHAUSTED, FileSystem
 from redraft.storage.wal.segment_format import (
     DATA_START,
@@ -146,6 +147,7 @@ class SegmentAllocator:
         except OSError as error:
             if error.errno in EXHAUSTED:
                 if not self.full:
+                    reached("the log has no room for its next segment")
                     log.warning("the next log segment can't be created yet: %s", error.strerror)
                 self.full_errno, self.full = error.errno, True
             else:

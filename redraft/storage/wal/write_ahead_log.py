@@ -25,6 +25,7 @@ from typing import NamedTuple
 from redraft.accel.record import BATCH_HEADER_BYTES
 from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.base.histogram import Histogram
+from redraft.base.rare_states import reached
 from redraft.storage.wal.durable_mark import SYNC_MS, Mark, create_mark
 from redraft.storage.wal.entry_cache import EntryCache
 from redraft.storage.wal.file_system import FileSystem, OsFileSystem
@@ -501,6 +502,7 @@ class WriteAheadLog:
         if self._failure is None:
             failure, number = self._allocator.failure, self._writer.error()
             if number:
+                reached("a write of the log fails")
                 self._failure = StorageFailedError(
                     f"writing the log in {self._directory} failed: {os.strerror(number)};"
                     f" data that was not synced may be lost, so this node stops"

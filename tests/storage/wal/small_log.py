@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 from redraft.raft.entry import Entry
-from redraft.storage.wal import GroupLog, WalOptions, WriteAheadLog
+from redraft.storage.wal import WalOptions, WriteAheadLog
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 DIRECTORY = Path("/log")
@@ -41,16 +41,6 @@ def append(log: WriteAheadLog, group: int, count: int = 1, term: int = 1, size: 
     first = view.last_index + 1
     view.append([entry(index, term, size) for index in range(first, first + count)])
     return log.flush()
-
-
-def contents(view: GroupLog) -> list[Entry]:
-    """Return all entries of a group, read in slices."""
-    entries: list[Entry] = []
-    low = view.first_index
-    while low <= view.last_index:
-        entries += view.slice(low, view.last_index + 1, 5000)
-        low = view.first_index + len(entries)
-    return entries
 
 
 def let_go(log: WriteAheadLog) -> None:

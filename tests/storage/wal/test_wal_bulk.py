@@ -7,9 +7,10 @@ import errno
 import pytest
 
 from redraft.base.errors import StorageFailedError
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.segment_allocator import UNFILLED_FREE_SEGMENTS_MIN
-from tests.storage.wal.small_log import SMALL, append, contents, opened
+from tests.storage.wal.small_log import SMALL, append, opened
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 LARGE = 2 * SMALL.bulk_sync_bytes

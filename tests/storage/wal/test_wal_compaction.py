@@ -10,8 +10,8 @@ from msgspec import structs
 
 from redraft.raft.entry import EntryKind, HardState
 from redraft.raft.log_view import CompactedError
-from tests.storage.wal.group_log_model import GroupLogModel, change, state_of
-from tests.storage.wal.small_log import SMALL, append, contents, entry, opened
+from redraft.simulation.checkers.group_log_model import GroupLogModel, change, contents, state_of
+from tests.storage.wal.small_log import SMALL, append, entry, opened
 from tests.support.campaign import seeds
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.raft.entry import HardState
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import OsFileSystem, WriteAheadLog
 from redraft.storage.wal.file_system import EXHAUSTED
 from tests.rules import checks, request_rules, storage_rules
-from tests.storage.wal.small_log import DIRECTORY, SMALL, append, contents, opened
+from tests.storage.wal.small_log import DIRECTORY, SMALL, append, opened
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 

@@ -10,11 +10,12 @@ import pytest
 
 from redraft.base.errors import CorruptionError
 from redraft.raft.entry import Entry, HardState
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.garbage_collector import PACE_MAX, PREFETCH_STEPS_MAX
 from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.rules import checks, storage_rules
-from tests.storage.wal.small_log import DIRECTORY, SMALL, append, contents, entry, let_go, opened
+from tests.storage.wal.small_log import DIRECTORY, SMALL, append, entry, let_go, opened
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 SEGMENT = SMALL.segment_bytes

@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from redraft.raft.entry import HardState
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WalOptions, WriteAheadLog
 from redraft.storage.wal.options import MIB
-from tests.storage.wal.small_log import DIRECTORY, SMALL, append, contents, entry, let_go, opened
+from tests.storage.wal.small_log import DIRECTORY, SMALL, append, entry, let_go, opened
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 GROWING = replace(SMALL, segment_bytes=512 << 10)

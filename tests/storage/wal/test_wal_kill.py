@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.segment_format import segment_name
 from tests.rules import checks, storage_rules
-from tests.storage.wal.small_log import THREADED, contents, entry
+from tests.storage.wal.small_log import THREADED, entry
 
 CHILD = """
 import select, sys

@@ -14,11 +14,12 @@ import pytest
 from redraft.accel.record import BATCH_HEADER, BATCH_HEADER_BYTES, batch_seal, crc32c
 from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
 from redraft.raft.entry import Entry, HardState
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.pending_batch import encode_batch
 from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.rules import checks, storage_rules
-from tests.storage.wal.small_log import DIRECTORY, SMALL, append, contents, entry, opened
+from tests.storage.wal.small_log import DIRECTORY, SMALL, append, entry, opened
 from tests.support.campaign import runs, seeds, stride
 from tests.support.storage.faulty_file_system import SECTOR, FaultyFileSystem
 

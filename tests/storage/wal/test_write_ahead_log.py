@@ -14,8 +14,9 @@ from redraft.accel.record import BATCH_RECORDS_MAX
 from redraft.base.errors import ConfigError, CorruptionError
 from redraft.raft.entry import Entry, HardState
 from redraft.raft.log_view import CompactedError
+from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WalOptions, WriteAheadLog
-from tests.storage.wal.small_log import DIRECTORY, SMALL, append, contents, entry, opened
+from tests.storage.wal.small_log import DIRECTORY, SMALL, append, entry, opened
 from tests.support.campaign import seeds
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 

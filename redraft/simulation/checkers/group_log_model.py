@@ -7,11 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.storage.wal import GroupLog
-from tests.storage.wal.small_log import contents, entry
 
 
 class State(NamedTuple):
@@ -23,6 +20,14 @@ class State(NamedTuple):
     hard_state: HardState
     configurations: tuple[int, ...]
     data_bytes: int
+
+
+def contents(view: GroupLog) -> list[Entry]:
+    """Return all entries of a group, read in slices."""
+    entries: list[Entry] = []
+    while (low := view.first_index + len(entries)) <= view.last_index:
+        entries += view.slice(low, view.last_index + 1, 5000)
+    return entries
 
 
 def state_of(view: GroupLog) -> State:
@@ -45,6 +50,10 @@ class GroupLogModel:
     base_term: int = 0
     entries: list[Entry] = field(default_factory=list)
     hard_state: HardState = field(default_factory=HardState)
+
+    @classmethod
+    def of(cls, state: State) -> GroupLogModel:
+        return cls(state.first_index - 1, state.base_term, list(state.entries), state.hard_state)
 
     @property
     def last(self) -> int:
@@ -83,7 +92,7 @@ def change(chance: random.Random, model: GroupLogModel, view: GroupLog, size_max
     """Apply one random operation that Raft may do to model and log."""
     match chance.randrange(14):
         case 0:
-            model.hard_state = HardState(model.hard_state.term + 1, chance.randrange(4))
+            model.hard_state = HardState(model.hard_state.term + chance.randrange(2), chance.randrange(4))
             view.save(model.hard_state)
         case 1 if model.entries:
             index = chance.randrange(model.base + 1, model.last + 1)
@@ -106,9 +115,11 @@ def _append(
     chance: random.Random, model: GroupLogModel, view: GroupLog, index: int, term: int, size_max: int
 ) -> None:
     entries = [
-        replace(
-            entry(each, term, chance.randrange(size_max)),
-            kind=EntryKind.CONFIGURATION if chance.random() < 0.1 else EntryKind.BATCHES,
+        Entry(
+            term,
+            each,
+            EntryKind.CONFIGURATION if chance.random() < 0.1 else EntryKind.BATCHES,
+            chance.randbytes(chance.randrange(size_max)),
         )
         for each in range(index, index + chance.randrange(1, 4))
     ]
