@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.rare_states import reached
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.transfer_directories import (
     INCOMING,
@@ -209,7 +210,11 @@ class DiskStorage(ReplicaStorage):
         number = group.group_id
         self._finish_removals(number)
         try:
-            for path in reversed(self._generations(number)):
+            paths = self._generations(number)
+            if paths and number not in self._current:
+                # A killed process may have moved a store into place without making that name durable.
+                self._sync_parents(paths[0].parent)
+            for path in reversed(paths):
                 if number not in self._current:
                     self._open_generation(number, path)
                 elif path not in {self._current[number][0], self._staged.get(number, (None,))[0]}:
@@ -236,6 +241,7 @@ class DiskStorage(ReplicaStorage):
             raise CorruptionError(why)
         engine, newer = self._open_engine(path), self._current.get(number)
         if engine.checkpoint is None or (newer and _checkpoint_index(engine) <= _checkpoint_index(newer[1])):
+            reached("a start discards a store")
             self._close((path, engine))
         else:
             self._close(newer)

@@ -13,6 +13,7 @@ from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
+from redraft.simulation.world.offline import change_engine
 from redraft.simulation.world.violations import Checker
 
 SHAPE = Shape(disk_engines=1.0, long_operations=True)
@@ -65,6 +66,41 @@ def power_cut_after_stream_to_disk(stage: Stage) -> None:
     """A follower with another store format installs a streamed snapshot, appends, and loses power."""
     _fall_behind(stage, "other tables")
     _cut_power_after_transfer(stage)
+
+
+def _kill_before_name_is_synced(stage: Stage, call: str, *, has_disk_engine: bool) -> None:
+    machine = stage.cluster.machines[RECEIVER]
+    stage.cluster.kill(RECEIVER, power=False)
+    if not has_disk_engine:
+        change_engine(machine)
+    stage.restart(RECEIVER)
+    _fall_behind(stage)
+    process = stage.process(RECEIVER)
+
+    def kill_if_installing(made: str, _directory: str) -> None:
+        incoming = process.node.snapshots.receiver.incoming.get(1)
+        if made == call and incoming is not None and incoming.is_installing:
+            process.effects_until_crash = 1
+
+    machine.files.on_name_change = kill_if_installing
+    stage.until(lambda: not process.alive, "the installation")
+    stage.restart(RECEIVER)
+    process = stage.process(RECEIVER)
+    sequence = process.log.sequence
+    stage.wait(50, lambda: process.log.progress()[0] > sequence)
+    stage.restart(RECEIVER, power=True)
+
+
+@scenario(SHAPE)
+def kill_after_rename_of_snapshot(stage: Stage) -> None:
+    """A node is killed before it syncs a received snapshot's name.  It restarts from it, and loses power."""
+    _kill_before_name_is_synced(stage, "rename", has_disk_engine=False)
+
+
+@scenario(SHAPE)
+def kill_after_move_of_store(stage: Stage) -> None:
+    """A node is killed before it syncs a received store's name.  It restarts from it, and loses power."""
+    _kill_before_name_is_synced(stage, "move of a directory", has_disk_engine=True)
 
 
 @scenario(SHAPE)

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.progress import BYTES, ProgressLog
+from redraft.base.rare_states import reached
 from redraft.storage.snapshot.file_tree import opened
 from redraft.storage.snapshot.file_writer import SUFFIX_NEW, FileWriter
 from redraft.storage.snapshot.format import Decoder, Header, Item, SnapshotCorruptionError
@@ -62,8 +63,12 @@ class SnapshotStore:
         self.worker = worker
         """The worker that writes snapshot files, and does other disk I/O that must not block the node."""
         files.make_directory(directory)
-        for name in sorted(files.names(directory)):
+        names = sorted(files.names(directory))
+        if names:  # A killed process may have renamed a snapshot without making that name durable.
+            files.sync_directory(directory)
+        for name in names:
             if name.endswith(SUFFIX_NEW):
+                reached("a start finds an unfinished snapshot")
                 files.remove(directory / name)
             elif name.endswith(SUFFIX):
                 self._find(name)
