@@ -23,7 +23,8 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from redraft.base.errors import CorruptionError
+from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.rare_states import reached
 from redraft.commands.gates import TIMELINES
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, RaftOptions
@@ -111,7 +112,13 @@ class ReplicaLoader:
         initial = self._startup.initial_configuration(number)
         has_entries = self._log.has_group(number) and self._log.group(number).last_index
         if initial.nodes or snapshot is not None or has_entries or number in self._snapshots.damaged:
-            return self._open(group, initial, first_start=first_start)
+            try:
+                return self._open(group, initial, first_start=first_start)
+            except OSError as error:
+                raise DirectoryError(
+                    f"Group {number} in {self._snapshots.directory.parent} can't be opened: "
+                    f"{error.strerror or error}."
+                ) from error
         # A crash may have left the store of a split or snapshot that was never put to use.
         self.storage.drop(number)
         return self.make_blank(group) if number == TOPOLOGY_GROUP else None
@@ -127,6 +134,7 @@ class ReplicaLoader:
                 self.storage.drop(group.group_id)
                 return self._open(group, configuration, first_start=first_start)
             if isinstance(error, _NoStateError) and self._founders(group.group_id):
+                reached("a split-off group restarts without a state")
                 self.stateless.add(group.group_id)
                 return None
             return self.replace_damaged(group, error)
@@ -157,6 +165,7 @@ class ReplicaLoader:
             applier = applier if in_memory else self.storage.stage(group, view)
             header = load_snapshot(applier, snapshots.items(snapshot))
             if not in_memory:
+                reached("a disk engine starts from a snapshot")
                 self.storage.commit_staged(number)
         applied_index = header.index if header is not None else 0
         if view.first_index > applied_index + 1:
@@ -194,6 +203,7 @@ class ReplicaLoader:
                 f"{error} No other node has group {group.group_id}: put the right files back, or restore a "
                 "backup."
             ) from error
+        reached("a damaged replica starts blank")
         log.error("%s The replica will be restored with a snapshot from its peers.", error)
         view = self._log.group(group.group_id)
         self._snapshots.set_aside(group.group_id)
@@ -340,6 +350,7 @@ def align_log(view: LogView, header: Header | SplitPoint) -> None:
     if view.hard_state.term < header.term:
         view.save(HardState(header.term))
     if view.last_index < header.index or _term(view, header.index) not in {0, header.term}:
+        reached("a log is reset to follow a stored state")
         view.restore(header.index, header.term)
 
 

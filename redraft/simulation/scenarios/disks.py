@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import errno
+import os
 from functools import partial
 
+from redraft.raft.messages import AppendEntries
+from redraft.simulation.faults.damage import damage
+from redraft.simulation.faults.machine_faults import state_files
 from redraft.simulation.runs.run import Shape
-from redraft.simulation.scenarios.stage import Stage, scenario
+from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.cold_reads import empty_caches
 from redraft.simulation.world.disk import FailingCalls
+from redraft.simulation.world.file_store import FileStore
+from redraft.simulation.world.offline import change_engine
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.topology.state import Place
@@ -61,6 +68,47 @@ def no_files_at_start(stage: Stage) -> None:
     _write_and_snapshot(stage, 3)
     stage.cluster.machines[3].load_fails = True
     stage.restart(3)
+
+
+@scenario(Shape(disk_engines=0.5, settings={"log_tail_bytes": 0}))
+def damaged_replica_meets_stale_peer(stage: Stage) -> None:
+    """A node's snapshot or store is damaged, and it restarts with only a peer that has missed writes."""
+    machine, rng = stage.cluster.machines[3], stage.rng_of("damage")
+    _write_and_snapshot(stage, 3)
+    stage.until(lambda: stage.process(3).node.snapshots.idle, "the snapshot")
+    older = machine.files.copy(rng)
+    if rng.random() < 0.5:
+        _write_and_snapshot(stage, 3)
+    stage.until(lambda: stage.replica(3).raft.log.first_index > 1, "the compaction")
+    stage.hold(Match(AppendEntries, sender=1, receiver=2))
+    stage.write(1)
+    for number in (1, 3):
+        stage.cluster.kill(stage.process(number).number, power=False)
+    stage.release(lose=True)
+    machine.corrupted = True
+    stage.cluster.trace_event(3, damage(machine.files, older, rng.choice(state_files(machine)), rng))
+    for _ in range(2):
+        stage.restart(3, power=True)
+        stage.wait(600)
+    stage.read(2)
+    stage.read(3)
+
+
+@scenario(Shape(settings={"log_tail_bytes": 0}))
+def no_room_for_another_engine(stage: Stage) -> None:
+    """A node restarts with a disk engine, and its disk fills up while it loads its snapshot."""
+    _write_and_snapshot(stage, 3)
+    stage.until(lambda: stage.replica(3).raft.log.first_index > 1, "the compaction")
+    stage.write(3)
+    stage.wait(50)
+    stage.cluster.kill(3, power=False)
+    change_engine(stage.cluster.machines[3])
+
+    def fail(_store: FileStore) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with replaced(FileStore, finish_bulk_load=fail):
+        stage.restart(3)
 
 
 @scenario(Shape())
