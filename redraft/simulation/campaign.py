@@ -19,6 +19,7 @@ from typing import Protocol
 from redraft.base import rare_states
 from redraft.simulation.faults.points import rare_state_names
 from redraft.simulation.mutations.catalog import FOUND_BY, mutated
+from redraft.simulation.runs.log_run import LogRun
 from redraft.simulation.runs.random_run import RandomRun, RunOptions
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.runs.sweep import Sweep
@@ -38,6 +39,7 @@ class Way(Enum):
     CLUSTER = "cluster"
     SWEEP = "sweep"
     STATE = "state"
+    LOG = "log"
 
 
 ROUND = (Way.CLUSTER, Way.SWEEP, Way.CLUSTER)
@@ -117,6 +119,8 @@ def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = 
             return Sweep(seed, swept, trace)
         case Way.STATE:
             return StateRun(seed, trace)
+        case Way.LOG:
+            return LogRun(seed, trace)
 
 
 def execute(run: Runnable) -> Summary:

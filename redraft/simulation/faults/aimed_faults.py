@@ -52,6 +52,7 @@ class AimedFaults:
             self.kill,
             self.isolate,
             self.pause,
+            self.stop,
             self.fill_disk,
             self.hand_over,
             self.reload_successor,
@@ -156,6 +157,9 @@ class AimedFaults:
                 self._machines.pause_process(point.process)
 
         self._after(0, pause)
+
+    def stop(self, point: Point) -> None:
+        self._machines.stop_gracefully(point.process)
 
     def fill_disk(self, point: Point) -> None:
         self._machines.disk_full(point.process.number)

@@ -30,7 +30,9 @@ from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.checkers.moved_slots import MovedSlots
+from redraft.simulation.checkers.power_cuts import PowerCuts
 from redraft.simulation.checkers.read_sets import ReadSets
+from redraft.simulation.checkers.states import States
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.aimed_faults import AimedFaults
@@ -194,9 +196,10 @@ class Run(ABC):
         self.points = Points(cluster)
         self.aimed = AimedFaults(self.faults, self.administration, self.rng_of("aimed faults"))
         self._counts.append(self.aimed.counts)
-        self._applies = FirstApplies()
+        self._applies = FirstApplies(lambda: cluster.running is not None)
         MovedSlots(self._applies)
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
+        PowerCuts(cluster, States(cluster), self.rng_of("power cuts"))
         if shape.only_busy:
             Availability(cluster)
             Contacts(cluster)

@@ -14,7 +14,9 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 
 class FirstApplies:
-    def __init__(self) -> None:
+    def __init__(self, is_watched: Callable[[], bool] = lambda: True) -> None:
+        """Watch the entries applied while `is_watched` says so.  A scenario may run other clusters."""
+        self._is_watched = is_watched
         self.observers: list[Callable[[int, Applier], None]] = []
         """Callbacks that receive a group and its state after a new entry."""
         self._indexes: dict[int, int] = {}
@@ -30,7 +32,7 @@ class FirstApplies:
         original = Applier.apply_entries
 
         def apply_entries(applier: Applier, entries: Iterable[Entry]) -> list[BatchResult]:
-            if applier.guard is UNGUARDED or applier.guard.group == TOPOLOGY_GROUP:
+            if applier.guard is UNGUARDED or applier.guard.group == TOPOLOGY_GROUP or not self._is_watched():
                 return original(applier, entries)
             results = original(applier, self._watched(applier, entries))
             self._report(applier)  # The applier may have stopped before the end.
