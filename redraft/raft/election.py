@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from msgspec.structs import astuple
 
+from redraft.base.rare_states import reached
 from redraft.raft.log_view import is_up_to_date
 from redraft.raft.membership import may_campaign
 from redraft.raft.messages import AppendEntries, RequestVote, TimeoutNow, VoteReply
@@ -26,6 +27,7 @@ def tick_election(state: State, now_ms: float) -> None:
     if now_ms < state.deadline_ms:
         return
     if now_ms < state.may_vote_from_ms:
+        reached("a promise delays a campaign")
         # Voting for itself could also break a promise that this node made before its restart.
         state.deadline_ms = state.may_vote_from_ms + state.random() * state.options.leader_lost_delay_ms
         return
@@ -194,4 +196,5 @@ def check_quorum(state: State, contact_ms: float, now_ms: float) -> None:
     # A sole voter's contact time is infinite.  Cap it, because more voters may be added later.
     state.quorum_contact_ms = max(state.quorum_contact_ms, min(contact_ms, now_ms))
     if now_ms - state.quorum_contact_ms >= state.options.election_timeout_ms:
+        reached("a leader loses its quorum")
         state.become_follower(state.term, 0, now_ms)

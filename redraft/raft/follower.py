@@ -5,6 +5,7 @@ Invariant: entries up to commit_index are never truncated.  Acknowledgements are
 
 from __future__ import annotations
 
+from redraft.base.rare_states import reached
 from redraft.raft.entry import Entry
 from redraft.raft.log_view import find_conflict_by_term
 from redraft.raft.membership import configurations_in, update_configurations
@@ -68,6 +69,7 @@ def _new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
             return entries[position:]
         if log.term(entry.index) != entry.term:
             assert entry.index > state.commit_index, "an append conflicts with a committed entry"
+            reached("a follower replaces conflicting entries")
             return entries[position:]
     return ()
 
@@ -86,6 +88,7 @@ def acknowledge(state: State, sender: int, match_index: int) -> None:
 
 def reject_stale_term(state: State, sender: int, index: int) -> None:
     """Send the current term to a stale leader, so that it steps down (figures 2 and 13, rule 1)."""
+    reached("a follower rejects a deposed leader")
     state.send_after_sync(sender, AppendReply(state.term, False, index, 0, 0))
 
 

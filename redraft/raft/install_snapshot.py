@@ -9,6 +9,7 @@ that follow a matching one (figure 13, rule 6).
 
 from __future__ import annotations
 
+from redraft.base.rare_states import reached
 from redraft.raft.configuration import Configuration
 from redraft.raft.follower import acknowledge, follow, reject_stale_term, reject_uninitialized
 from redraft.raft.log_view import matches_term
@@ -66,9 +67,11 @@ def restore(state: State, index: int, term: int, configuration: Configuration) -
         return False
     assert configuration.voters
     if state.role is not Role.FOLLOWER:
+        reached("a candidate restores a snapshot")
         state.become_follower(state.term, 0, state.now_ms)
     later: list[tuple[int, Configuration]] = []
     if matches_term(state.log, index, term):
+        reached("a restored snapshot matches the log")
         state.log.compact(index)
         later = [known for known in state.configurations if known[0] > index]
     else:
@@ -96,6 +99,7 @@ def retire(state: State, index: int, term: int) -> bool:
     """
     if not may_retire(state, index, term):
         return False
+    reached("a removed replica empties its log")
     if index <= state.commit_index:
         index, term = state.commit_index, state.log.term(state.commit_index)
     state.log.restore(index, term)

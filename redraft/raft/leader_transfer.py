@@ -7,6 +7,7 @@ heard from the leader.  For the same reason, it waits until the followers' read 
 
 from __future__ import annotations
 
+from redraft.base.rare_states import reached
 from redraft.raft import read_leases
 from redraft.raft.messages import TimeoutNow
 from redraft.raft.state import State
@@ -35,6 +36,7 @@ def try_transfer(state: State) -> None:
 
 def abort_transfer(state: State) -> None:
     """Abandon a leadership transfer, and step down if this node is no longer a voter."""
+    reached("a leadership transfer is abandoned")
     state.transferring_to = 0
     if state.is_settled and not state.configuration.is_voter(state.node_id):
         state.become_follower(state.term, 0, state.now_ms)

@@ -29,6 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from redraft.base.rare_states import reached
 from redraft.raft import read_leases
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind
@@ -50,6 +51,7 @@ def update_configurations(state: State, first: int, found: list[tuple[int, Confi
     """Replace the configurations from index `first` onward with those `found` in newly appended entries."""
     known = state.configurations
     while known[-1][0] >= first:
+        reached("a configuration is truncated")
         del known[-1]
     state.configuration = known[-1][1]
     for index, configuration in found:
@@ -153,4 +155,5 @@ def on_commit(state: State) -> None:
     else:
         state.configuration_pending = False
         if not configuration.is_voter(state.node_id):
+            reached("a leader removes itself")
             transfer_to_best_voter(state)

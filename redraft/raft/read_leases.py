@@ -29,6 +29,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from redraft.base.rare_states import reached
 from redraft.raft.messages import LeaseGrant, LeaseRequest, ReleaseLease, RevokeLease
 from redraft.raft.state import FOLLOWER, LEADER, Grant, Offer, State
 
@@ -98,6 +99,7 @@ def revoke(state: State) -> None:
     """Ask all holders to release their leases.  No further entry is committed until the leases have ended."""
     state.offers.clear()
     for peer, grant in state.grants.items():
+        reached("a leader revokes a read lease")
         grant.is_revoked = True
         state.send(peer, RevokeLease(state.term))
 

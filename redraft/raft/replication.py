@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from redraft.base.rare_states import reached
 from redraft.raft import read_leases
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.leader_transfer import abort_transfer, try_transfer
@@ -190,6 +191,7 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
 def _reinitialize(state: State, peer: int, progress: Progress, lost_index: int) -> None:
     """Request a snapshot for an uninitialized follower, whose lost log was committed up to `lost_index`."""
     if progress.state is not SNAPSHOT or progress.snapshot_index < lost_index:
+        reached("a follower asks for a snapshot")
         progress.match_index = 0
         _require_snapshot(state, peer, progress, max(lost_index, state.log.first_index - 1))
 

@@ -18,6 +18,7 @@ from operator import itemgetter
 
 import msgspec
 
+from redraft.base.rare_states import reached
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, HardState
 from redraft.raft.log_view import LogView
@@ -355,6 +356,7 @@ class State:
     def outwait_grants(self) -> None:
         """Vote for no node, not even for this one, until the read leases that it granted have ended."""
         for grant in self.grants.values():
+            reached("a leader steps down with read leases granted")
             self.may_vote_from_ms = max(self.may_vote_from_ms, grant.until_ms)
 
     def become_follower(self, term: int, leader_id: int, now_ms: float) -> None:

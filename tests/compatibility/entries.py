@@ -22,13 +22,13 @@ from redraft.replica.digest import DigestBuilder
 from redraft.replica.request_batch import decode_batches, decode_header
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.records import decode_topology, encode_topology
 from redraft.topology.slots import SLOTS
-from tests.support.raft.memory_log import MemoryLog
 
 FILE: Final = Path(__file__).parent / "data" / "entries.msgpack.xz"
 

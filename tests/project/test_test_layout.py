@@ -99,7 +99,7 @@ def test_folders_share_only_the_support_package() -> None:
     [
         ("tests.raft.test_quorum", "tests.raft.test_election"),
         ("tests.server.test_json", "tests.server.conftest"),
-        ("tests.node.test_node", "tests.raft.disk"),
+        ("tests.node.test_node", "tests.simulation.steady_load"),
         ("tests.drills.overload", "benchmarks.machine"),
         ("tests.support.polling", "benchmarks.machine"),
         ("tests.support.polling", "tests.rules"),

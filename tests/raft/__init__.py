@@ -1,1 +1,1 @@
-"""Tests of the consensus core: scripted ones with `group`, random ones with `simulation`."""
+"""Scripted tests of the consensus core.  `redraft.simulation.core` has its random search."""

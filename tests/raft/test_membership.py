@@ -14,9 +14,10 @@ from redraft.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
+from redraft.simulation.core.memory_log import MemoryLog
 from tests.rules import checks, raft_rules
+from tests.support.raft.figures import entries_of
 from tests.support.raft.group import TIMEOUT_MS, Envelope, Group, raft_of, sent
-from tests.support.raft.memory_log import MemoryLog, entries_of
 
 
 def entry_of(term: int, index: int, configuration: Configuration) -> Entry:

@@ -6,8 +6,8 @@ from redraft.raft.core import Raft, RaftOptions, Role
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.messages import AppendEntries, AppendReply, VoteReply
 from redraft.raft.progress import ProgressState
+from redraft.simulation.core.memory_log import MemoryLog
 from tests.support.raft.group import raft_of, sent
-from tests.support.raft.memory_log import MemoryLog
 
 SMALL = RaftOptions(inflight_appends_max=3, inflight_bytes_max=100, append_bytes_max=40)
 

@@ -9,9 +9,10 @@ import pytest
 from redraft.raft.core import Raft, RaftOptions, Role
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.messages import AppendEntries, AppendReply, RequestVote, VoteReply
+from redraft.simulation.core.memory_log import MemoryLog
 from tests.rules import checks, raft_rules
+from tests.support.raft.figures import entries_of, terms_of
 from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
-from tests.support.raft.memory_log import MemoryLog, entries_of, terms_of
 
 PARTS = EntryKind.BATCHES
 

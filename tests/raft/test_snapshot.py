@@ -17,9 +17,10 @@ from redraft.raft.messages import (
     VoteReply,
 )
 from redraft.raft.progress import ProgressState
+from redraft.simulation.core.memory_log import MemoryLog
 from tests.rules import checks, raft_rules
+from tests.support.raft.figures import terms_of
 from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
-from tests.support.raft.memory_log import MemoryLog, terms_of
 
 THREE = Configuration((1, 2, 3))
 

@@ -11,11 +11,11 @@ from redraft.commands import semantics
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, storage_rules
-from tests.support.raft.memory_log import MemoryLog
 
 CLOCK_MS = 1_700_000_000_000
 KEYS = [b"key:%d" % number for number in range(50)]

@@ -12,6 +12,7 @@ from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -20,7 +21,6 @@ from redraft.topology.slots import SLOTS
 from tests.rules import checks, storage_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import check_counts
-from tests.support.raft.memory_log import MemoryLog
 
 COMMANDS = (
     b"SET %s %d",

@@ -20,13 +20,13 @@ from redraft.replica.topology_applier import (
     topology_of,
     topology_request,
 )
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.value_record import payload
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Command, Drain, Place, Remove
 from tests.support.campaign import seeds
-from tests.support.raft.memory_log import MemoryLog
 from tests.support.topologies import command_on, join, new_topology
 
 

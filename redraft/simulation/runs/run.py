@@ -26,6 +26,7 @@ from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
+from redraft.simulation.checkers.leadership import Leadership
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.checkers.true_time import TrueTime
@@ -175,6 +176,7 @@ class Run(ABC):
         if shape.only_busy:
             Availability(cluster)
             Contacts(cluster)
+        Leadership(cluster)
         if shape.front_ends:
             contention = Contention()
             self._counts += [contention.counts, Delegations(cluster).counts]

@@ -20,6 +20,7 @@ from redraft.replica.snapshot_conversion import (
     encode_checkpoint,
     open_checkpoint,
 )
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
@@ -29,7 +30,6 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
 from redraft.storage.stores import registry
 from tests.support.commands.executors import check_counts
-from tests.support.raft.memory_log import MemoryLog
 
 Requests = Sequence[Sequence[bytes]]
 Contents = dict[tuple[int, bytes], tuple[bytes, list[tuple[bytes, bytes]]]]

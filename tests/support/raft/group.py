@@ -14,7 +14,8 @@ from redraft.raft.core import Output, Raft, RaftOptions, Role
 from redraft.raft.entry import HardState
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply, RaftMessage, SnapshotMessage
 from redraft.raft.progress import ProgressState
-from tests.support.raft.memory_log import MemoryLog, entries_of
+from redraft.simulation.core.memory_log import MemoryLog
+from tests.support.raft.figures import entries_of
 
 TIMEOUT_MS = 600.0
 Envelope = tuple[int, int, RaftMessage | SnapshotMessage]

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from redraft.raft.entry import Entry, EntryKind, HardState
@@ -21,7 +21,7 @@ class Base(NamedTuple):
 
 
 Record = tuple[Entry, ...] | HardState | Base
-Observer = Callable[["MemoryLog", Sequence[Entry]], None]
+_CONFIGURATION = EntryKind.CONFIGURATION
 
 
 class MemoryLog:
@@ -31,29 +31,21 @@ class MemoryLog:
         self,
         entries: Sequence[Entry] = (),
         hard_state: HardState | None = None,
-        observer: Observer | None = None,
         base: tuple[int, int] = (0, 0),
     ) -> None:
-        """Start with durable entries after a snapshot at `base` (index, term).
-
-        `observer` is called after each append.
-        """
+        """Start with durable entries after a snapshot at `base` (index, term)."""
         base_index, self.base_term = base
         self.first_index = base_index + 1
+        self.last_index = base_index + len(entries)
         self.entries = list(entries)
         last_term = entries[-1].term if entries else self.base_term
         self.hard_state = hard_state or HardState(last_term)
         self.durable_base = base
         self.durable_entries = list(entries)
         self.durable_hard_state = self.hard_state
-        self.observer = observer
         self._waiting: list[Record] = []
         self._lsn = 0
         self._durable_lsn = 0
-
-    @property
-    def last_index(self) -> int:
-        return self.first_index + len(self.entries) - 1
 
     def term(self, index: int) -> int:
         if index > self.last_index:
@@ -81,9 +73,8 @@ class MemoryLog:
         assert entries[0].term >= self.term(first - 1), "terms fall along the log"
         del self.entries[first - self.first_index :]
         self.entries.extend(entries)
+        self.last_index = entries[-1].index
         self._write(tuple(entries))
-        if self.observer is not None:
-            self.observer(self, entries)
 
     def save(self, hard_state: HardState) -> None:
         assert hard_state.term >= self.hard_state.term, "the term falls"
@@ -106,7 +97,7 @@ class MemoryLog:
         return index
 
     def configurations(self) -> list[int]:
-        return [entry.index for entry in self.entries if entry.kind == EntryKind.CONFIGURATION]
+        return [entry.index for entry in self.entries if entry.kind == _CONFIGURATION]
 
     def compact(self, index: int) -> None:
         assert self.first_index - 1 <= index <= self.last_index, "compacted up to what is not there"
@@ -117,7 +108,7 @@ class MemoryLog:
 
     def restore(self, index: int, term: int) -> None:
         self.entries.clear()
-        self.first_index, self.base_term = index + 1, term
+        self.first_index, self.last_index, self.base_term = index + 1, index, term
         self._write(Base(index, term, whole=True))
 
     def flush(self) -> int:
@@ -147,14 +138,4 @@ class MemoryLog:
     def crash(self, kept: int) -> MemoryLog:
         """Return the log after a crash: all synced records, and the first `kept` others."""
         self.sync(self._durable_lsn + kept)
-        return MemoryLog(self.durable_entries, self.durable_hard_state, self.observer, self.durable_base)
-
-
-def entries_of(*terms: int) -> list[Entry]:
-    """A log in the notation of the paper's figures: the terms of entries 1, 2, 3…"""
-    return [Entry(term, index, EntryKind.BATCHES, b"") for index, term in enumerate(terms, 1)]
-
-
-def terms_of(log: MemoryLog) -> list[int]:
-    """The inverse of `entries_of`."""
-    return [entry.term for entry in log.entries]
+        return MemoryLog(self.durable_entries, self.durable_hard_state, self.durable_base)
