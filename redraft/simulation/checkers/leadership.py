@@ -54,7 +54,7 @@ class Confirmations:
             if not is_quorum(configuration, [number, *answered]):
                 raise ViolationError(
                     Checker.LEASES,
-                    f"node {number} takes round {confirmed} as confirmed in group {group}, but only {answered}"
+                    f"node {number} confirms round {confirmed} in group {group}, but only {answered}"
                     f" answered it in term {term}, under {configuration}",
                 )
         return confirmed
@@ -107,7 +107,8 @@ class Leadership:
 
     def _check_leases(self, number: int, group: int) -> None:
         machine = self._cluster.machines[number]
-        assert machine.process is not None
+        if machine.process is None:  # Another observer has killed it.
+            return
         voter = machine.process.node.replicas[group].raft
         for process in self._cluster.processes:
             node = process.node

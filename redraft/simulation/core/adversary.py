@@ -38,6 +38,12 @@ class Adversary:
         """The nodes that talk to each other."""
         self._loss = rng.choice((0.0, 0.0, 0.03, 0.15))
         self._slow_syncs = rng.choice((0.0, 0.1, 0.4))
+        self._lease_loss = rng.choice((0.0, 0.1, 0.3))
+        self._slow_installs = rng.choice((0.0, 0.9))
+        self._load = rng.choice((0.0, 0.0, 0.2))
+        """The probability that a leader proposes in a turn, amid whatever else is going on."""
+        self._slow_nodes = [node for node in group.nodes if rng.random() < 0.2]
+        """The nodes that take one of their leader's messages per turn, and so fall behind."""
         self._long_turns = rng.choice((0.0, 0.2, 0.7))
         self._regrouping = rng.choice((0.05, 0.3, 0.7))
         self._haste = rng.choice((0.1, 0.5, 0.9))
@@ -70,13 +76,14 @@ class Adversary:
             self._time_out: 1,
             self._wait: 1,
             self._compact: 1,
-            self._pass_snapshot: 0.5,
-            self._stall: 0.3,
+            self._pass_snapshot: 1,
+            self._stall: 0.5,
             self._retire: 1,
             self._at_leader(self._change): 3,
             self._at_leader(self._transfer): 0.7,
             self._at_leader(self._prompt): 1,
             self._at_leader(Driver.check_quorum): 0.3,
+            self._at_leader(self._outrun): 0.5,
             self._at_leader(self._isolate): 0.5,
         }
         always: dict[Move, float] = {self._elect: 2, self._talk: 4, self._at_leader(self._propose): 3}
@@ -132,28 +139,54 @@ class Adversary:
         for _ in range(rounds):
             is_quiet = True
             for node in party:
-                has_input = False
-                for peer in party:
-                    inbox = node.inboxes.get(peer.number)
-                    while inbox:
-                        has_input = True
-                        self._take(node, peer.number, inbox.popleft())
-                if has_input or node.gated or node.received:
+                if self._take_turn(node):
                     is_quiet = False
-                    node.flush()
-                    if random() >= self._slow_syncs:
-                        node.sync(len(node.gated))
-                        node.install()
-                    if node.raft.lease is not None or node.raft.grants:
-                        check_leases(self._group, probes=False)
                     if is_done():
                         return
             if is_quiet:
                 return
 
+    def _take_turn(self, node: Driver) -> bool:
+        """Let a node handle the party's messages and its disk, and return whether it had any work."""
+        random, has_input = self._rng.random, False
+        for peer in self._party:
+            inbox = node.inboxes.get(peer.number)
+            while inbox:
+                has_input = True
+                self._take(node, peer.number, inbox.popleft())
+                if node in self._slow_nodes and node.raft.leader_id == peer.number:
+                    break
+        if not (has_input or node.gated or node.received):
+            return False
+        if node.raft.role is LEADER and random() < self._load:
+            self._propose(node)
+            node.stepped()
+        node.flush()
+        if node.gated and random() >= self._slow_syncs:
+            node.sync(len(node.gated))
+        if node.received and random() >= self._slow_installs:
+            node.install()
+        if node.raft.lease is not None or node.raft.grants:
+            check_leases(self._group, probes=False)
+        return True
+
     def _talk(self, node: Driver) -> None:
         self._gather(node)
         self._exchange(self._rng.randint(1, 3) if self._rng.random() < self._haste else 8)
+
+    def _outrun(self, leader: Driver) -> None:
+        """Let the others go on without one follower, whose replies then arrive late."""
+        if peers := [*(leader.raft.offers or leader.raft.progress)]:
+            nodes = self._group.nodes
+            late = nodes[self._rng.choice(peers) - 1]
+            self._take_turn(late)
+            self._party = [each for each in nodes if each is not late]
+            self._propose(leader)
+            leader.stepped()
+            self._exchange(4)
+            self._withhold(late)
+            self._party = [leader, late]
+            self._exchange(2)
 
     def _elect(self, node: Driver) -> None:
         """Give a node the chance to win, and often stop before it has told anyone."""
@@ -196,7 +229,7 @@ class Adversary:
             self._kept[node.number].append((sender, message))
             if draw < self._loss:
                 return
-        if draw >= self._loss or type(message) not in LEASE_MESSAGES:
+        if draw >= self._lease_loss or type(message) not in LEASE_MESSAGES:
             node.receive(sender, message)
 
     def _deliver(self, _node: Driver) -> None:
@@ -275,18 +308,29 @@ class Adversary:
             node.stepped()
 
     def _pass_snapshot(self, node: Driver) -> None:
-        """Offer a snapshot to all other nodes, as a follower does on behalf of a leader."""
+        """Offer a snapshot to all other nodes, whether or not they need it, as a leader or on its behalf."""
+        node = self._rng.choice([node, *self._group.leaders()])
         node.save_snapshot(node.applied_index)
         message = node.snapshot_message()
         for other in self._group.nodes:
-            if message.index and other.raft.takes_snapshot(message):
+            if message.index and other.number in node.raft.progress:
+                self._withhold(other)
+                node.send(other.number, message)
+            elif message.index and other.raft.takes_snapshot(message):
                 other.received = node.number, message
 
     def _stall(self, node: Driver) -> None:
-        if node.raft.leader_id and node.applied_index > node.snapshot.last_index:
-            index = self._rng.randint(node.snapshot.last_index + 1, node.applied_index)
+        rng = self._rng
+        node = rng.choice(
+            [node, *(each for each in self._group.nodes if each.log.last_index > each.applied_index)]
+        )
+        if node.applied_index > node.snapshot.last_index:
+            index = rng.randint(node.snapshot.last_index + 1, node.applied_index)
             node.trace(f"can't apply entry {index}")
-            node.raft.stall(index, wants_snapshot=self._rng.random() < 0.8)
+            node.raft.stall(index, wants_snapshot=node.raft.leader_id > 0 and rng.random() < 0.8)
+            if rng.random() < 0.5:
+                self._pass_snapshot(node)
+                self._talk(node)
 
     def _retire(self, _node: Driver) -> None:
         """Tell the nodes that were no members as of some committed entry, however old that news is."""
@@ -302,6 +346,8 @@ class Adversary:
     def _time_out(self, node: Driver) -> None:
         if self._rng.random() < 0.1:
             node.trace("may campaign early")
+            if not (node.raft.term and node.raft.options.lease):
+                node.raft.campaign_now(node.now_ms)
             node.raft.campaign_early(node.now_ms)
             node.stepped()
         elif (deadline_ms := node.raft.next_deadline_ms()) < inf:
@@ -310,6 +356,9 @@ class Adversary:
 
     def _wait(self, node: Driver) -> None:
         self._group.now_ms += self._rng.random() * TIMEOUT_MS / 2
+        if self._rng.random() < 0.1:
+            node.trace("excuses its leader's silence, as after a pause")
+            node.raft.leader_heard(node.now_ms)
         for each in (node, *self._group.leaders()):
             each.tick()
 
@@ -375,11 +424,17 @@ class Adversary:
             leader = rng.choice(leaders)
             leader.beat()
             self._talk(leader)
+            if leader.raft.role is LEADER and rng.random() < 0.5:
+                self._propose(leader)
+                leader.stepped()
         for each in (node, *self._party):
             if each.raft.role is FOLLOWER and each.raft.leader_id and rng.random() < 0.6:
                 self._group.now_ms += rng.choice((0.0, 1.0))
                 each.raft.request_lease(each.now_ms)
         self._exchange(rng.randint(0, 3))
+        for leader in self._group.leaders():
+            if leader.raft.offers and rng.random() < 0.5:
+                self._outrun(leader)
 
     def _release_lease(self, node: Driver) -> None:
         holders = [each for leader in self._group.leaders() for each in leader.raft.grants]

@@ -120,7 +120,8 @@ class Group:
         members = " ".join(f"{name} {list(ids)}" for name, ids in raft.configuration._asdict().items() if ids)
         state = (
             f"    = {raft.role.name.lower()}, term {raft.term}, vote {raft.voted_for}, log"
-            f" {log.first_index - 1}/{log.base_term} [{terms}], commit {raft.commit_index}, {members or 'blank'}"
+            f" {log.first_index - 1}/{log.base_term} [{terms}], commit {raft.commit_index},"
+            f" {members or 'blank'}"
         )
         if state != self._shown.get(node.number):
             self._shown[node.number] = state

@@ -10,7 +10,7 @@ from copy import copy
 from math import inf
 
 from redraft.raft.core import Role
-from redraft.raft.messages import LeaseGrant, RequestVote
+from redraft.raft.messages import LeaseGrant, RequestVote, VoteReply
 from redraft.simulation.checkers.leadership import check_lease
 from redraft.simulation.core.driver import DRIFT, GROUP, Driver
 from redraft.simulation.core.group import Group
@@ -29,6 +29,9 @@ def check_leases(group: Group, *, probes: bool) -> None:
             if not (raft.committed_in_term and (raft.is_settled or grant.index < raft.configuration_index)):
                 what = f"node {node.number} could commit a configuration while node {peer} has a lease"
                 raise ViolationError(Checker.LEASES, what)
+        if raft.lease is not None and node.log.term(node.log.last_index) != raft.lease.term:
+            what = f"node {node.number} has a lease, but its log may differ from that leader's"
+            raise ViolationError(Checker.LEASES, what)
         if raft.committed_in_term and node.now_ms < (end_ms := node.lease_end_ms()):
             flaw = _leader_flaw(group, node, node.true_ms(end_ms) if probes else inf)
         elif raft.lease is not None and node.now_ms < (end_ms := raft.lease_end_ms(DRIFT)):
@@ -47,7 +50,7 @@ def _leader_flaw(group: Group, leader: Driver, end_ms: float) -> str:
     promises = check_lease(GROUP, raft, liveness, leader.now_ms, [each.raft for each in group.nodes])
     if end_ms < inf:
         for number, until_ms in {leader.number: inf, **promises}.items():
-            if _would_vote(group.nodes[number - 1], min(end_ms, leader.true_ms(until_ms))):
+            if _would_vote(group, group.nodes[number - 1], min(end_ms, leader.true_ms(until_ms))):
                 return f"node {number} would vote or campaign before its promise ends"
     return ""
 
@@ -66,19 +69,21 @@ def _holder_flaw(group: Group, holder: Driver, lease: LeaseGrant, end_ms: float,
         if grant.index > log.last_index:
             return f"lacks entry {grant.index}, which its leader may commit"
     if probes:
-        bound = [each.number for each in group.nodes if not _would_vote(each, end_ms)]
+        bound = [each.number for each in group.nodes if not _would_vote(group, each, end_ms)]
         if leader.number not in bound or not is_quorum(group.configuration_at(index), bound):
             return f"only nodes {bound} would refuse to vote until then"
     return ""
 
 
-def _would_vote(node: Driver, true_ms: float) -> bool:
+def _would_vote(group: Group, node: Driver, true_ms: float) -> bool:
     """Return whether a node would vote for itself or for a perfect candidate at a time."""
     now_ms, term = node.own_ms(true_ms), node.raft.term + 1
     if node.raft.role is Role.LEADER:
         return not node.raft.is_sticky(now_ms)
     raft = copy(node.raft)
     raft.log, raft.votes, raft.messages, raft.messages_after_sync = MemoryLog(), {}, [], []
+    if raft.leader_id and group.rng.random() < 0.5:  # The promise must outlast the term.
+        raft.step(raft.leader_id, VoteReply(term, False, False), node.now_ms)
     raft.step(_STRANGER, RequestVote(term, False, 1, term, False), now_ms)
     raft.tick(now_ms)
     raft.campaign_early(now_ms)

@@ -22,7 +22,7 @@ def recover(group: Group) -> None:
         node.raft.stall(0, wants_snapshot=False)
     committed, reads, proposed_in = len(group.committed), group.confirmed_reads, 0
     for _ in range(HEARTBEATS_MAX):
-        run_heartbeat(group)
+        _run_heartbeat(group)
         if len(group.committed) > committed and group.confirmed_reads > reads and _is_at_rest(group):
             return
         for leader in group.leaders():
@@ -33,7 +33,7 @@ def recover(group: Group) -> None:
     raise ViolationError(Checker.CONVERGENCE, "the group doesn't come to rest after the faults have ended")
 
 
-def run_heartbeat(group: Group) -> None:
+def _run_heartbeat(group: Group) -> None:
     """Run for one heartbeat interval without faults."""
     group.now_ms += HEARTBEAT_MS
     for leader in group.leaders():

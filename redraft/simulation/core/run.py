@@ -14,7 +14,7 @@ from redraft.simulation.core.group import Group
 from redraft.simulation.core.recovery import recover
 from redraft.simulation.runs.run import Summary
 
-INPUTS = 30_000
+INPUTS = 27_000
 SIZES = ((1, 2), (2, 0), (2, 2), (3, 0), (3, 0), (3, 0), (3, 1), (3, 2), (4, 0), (5, 0), (5, 0), (5, 1))
 """The numbers of initial voters and of further nodes."""
 

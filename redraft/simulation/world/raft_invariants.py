@@ -232,7 +232,8 @@ class RaftInvariants(LogInvariants):
         if now.role is LEADER:
             if is_new := before is None or before[:2] != now[:2]:
                 self._check_leader(core, log)
-            has_committed = now.committed_in_term or (now.commit_index > known and not is_new)
+            has_committed = now.commit_index > known and not is_new
+            has_committed |= self._sees_every_input and now.committed_in_term
             if has_committed and (term := log.term(now.commit_index)) != now.term:
                 core.fail(Checker.COMMITS, f"leads in term {now.term}, but its commits end in term {term}")
         elif now.leader_id:
