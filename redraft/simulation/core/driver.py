@@ -2,11 +2,13 @@
 
 A driver does nothing on its own: each public method is an event that the adversary may cause at any time.
 Every input to the core is followed by the checks.  Output waits for `flush`, so that inputs can share a turn.
+A snapshot may become durable before the entries that it covers, but not before the replica's term.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.raft.configuration import Configuration
@@ -61,7 +63,7 @@ class Driver:
         """The outputs that wait for the log to be durable up to a sequence number."""
         self.received: tuple[int, InstallSnapshot] | None = None
         """A snapshot that is being stored, and its sender."""
-        self._group = group
+        self._group, self._options = group, group.options
         self._rate = group.rng.choice((1.0, 1.0 - 0.99 * DRIFT))
         self._epoch_ms = group.rng.random() * 10 * TIMEOUT_MS
         self._incarnation = self._flushed = 0
@@ -84,6 +86,10 @@ class Driver:
     # ---- processes and replicas ----
 
     def start(self) -> None:
+        if self._incarnation:  # A promise must outlast a restart with a shorter timeout.
+            self._options = replace(
+                self._options, election_timeout_ms=TIMEOUT_MS * self._group.rng.choice((0.5, 1.0))
+            )
         self._incarnation += 1
         self.inboxes, self.outboxes = {}, {}
         self.liveness = Liveness(self.number, self.follows, incarnation=self._incarnation)
@@ -103,7 +109,7 @@ class Driver:
             configuration=configuration,
             applied_index=index,
             log=log,
-            options=group.options,
+            options=self._options,
             random=group.jitter,
             now_ms=self.now_ms,
             may_vote_from_ms=self.now_ms + TIMEOUT_MS if waits else NEVER_MS,
@@ -192,7 +198,9 @@ class Driver:
         self.link_down(peer)
         self.inboxes[peer], self.outboxes[peer] = inbox, outbox
         if self._group.has_heartbeats:
-            self.liveness.link_up(peer, self.now_ms, TIMEOUT_MS * (1 - DRIFT) * self.raft.options.lease)
+            theirs = self._group.nodes[peer - 1].raft.options
+            promise_ms = theirs.election_timeout_ms if theirs.lease else 0.0
+            self.liveness.link_up(peer, self.now_ms, promise_ms * (1 - DRIFT))
         self.raft.peer_reset(peer)
 
     def link_down(self, peer: int) -> None:
