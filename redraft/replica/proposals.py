@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from redraft.base.long_reply import Reply
+from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands.errors import DISK_FULL, LEADER_LOADING, NO_LEADER, NO_QUORUM, ROLE_CHANGED, UNWRITABLE
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
@@ -213,8 +214,10 @@ class Proposals:
         """
         batch = self.inflight.get(sequence)
         if batch is None or batch.sends > 1:
+            reached("a leader refuses a batch whose outcome is unknown")
             return False
         del self.inflight[sequence]
+        reached("a leader refuses a batch")
         for request in batch.requests:
             request.fail(error)
         return True
@@ -248,6 +251,7 @@ class Proposals:
             request.fail(unserved)
         late = [batch for batch in self.inflight.values() if now_ms - batch.since_ms > answer_wait_ms]
         for batch in late:
+            reached("a batch of writes times out")
             del self.inflight[batch.sequence]
             for request in batch.requests:
                 request.fail(TIMEOUT if batch.sends else unserved)

@@ -18,6 +18,7 @@ from collections import deque
 
 import msgspec
 
+from redraft.base.rare_states import reached
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
 
@@ -123,6 +124,7 @@ class ReadIndexQueue:
         batches = (*self.unconfirmed, *self.ready)
         for requests in (self.pending, *(batch.requests for batch in batches)):
             if requests and is_late(requests[0]):
+                reached("a read times out")
                 late = [request for request in requests if is_late(request)]
                 requests[:] = [request for request in requests if not is_late(request)]
                 for request in late:

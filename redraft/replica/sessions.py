@@ -16,6 +16,7 @@ from typing import Final
 
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply, whole
+from redraft.base.rare_states import reached
 from redraft.replica.request_batch import RequestBatch
 from redraft.storage.snapshot.format import SessionState
 
@@ -65,6 +66,7 @@ class Sessions:
                 return None
             session = self._by_origin[batch.origin] = Session(batch.incarnation)
         elif batch.incarnation < session.incarnation:
+            reached("a batch arrives after its session has ended")
             return None
         if batch.acknowledged_below > session.acknowledged_below:
             session.acknowledge(batch.acknowledged_below)
@@ -91,6 +93,7 @@ class Sessions:
 
     def end(self, origin: int) -> None:
         """End a removed node's session: discard its cached replies and reject all its future batches."""
+        reached("the session of a removed node ends")
         self._by_origin[origin] = Session(ENDED)
 
     @property

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.node.hosting.replica_storage import MemoryStorage
+from redraft.simulation.world.thresholds import scaled_down
 from tests.support.campaign import first_then_slow, runs, seeds
 from tests.support.commands.json_model import Model
 from tests.support.commands.newer_servers import drawn_requests
@@ -36,7 +37,6 @@ from tests.support.requests.wrappings import (
 from tests.support.server.oracle_connections import Theirs
 from tests.support.server.served_cluster import ServedCluster
 from tests.support.server.three_groups import Told, Words, play
-from tests.support.thresholds import scale_down
 
 
 def _may_block(words: Words) -> bool:
@@ -104,10 +104,9 @@ def group_count(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture
-def scaled(monkeypatch: pytest.MonkeyPatch, group_count: int) -> Iterator[ServedCluster]:
+def scaled(group_count: int) -> Iterator[ServedCluster]:
     """Four nodes whose thresholds are scaled down."""
-    scale_down(monkeypatch)
-    with ServedCluster(4, OnBothStorages, groups=group_count) as served:
+    with scaled_down(), ServedCluster(4, OnBothStorages, groups=group_count) as served:
         yield served
 
 
@@ -192,13 +191,12 @@ def keyspace_requests(seed: int) -> list[Words]:
     "draw", [json_requests, field_requests, stream_requests, bloom_requests, keyspace_requests]
 )
 def test_thresholds_change_no_reply_that_redis_7_lacks(
-    monkeypatch: pytest.MonkeyPatch, group_count: int, draw: Callable[[int], list[Words]]
+    group_count: int, draw: Callable[[int], list[Words]]
 ) -> None:
     """Other tests check the replies below the thresholds."""
     with ServedCluster(1, groups=group_count) as served:
         expected = {seed: ours(served, draw(seed), seed) for seed in seeds(4, 24)}
-    scale_down(monkeypatch)
-    with ServedCluster(4, OnBothStorages, groups=group_count) as served:
+    with scaled_down(), ServedCluster(4, OnBothStorages, groups=group_count) as served:
         for seed, told in expected.items():
             print("seed", seed)
             check(ours(served, draw(seed), seed), told)

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from itertools import count
+from operator import call
 from pathlib import Path
 from random import Random, SystemRandom
 from unittest.mock import Mock
@@ -13,24 +14,24 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.commands import semantics
-from redraft.commands.strings import long_string, string_value
 from redraft.node.keys.eviction import Eviction
-from redraft.node.requests import holds, large_writes, read_executor
-from redraft.replica import apply
-from redraft.replica.state import execute
+from redraft.node.requests.large_writes import LargeWrites
+from redraft.replica.apply import Applier
+from redraft.replica.read_index import ReadIndexQueue
+from redraft.replica.unapplied_writes import UnappliedWrites
 from redraft.server.pubsub.tracking import TrackingTable
 from redraft.simulation.campaign import Failure, Totals, run_seed, run_seeds
 from redraft.simulation.faults.machine_faults import SNAPSHOTS, MachineFaults
 from redraft.simulation.runs import random_run
 from redraft.simulation.runs.large_run import LargeRun, Phase
 from redraft.simulation.runs.random_run import Kind, RandomRun, RunOptions
-from redraft.simulation.workloads import clients
 from redraft.simulation.workloads.clients import Pipeline
 from redraft.simulation.workloads.long_operations import OPERATIONS
+from redraft.simulation.world import thresholds
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from tests.rules import checks, request_rules, storage_rules
 from tests.support.campaign import first_seed, runs, seeds
-from tests.support.commands.executors import set_native_limits
 
 PLAIN = RunOptions(kind=Kind.PLAIN)
 SHORT = 4000
@@ -236,49 +237,34 @@ def test_simulation_replays_a_seed(kind: Kind) -> None:
 
 @checks(storage_rules.LARGE_COMMAND_IS_ATOMIC)
 @pytest.mark.slow
-def test_simulation_holds_when_all_values_are_uploaded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Writes with long arguments have the same guarantees, whatever happens between their parts."""
-    monkeypatch.setattr(semantics, "OLDEST", semantics.NEWEST)
+def test_simulation_holds_when_all_thresholds_are_scaled_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Arguments are uploaded and replies come in parts, with the same guarantees whatever happens between."""
+    monkeypatch.setattr(thresholds, "SHARES", (1.0,))
+    monkeypatch.setattr(random_run, "VALUES_SHARE", 1.0)
     monkeypatch.setattr(random_run, "RELEASED", [semantics.NEWEST] * 2)
-    monkeypatch.setattr(holds, "LONG_REQUEST_BYTES", 1)
-    monkeypatch.setattr(large_writes, "ARGUMENT_BYTES_MIN", 1)
-    monkeypatch.setattr(large_writes, "PART_BYTES", 3)
-    # In such small parts, a value of the usual 5,000 bytes would take longer than a request may.
-    monkeypatch.setattr(clients, "PADDING_BYTES", (0, 0, 0, 20, 100))
-    monkeypatch.setattr(long_string, "STRING_PIECE_BYTES", 4)
-    monkeypatch.setattr(long_string, "_ZEROS", bytes(4))
-    monkeypatch.setattr(string_value, "FLAT_BYTES_MAX", 4)
-    set_native_limits(monkeypatch, flat_string_bytes=4)
-    names: list[bytes] = []
-    new_name = large_writes.LargeWrites.new_name
-
-    def noted(self: large_writes.LargeWrites) -> bytes:
-        names.append(new_name(self))
-        return names[-1]
-
-    monkeypatch.setattr(large_writes.LargeWrites, "new_name", noted)
-    totals = check(seeds(2, 50))
-    assert len(names) > 10 * totals.seeds
+    uploads, parts = Mock(wraps=call), Mock(wraps=call)
+    with wrapped(LargeWrites, new_name=uploads), wrapped(Pipeline, complete_part=parts):
+        totals = check(seeds(2, 50))
+    assert min(uploads.call_count, parts.call_count, totals.counts["typed_write"]) > totals.seeds
 
 
 @pytest.mark.slow
-def test_simulation_holds_when_all_replies_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients get them in parts; what happens between these neither repeats nor reorders commands."""
-    monkeypatch.setattr(execute, "SMALL_REPLY_BYTES", 0)
-    set_native_limits(monkeypatch, small_reply_bytes=0)
-    for module in (apply, read_executor):
-        monkeypatch.setattr(module, "REPLIES_BYTES_MAX", 15)
-    monkeypatch.setattr(apply, "ENTRY_REPLIES_BYTES_MAX", 15)
-    monkeypatch.setattr(read_executor, "BATCH_REPLIES_BYTES_MAX", 30)
-    monkeypatch.setattr(read_executor, "REPLIES_BYTES_PER_TURN", 60)
-    parts = 0
-    complete_part = Pipeline.complete_part
-
-    def counted(self: Pipeline, replies: list[bytes]) -> None:
-        nonlocal parts
-        parts += 1
-        complete_part(self, replies)
-
-    monkeypatch.setattr(Pipeline, "complete_part", counted)
-    totals = check(seeds(2, 50))
-    assert parts > 10 * totals.seeds
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "checker"),
+    [
+        (UnappliedWrites, "may_change", lambda *_: False, Checker.READS),
+        (ReadIndexQueue, "confirm", lambda confirm, queue, number: confirm(queue, number + 1), Checker.READS),
+        (
+            Applier,
+            "read",
+            lambda read, of, data, *args, **named: read(of, data.replace(b"\n-1", b"\n-2"), *args, **named),
+            Checker.VALUES,
+        ),
+    ],
+)
+def test_random_run_detects_a_broken_read(owner, name, bug, checker, monkeypatch) -> None:
+    monkeypatch.setattr(random_run, "VALUES_SHARE", 1.0)
+    options = RunOptions(3, 1, SHORT, Kind.PLAIN, local_reads=owner is UnappliedWrites)
+    with wrapped(owner, **{name: bug}):
+        results = run_seeds(range(1, 20), options, jobs=1)
+        assert any(isinstance(each, Failure) and each.checker is checker for each in results)

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, cast
 from redraft.accel.scan import key_slot, scan_buffer_args
 from redraft.base.limits import KIB, MIB
 from redraft.base.long_reply import Reply
+from redraft.base.rare_states import reached
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import UPLOAD_LOST
 from redraft.commands.gates import UPLOADS
@@ -134,6 +135,7 @@ class LargeWrites:
             )
             if reply != REFUSED:
                 return reply
+        reached("an upload is not consumed")
         # The command didn't consume the uploads, so delete them, even if their slot has moved.
         deletion = encode_request(encode_uploaded(command.slot, uploads, []))
         self._submit(Question(request.group, deletion, lambda _answer: None, write=True, reroutes=True))

@@ -12,6 +12,7 @@ from __future__ import annotations
 from math import ceil, inf
 from typing import Final, NamedTuple
 
+from redraft.base.rare_states import reached
 from redraft.commands.gates import READ_LEASES
 from redraft.node.requests.pending_work import GroupQueues, PathServices
 from redraft.node.runtime.health import has_backlog
@@ -85,6 +86,7 @@ class LeasedReads:
         ):
             return None
         if (ownership := replica.ownership) is not None and ownership.clock_ms > raft.lease.clock_ms:
+            reached("imported slots are ahead of a lease")
             return None  # Imported slots have advanced the group's clock since the grant.
         if self._unapplied is None or self._unapplied.position != position_of(replica):
             self._unapplied = UnappliedWrites(replica, self._unapplied)
@@ -131,6 +133,7 @@ class LeasedReads:
             and not (context.stopping or context.role.is_standby)
         ):
             if raft.lease is not None and now_ms >= raft.lease.asked_ms + raft.lease.length_ms:
+                reached("a lease runs out while it has readers")
                 raft.release_lease()  # The leader no longer needs to hear of each entry.
             raft.request_lease(now_ms)
             self._is_renewing = True

@@ -34,6 +34,7 @@ from math import inf
 from operator import attrgetter
 from typing import Final
 
+from redraft.base.rare_states import reached
 from redraft.commands.reply import REFUSED
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
@@ -209,6 +210,7 @@ class ReadPath:
         gateway = self._gateway
         replica = gateway.replica
         if replica is None or not replica.can_propose:
+            reached("a request for a read index is refused")
             self._node.links.send(peer, gateway.group_id, ReadIndexReply(message.request_id, False, 0, 0))
             return
         raft = replica.raft
@@ -340,6 +342,7 @@ class ReadPath:
     def _ask_again(self) -> None:
         replica = self._gateway.replica
         if self.queue.unconfirmed and not (replica is not None and replica.leads):
+            reached("a follower asks again for a read index")
             self.queue.reset()
 
     def on_read_reply(self, message: ReadReply) -> None:

@@ -20,6 +20,7 @@ from math import inf
 from typing import Final
 
 from redraft.base.long_reply import Reply, whole
+from redraft.base.rare_states import reached
 from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow, RoundTime
 from redraft.node.requests.peer_replies import sendable
@@ -144,6 +145,7 @@ class WritePath:
         """Resend all unanswered batches after the route to the leader has changed."""
         leads = route.leader == self._node.context.node_id
         for batch in list(self.proposals.inflight.values()):
+            reached("a batch is in flight when its route changes")
             if self._node.context.drains_writes and not uses_reserve(batch.data):
                 # Time the batch out, because resending it would count as a write under the new cluster role.
                 batch.since_ms = -inf
@@ -173,8 +175,10 @@ class WritePath:
         status = ForwardStatus.REFUSED
         replies: list[Reply] = []
         if replica is None or not replica.leads or replica.raft.transferring_to:
+            reached("a batch reaches a node that does not lead")
             status = ForwardStatus.NOT_LEADER
         elif (known := replica.applier.sessions.replies_to(origin, incarnation, sequence)) is not None:
+            reached("a resent batch is answered from its session")
             status, replies = _DONE, known
         elif self._node.links.role_epochs[peer] < self._node.context.role.epoch and not uses_reserve(batch):
             replies = [FENCED]
@@ -194,6 +198,7 @@ class WritePath:
         """
         replica, context, proposals = self._gateway.replica, self._node.context, self.proposals
         if replica is None or not replica.can_propose or epoch != context.role.epoch:
+            reached("a latched batch outlasts its leader")
             self.reply(*batch_identity(batch), ForwardStatus.NOT_LEADER, [])
             return
         may_batch = proposals.pending and not (keeps_pending or context.drains_writes)
@@ -253,6 +258,7 @@ class WritePath:
     def on_batch_reply(self, peer: int, message: BatchReply) -> None:
         """Handle the leader's reply to a batch that this node forwarded."""
         if message.origin_incarnation != self._node.context.incarnation:
+            reached("a reply arrives for an earlier process")
             return
         route = self._gateway.route
         if message.status == _DONE:

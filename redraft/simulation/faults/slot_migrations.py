@@ -9,19 +9,15 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
 
 from redraft.accel.scan import key_slot
-from redraft.node.control import migration_driver
 from redraft.node.control.migration_driver import Phase
-from redraft.replica.state.migration import write_history
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.faults.machine_faults import MachineFaults
 from redraft.simulation.world.machine import Process
-from redraft.simulation.world.patching import replaced
 from redraft.topology.records import GroupRecord, MigrationRecord
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import ranges_of, slots_in
@@ -29,18 +25,6 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 CRASH_EFFECTS_MAX = 6
 """The most side effects (file operations, messages and replies) before a scheduled crash happens."""
-
-
-@contextmanager
-def small_imports(rng: random.Random) -> Iterator[None]:
-    """Randomly shrink the import batches and the write history, so that a few keys reach those limits."""
-    keys_max = rng.choice((1, 2, migration_driver.IMPORT_KEYS))
-    history_bytes = rng.choice((300, write_history.HISTORY_BYTES_MAX))
-    with (
-        replaced(migration_driver, IMPORT_KEYS=keys_max),
-        replaced(write_history, HISTORY_BYTES_MAX=history_bytes),
-    ):
-        yield
 
 
 class SlotMigrations:

@@ -45,6 +45,9 @@ SPLITS_SHARE = 0.3
 """The fraction of runs with faults in which groups are repeatedly split in place."""
 FIELDS_SHARE = 0.4
 """The fraction of runs that use expiring hash fields, among those without flushes, eviction or busy nodes."""
+VALUES_SHARE = 0.7
+"""The fraction of the same runs that keep values of every type."""
+DIGESTS_SHARE = 0.25
 DELEGATING_SHARE = 0.7
 ADAPTIVE_SHARE = 0.4
 """The fraction of runs in which the controller gathers and spreads slots.
@@ -139,7 +142,9 @@ class RandomRun(Run):
             errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
             shape = replace(shape, wrong_clocks={number: clocks.choice(errors_ms) for number in wrong})
         super().__init__(
-            seed, replace(shape, adaptive=adapts, small_imports=self.kind is not Kind.LONG), trace
+            seed,
+            replace(shape, adaptive=adapts, draws_thresholds=self.kind not in {Kind.LONG, Kind.BUSY}),
+            trace,
         )
         self._own_rng = self.rng_of("own settings")
         may_differ = self.kind not in {Kind.BUSY, Kind.LONG} and not shape.old_nodes
@@ -166,6 +171,11 @@ class RandomRun(Run):
         elif kind is not Kind.BUSY:
             if (fields := self.rng_of("field clients")).random() < FIELDS_SHARE:
                 self.fields.start(mean_ms=fields.choice((5, 20)))
+            if (values := self.rng_of("value clients")).random() < VALUES_SHARE:
+                self.values.start(mean_ms=values.choice((15, 60)))
+            if values.random() < DIGESTS_SHARE:
+                self.digests.start()
+            self.duplicates.start()
             if self.shape.wrong_clocks:
                 self.locks.start(mean_ms=20)
         if kind is Kind.LONG:
@@ -238,7 +248,7 @@ class RandomRun(Run):
                 [of.combine_expiring] * 3,
                 [of.write_with_long_reply, of.write],
                 [of.send_pipeline, of.append_in_order],
-                [of.write_watched if self.shape.recent_keys else of.watch_untouched, of.write],
+                [of.write_watched if "watch history" in self.scaled_down else of.watch_untouched, of.write],
             ]
         if self.kind is Kind.SCRIPTS:
             kinds += [of.use_one_list] * 3
@@ -264,6 +274,7 @@ class RandomRun(Run):
             self._counts.append(at_steps.counts)
         if self.shape.groups > 1 and not self.shape.only_busy and rng.random() < 0.7:
             keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
+            keys += self.values.names
             keys += self.queues.names if self.shape.front_ends else self.caches.names
             keys += self.searches.writers.tags if self.shape.search else self.fields.names + self.locks.names
             rarer = RARER_MIGRATIONS if self.shape.front_ends else 1
@@ -283,6 +294,7 @@ class RandomRun(Run):
         if self.shape.only_busy or self.shape.adaptive or rng.random() >= SPLITS_SHARE:
             return
         keys = [key for of_group in self.clients.keys.values() for key in of_group.all_keys]
+        keys += self.values.names
         keys += self.queues.names if self.shape.front_ends else self.caches.names
         keys += self.searches.writers.tags if self.shape.search else self.fields.names + self.locks.names
         rarer = 2 if self.shape.front_ends else 1
@@ -328,7 +340,6 @@ def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
         front_ends=front_ends,
         all_slots=has_transactions and rng.random() < 0.15,
         one_tag=rng.random() < 0.5,
-        recent_keys=rng.choice((0, 0, 6)),
         queue_type=rng.choice((LIST, LIST, LIST, SORTED_SET, STREAM)),
         only_busy=kind is Kind.BUSY,
         busy_max_s=rng.choice((BUSY_MAX_S, 3.0)) if kind is Kind.BUSY else BUSY_MAX_S,

@@ -28,14 +28,17 @@ from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
+from redraft.simulation.checkers.reads import Reads
 from redraft.simulation.checkers.true_time import TrueTime
+from redraft.simulation.checkers.writes import Writes
 from redraft.simulation.faults.administration import Administration
+from redraft.simulation.faults.duplicates import Duplicates
 from redraft.simulation.faults.injector import Faults
-from redraft.simulation.faults.slot_migrations import small_imports
 from redraft.simulation.workloads import layouts, long_operations
 from redraft.simulation.workloads.backups import Backups
 from redraft.simulation.workloads.caches import Caches
 from redraft.simulation.workloads.clients import Clients
+from redraft.simulation.workloads.digests import Digests
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.overloads import overloaded_nodes
 from redraft.simulation.workloads.queues import LIST, Queues
@@ -43,12 +46,13 @@ from redraft.simulation.workloads.searches import Searches, small_slices
 from redraft.simulation.workloads.timed_locks import TimedLocks
 from redraft.simulation.workloads.transactions import Transactions
 from redraft.simulation.workloads.users import Users
+from redraft.simulation.workloads.values import Values
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.log_capture import capture_logs
 from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.thresholds import drawn_thresholds
 from redraft.simulation.world.violations import Checker
-from redraft.storage.keyspace import recent_writes
 from redraft.tools.consistency.linearizability import violations
 from redraft.transactions import delegation
 
@@ -78,8 +82,6 @@ class Shape:
     one_tag: bool = True
     """Whether all queue and transaction keys of a group share one hash tag."""
     queue_type: bytes = LIST
-    recent_keys: int = 0
-    """The number of recently written keys that a group tracks for WATCH, or 0 for the production limit."""
     only_busy: bool = False
     """Whether the run injects only `BusyFaults` on a reliable network, and checks availability."""
     busy_max_s: float = BUSY_MAX_S
@@ -87,8 +89,8 @@ class Shape:
     """The fraction of machines that use a disk engine."""
     long_operations: bool = False
     """Whether snapshots and migrations take long (`redraft.simulation.workloads.long_operations`)."""
-    small_imports: bool = False
-    """Whether slot migrations may copy keys in tiny batches (`redraft.simulation.faults.slot_migrations`)."""
+    draws_thresholds: bool = False
+    """Whether some size thresholds are scaled down (`redraft.simulation.world.thresholds`)."""
     adaptive: bool = False
     """Whether the controller gathers and spreads slots (`redraft.simulation.workloads.layouts`)."""
     overloaded: bool = False
@@ -152,10 +154,18 @@ class Run(ABC):
         self.fields = FieldClients(cluster, self.rng_of("fields"))
         self.users = Users(cluster, self.rng_of("users"))
         self.searches = Searches(cluster, self.rng_of("searches"))
+        self.values = Values(cluster, self.rng_of("values"))
+        self.digests = Digests(cluster, self.rng_of("digests"))
+        leases = Leases(cluster)
+        self.reads, self.writes = Reads(cluster, leases), Writes()
+        self.duplicates = Duplicates(cluster, self.writes, self.rng_of("duplicates"))
+        self.scaled_down: Collection[str] = ()
+        """The families of thresholds that were drawn."""
         true_time = TrueTime(cluster)
         self.locks = TimedLocks(cluster, self.rng_of("locks"), true_time)
         self._workloads = (
             self.locks,
+            self.digests,
             self.queues,
             self.transactions,
             self.backups,
@@ -163,6 +173,7 @@ class Run(ABC):
             self.fields,
             self.users,
             self.searches,
+            self.values,
         )
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
@@ -170,7 +181,7 @@ class Run(ABC):
             cluster, self.administration, self.rng_of("faults"), self.clients.probe, self.clients.pause_writes
         )
         self._counts = [self.faults.counts, self.layouts.counts, *(each.counts for each in self._workloads)]
-        self._counts += [Leases(cluster).counts, true_time.counts]
+        self._counts += [leases.counts, self.duplicates.counts, true_time.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         if shape.only_busy:
             Availability(cluster)
@@ -220,12 +231,13 @@ class Run(ABC):
                 stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
-            if count := self.shape.recent_keys:
-                stack.enter_context(replaced(recent_writes, RECENT_KEYS=count, SMALL_GROUP_RECENT_KEYS=count))
+            stack.enter_context(self.reads.watching())
+            stack.enter_context(self.writes.watching())
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
-            if self.shape.small_imports:
-                stack.enter_context(small_imports(self.rng_of("imports")))
+            if self.shape.draws_thresholds:
+                self.scaled_down = stack.enter_context(drawn_thresholds(self.rng_of("thresholds")))
+                self.cluster.trace_event(0, f"these thresholds are scaled down: {self.scaled_down}")
             if self.shape.adaptive:
                 stack.enter_context(layouts.quick_controller())
             # A node's busy time is made up for the controller, and its CPU time isn't simulated at all.
@@ -245,6 +257,7 @@ class Run(ABC):
         for workload in self._workloads:
             workload.stop()
         self.layouts.stop()
+        self.duplicates.stop()
         self.faults.heal()
         self._converge()
         if self.shape.adaptive:
@@ -256,6 +269,7 @@ class Run(ABC):
         self.clients.read_all()
         self.transactions.read_all()
         self.fields.read_all()
+        self.values.read_all()
         self._converge()
 
     def _converge(self) -> None:
@@ -267,6 +281,7 @@ class Run(ABC):
             self.fields,
             self.users,
             self.searches,
+            self.values,
         )
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done

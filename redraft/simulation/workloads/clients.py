@@ -31,7 +31,8 @@ from redraft.topology.cluster_map import Group
 REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
 """The errors that guarantee that a command was not executed."""
 TRACED_BYTES = 200
-PADDING_BYTES = (0, 0, 0, 1000, 5000)
+PADDING_BYTES_MAX = 5000
+PADDING_BYTES = (0, 0, 0, 1000, PADDING_BYTES_MAX)
 READS_REPLIES_US = 100
 """The time that a client takes to read the partial replies of a pipeline before the rest is executed."""
 ONE_SHOT_NUMBER = 100
@@ -56,7 +57,7 @@ def outcome_of(reply: bytes | None) -> Outcome:
 class Pipeline(Request):
     """A client's commands for one group."""
 
-    __slots__ = ("_first_replies", "_on_replies", "_submit_rest")
+    __slots__ = ("_first_replies", "_on_replies", "_submit_rest", "author")
 
     def __init__(
         self,
@@ -72,6 +73,7 @@ class Pipeline(Request):
         self._on_replies: Callable[[list[bytes]], None] | None = on_replies
         self._submit_rest = submit_rest
         self._first_replies: list[bytes] = []
+        self.author = 0
 
     def complete(self, replies: list[bytes]) -> None:
         assert self._on_replies is not None, "a request has one reply"
@@ -435,11 +437,11 @@ class Clients:
         return [b"GET", key], self._operation(session, key, Kind.READ, None)[1]
 
     def _set(self, session: int, key: bytes) -> Command:
-        value = f"v{self._time}{self._padding}"
+        value = f"v{self._time}{self._padding[:PADDING_BYTES_MAX]}"
         return [b"SET", key, value.encode()], self._operation(session, key, Kind.WRITE, value)[1]
 
     def _set_expiring(self, session: int, key: bytes) -> Command:
-        value = f"v{self._time}{self._padding}"
+        value = f"v{self._time}{self._padding[:PADDING_BYTES_MAX]}"
         operation, on_reply = self._operation(session, key, Kind.WRITE, value)
         deletion, _ = self._operation(-1, key, Kind.WRITE, None)
 

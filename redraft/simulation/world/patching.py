@@ -1,9 +1,9 @@
-"""Temporarily patches production code, to lower limits in runs and to replace functions in mutations."""
+"""Temporarily patches production code, to lower limits, to watch it for checkers, and to mutate it."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 
@@ -18,3 +18,12 @@ def replaced(owner: Any, **functions: Any) -> Iterator[None]:
     finally:
         for name, original in originals.items():
             setattr(owner, name, original)
+
+
+def wrapped(owner: type, **wrappers: Callable[..., Any]) -> AbstractContextManager[None]:
+    """Wrap methods within the context.  A wrapper receives the method, and then the arguments of the call."""
+
+    def wrap(method: Any, wrapper: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda *args, **kwargs: wrapper(method, *args, **kwargs)
+
+    return replaced(owner, **{name: wrap(vars(owner)[name], wrapper) for name, wrapper in wrappers.items()})
