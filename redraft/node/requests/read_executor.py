@@ -43,7 +43,6 @@ from redraft.base.limits import (
     TICK_MS,
 )
 from redraft.base.long_reply import Reply
-from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.base.wiring import unwired
 from redraft.commands.collections.long_read import LongRead
@@ -155,7 +154,6 @@ class ReadExecutor:
         requests: list[Request] = []
         for task, read in list(self._tasks.items()):
             if read.group is group:
-                reached("a state is replaced under a waiting read")
                 task.cancel()
                 requests += read.requests
         for line in (self._without_task, self._untried, self._large, self._long, self._deferred):
@@ -319,7 +317,6 @@ class ReadExecutor:
                 try:
                     self._make_slices(read, obstacle)
                 except MembersGoneError:
-                    reached("a collection is replaced during a long read")
                     read.restarts += 1
                 except ExpiredKeyError as expired:
                     obstacle, has_met_expired = expired.with_traceback(None), False

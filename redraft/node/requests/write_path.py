@@ -198,7 +198,6 @@ class WritePath:
         """
         replica, context, proposals = self._gateway.replica, self._node.context, self.proposals
         if replica is None or not replica.can_propose or epoch != context.role.epoch:
-            reached("a latched batch outlasts its leader")
             self.reply(*batch_identity(batch), ForwardStatus.NOT_LEADER, [])
             return
         may_batch = proposals.pending and not (keeps_pending or context.drains_writes)

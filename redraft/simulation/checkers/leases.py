@@ -4,7 +4,8 @@ A stale read needs a client at the right node, with the right key, in the right 
 checks find the cause without one.
 
 - A leader's lease and its grants end no later than the promises that a quorum has really made.
-- No leader of a later term exists while a leader relies on its lease.
+  A TimeoutNow voids those promises for the rest of the term.
+- While a leader relies on its lease, no voter breaks a promise to it, and no leader of a later term exists.
 - A follower that holds a lease has all entries that a leader has committed.
 """
 
@@ -15,7 +16,7 @@ from collections.abc import Callable
 from math import inf
 
 from redraft.raft.configuration import Configuration
-from redraft.raft.messages import Ping, Pong
+from redraft.raft.messages import Ping, Pong, RequestVote, TimeoutNow, VoteReply
 from redraft.replica.replica import Replica
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.machine import Process
@@ -33,20 +34,23 @@ class Leases:
         """Maps (node, round) to the time on the node's clock at which it first sent that round's Ping."""
         self._promised_ms: dict[tuple[int, int], float] = {}
         """Maps (node, peer) to the time on the node's clock until which it may rely on the peer's Pongs."""
+        self._transferred: dict[Replica, int] = {}
+        """Maps each leader to the latest term in which it has sent a TimeoutNow."""
         self.counts = Counter[str]()
         cluster.on_turn.append(self._turned)
-        cluster.on_tick.append(self._ticked)
+        cluster.on_tick.append(self._check_lengths)
         cluster.on_message.append(self._sent)
 
     def promised_ms(self, leader: Replica) -> float:
         """Return the latest time, on its own clock, at which a leader's lease may end."""
         number = leader.raft.node_id
+        promises = {} if self._transferred.get(leader) == leader.raft.term else self._promised_ms
         return reached_by_quorum(
             leader.raft.configuration,
-            lambda voter: inf if voter == number else self._promised_ms.get((number, voter), -inf),
+            lambda voter: inf if voter == number else promises.get((number, voter), -inf),
         )
 
-    def _sent(self, sender: int, receiver: int, _group: int, message: object) -> None:
+    def _sent(self, sender: int, receiver: int, group: int, message: object) -> None:
         cluster = self._cluster
         if type(message) is Ping:
             self._pinged_ms.setdefault((sender, message.round), cluster.machines[sender].clock.now_ms())
@@ -55,8 +59,26 @@ class Leases:
             length_ms = peer.context.config.timing.promise_ms * (1 - drift) + ROUNDING_MS
             until_ms = self._pinged_ms.get((receiver, message.round), -inf) + length_ms
             self._promised_ms[receiver, sender] = max(until_ms, self._promised_ms.get((receiver, sender), 0))
+        elif type(message) is TimeoutNow and (node := cluster.node(sender)) and group in node.replicas:
+            self._transferred[node.replicas[group]] = message.term
+        elif type(message) is RequestVote or (type(message) is VoteReply and message.granted):
+            self._check_vote(sender, group, message)
 
-    def _ticked(self, leader: Process) -> None:
+    def _check_vote(self, voter: int, group: int, vote: RequestVote | VoteReply) -> None:
+        if vote.pre_vote or self._cluster.machines[voter].clock.ahead_us:  # A long turn sends it only later.
+            return
+        term = vote.term
+        for leader in self._cluster.processes:
+            led, peer = leader.node.replicas.get(group), leader.node.liveness.peers.get(voter)
+            if led and peer and peer.supporters.get(group, term) < term and _relies_on_lease(leader, led):
+                Checker.LEASES.require(
+                    peer.contact_ms + peer.lease_ms <= leader.node.context.now_ms()
+                    or not led.raft.configuration.is_voter(voter),
+                    f"node {voter} votes in term {term} of group {group}, although the lease of node"
+                    f" {leader.number} counts on its promise",
+                )
+
+    def _check_lengths(self, leader: Process) -> None:
         node = leader.node
         for group, led in node.leaders.led.items():
             if _relies_on_lease(leader, led):
@@ -70,6 +92,8 @@ class Leases:
 
     def _turned(self, leader: Process) -> None:
         for group, led in leader.node.leaders.led.items():
+            if self._transferred.get(led) == led.raft.term:  # The term may end before the next tick.
+                self._check_lengths(leader)
             for other in self._cluster.processes:
                 replica = other.node.replicas.get(group)
                 if replica is None or other is leader:

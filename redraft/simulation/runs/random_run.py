@@ -175,7 +175,6 @@ class RandomRun(Run):
                 self.values.start(mean_ms=values.choice((15, 60)))
             if values.random() < DIGESTS_SHARE:
                 self.digests.start()
-            self.duplicates.start()
             if self.shape.wrong_clocks:
                 self.locks.start(mean_ms=20)
         if kind is Kind.LONG:
@@ -287,6 +286,8 @@ class RandomRun(Run):
             cluster.on_tick.append(migrations.ticked)
             cluster.on_turn.append(migrations.turned)
             self._counts.append(migrations.counts)
+        if not self.shape.only_busy:
+            self.batch_faults.start()
         self._start_splits()
 
     def _start_splits(self) -> None:

@@ -32,7 +32,7 @@ from redraft.simulation.checkers.reads import Reads
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.checkers.writes import Writes
 from redraft.simulation.faults.administration import Administration
-from redraft.simulation.faults.duplicates import Duplicates
+from redraft.simulation.faults.batch_faults import BatchFaults
 from redraft.simulation.faults.injector import Faults
 from redraft.simulation.workloads import layouts, long_operations
 from redraft.simulation.workloads.backups import Backups
@@ -158,7 +158,7 @@ class Run(ABC):
         self.digests = Digests(cluster, self.rng_of("digests"))
         leases = Leases(cluster)
         self.reads, self.writes = Reads(cluster, leases), Writes()
-        self.duplicates = Duplicates(cluster, self.writes, self.rng_of("duplicates"))
+        self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
         self.scaled_down: Collection[str] = ()
         """The families of thresholds that were drawn."""
         true_time = TrueTime(cluster)
@@ -181,7 +181,7 @@ class Run(ABC):
             cluster, self.administration, self.rng_of("faults"), self.clients.probe, self.clients.pause_writes
         )
         self._counts = [self.faults.counts, self.layouts.counts, *(each.counts for each in self._workloads)]
-        self._counts += [leases.counts, self.duplicates.counts, true_time.counts]
+        self._counts += [leases.counts, self.batch_faults.counts, true_time.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         if shape.only_busy:
             Availability(cluster)
@@ -233,6 +233,7 @@ class Run(ABC):
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
             stack.enter_context(self.reads.watching())
             stack.enter_context(self.writes.watching())
+            stack.enter_context(self.batch_faults.installed())
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
             if self.shape.draws_thresholds:
@@ -257,7 +258,7 @@ class Run(ABC):
         for workload in self._workloads:
             workload.stop()
         self.layouts.stop()
-        self.duplicates.stop()
+        self.batch_faults.stop()
         self.faults.heal()
         self._converge()
         if self.shape.adaptive:

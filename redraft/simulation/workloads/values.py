@@ -216,6 +216,8 @@ class Values:
                 commands = [[b"EVAL", SCRIPT, b"2", *pair.keys, *words]]
             else:
                 commands = [[b"MULTI"], *commands, [b"EXEC"]]
+        elif not pair.uses_front_end and rng.random() < 0.03:
+            (expected,) = self._apply(pair, commands := [[b"HSET", pair.keys[0]]])  # It lacks arguments.
         else:
             (expected,) = self._apply(pair, commands := [self._draw(pair)])
 

@@ -20,10 +20,22 @@ def replaced(owner: Any, **functions: Any) -> Iterator[None]:
             setattr(owner, name, original)
 
 
+class _Wrappers:
+    are_on = True
+
+
+def unwrapped() -> AbstractContextManager[None]:
+    """Bypass all wrappers within the context, for nodes or states that are not part of the run's cluster."""
+    return replaced(_Wrappers, are_on=False)
+
+
 def wrapped(owner: type, **wrappers: Callable[..., Any]) -> AbstractContextManager[None]:
     """Wrap methods within the context.  A wrapper receives the method, and then the arguments of the call."""
 
     def wrap(method: Any, wrapper: Callable[..., Any]) -> Callable[..., Any]:
-        return lambda *args, **kwargs: wrapper(method, *args, **kwargs)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return wrapper(method, *args, **kwargs) if _Wrappers.are_on else method(*args, **kwargs)
+
+        return call
 
     return replaced(owner, **{name: wrap(vars(owner)[name], wrapper) for name, wrapper in wrappers.items()})
