@@ -17,6 +17,7 @@ from multiprocessing import get_context
 from typing import Protocol
 
 from redraft.base import rare_states
+from redraft.simulation.core.run import CoreRun
 from redraft.simulation.faults.points import rare_state_names
 from redraft.simulation.mutations.catalog import FOUND_BY, mutated
 from redraft.simulation.runs.log_run import LogRun
@@ -40,9 +41,10 @@ class Way(Enum):
     SWEEP = "sweep"
     STATE = "state"
     LOG = "log"
+    CORE = "core"
 
 
-ROUND = (Way.CLUSTER, Way.SWEEP, Way.CLUSTER)
+ROUND = (Way.SWEEP, Way.CLUSTER, Way.STATE) * 3 + (Way.CLUSTER, Way.CORE, Way.CLUSTER, Way.LOG)
 """The ways of consecutive seeds.  Taking turns gives even a short campaign its share of each."""
 RARE_STATE_SEEDS = 1000
 """The number of seeds within which a campaign without options must reach every rare state."""
@@ -121,6 +123,8 @@ def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = 
             return StateRun(seed, trace)
         case Way.LOG:
             return LogRun(seed, trace)
+        case Way.CORE:
+            return CoreRun(seed, trace)
 
 
 def execute(run: Runnable) -> Summary:

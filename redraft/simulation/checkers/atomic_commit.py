@@ -12,10 +12,9 @@ A step counts when the first replica applies it, which is before any node can kn
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
 
 from redraft.accel.scan import key_slot
 from redraft.commands.context import Context
@@ -23,7 +22,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.state import group_transactions
 from redraft.replica.state.group_transactions import NO, is_yes
 from redraft.simulation.world.first_applies import FirstApplies
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.keyspace.group_votes import LOCKING, Phase, TransactionId, Vote
 from redraft.transactions.commit import Steps
@@ -49,28 +48,30 @@ class AtomicCommit:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        original, original_forget = group_transactions.execute_step, Steps.forget
-
-        def execute_step(ctx: Context, words: list[bytes], *callbacks: Any) -> bytes:
-            votes, group = ctx.keyspace.transactions.votes, self._applies.group_of(ctx.keyspace)
-            before = {name: vote.phase for name, vote in votes.items()} if group else {}
-            reply = original(ctx, words, *callbacks)
-            if group and words[2] in {b"PREPARE", b"ASK", b"COMMIT"}:
-                name = TransactionId.decode(words[3])
-                self._stepped(group, name, words, reply, votes.get(name))
-            for name in sorted(before.keys() - votes.keys()):
-                self._removed(group, name, before[name])
-            return reply
-
-        def forget(steps: Steps, groups: Iterable[int], *names: bytes) -> None:
-            for name in map(TransactionId.decode, names):
-                known = self._transactions[name]
-                is_over = known.yes.keys() != known.groups or known.committed == known.groups
-                self._require(is_over, name, f"node {steps.node.node_id} wants it forgotten too early")
-            original_forget(steps, groups, *names)
-
-        with replaced(group_transactions, execute_step=execute_step), replaced(Steps, forget=forget):
+        with wrapped(group_transactions, execute_step=self._execute), wrapped(Steps, forget=self._forget):
             yield
+
+    def _execute(
+        self, execute: Callable[..., bytes], ctx: Context, words: list[bytes], *rest: object
+    ) -> bytes:
+        votes, group = ctx.keyspace.transactions.votes, self._applies.group_of(ctx.keyspace)
+        before = {name: vote.phase for name, vote in votes.items()} if group else {}
+        reply = execute(ctx, words, *rest)
+        if group and words[2] in {b"PREPARE", b"ASK", b"COMMIT"}:
+            name = TransactionId.decode(words[3])
+            self._stepped(group, name, words, reply, votes.get(name))
+        for name in sorted(before.keys() - votes.keys()):
+            self._removed(group, name, before[name])
+        return reply
+
+    def _forget(
+        self, forget: Callable[..., None], steps: Steps, groups: Iterable[int], *names: bytes
+    ) -> None:
+        for name in map(TransactionId.decode, names):
+            known = self._transactions[name]
+            is_over = known.yes.keys() != known.groups or known.committed == known.groups
+            self._require(is_over, name, f"node {steps.node.node_id} wants it forgotten too early")
+        forget(steps, groups, *names)
 
     def _stepped(
         self, group: int, name: TransactionId, words: list[bytes], reply: bytes, vote: Vote | None

@@ -13,7 +13,6 @@ from typing import Any
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.liveness import Liveness, Pong
 from redraft.simulation.world.cluster import Cluster
-from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.raft_invariants import RaftInvariants, is_quorum
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -83,17 +82,14 @@ def check_lease(
 
 
 class Leadership:
-    """Applies these checks to a cluster: whenever a leader has new answers, and at each vote and election."""
+    """Checks the confirmations in a cluster whenever a leader has new answers.  `leases` checks its leases."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
         self._confirmations = Confirmations(cluster.invariants)
         self._rounds: dict[int, tuple[int, ...]] = {}
         """A fingerprint of the answers that each node had when it was last checked."""
         cluster.on_message.append(self._confirmations.sent)
         cluster.on_turn.append(self._turned)
-        cluster.invariants.on_voted.append(self._check_leases)
-        cluster.invariants.on_elected.append(self._check_leases)
 
     def _turned(self, process: Process) -> None:
         if led := process.node.leaders.led:
@@ -104,18 +100,3 @@ class Leadership:
                 for group, replica in led.items():
                     if replica.raft.role is LEADER:
                         self._confirmations.check(group, replica.raft, liveness)
-
-    def _check_leases(self, number: int, group: int) -> None:
-        machine = self._cluster.machines[number]
-        if machine.process is None:  # Another observer has killed it.
-            return
-        voter = machine.process.node.replicas[group].raft
-        for process in self._cluster.processes:
-            node = process.node
-            replica = node.leaders.led.get(group)
-            if replica is None or replica.raft.term >= voter.term or node.context.config.read_mode == "index":
-                continue
-            # A long turn of the voter takes effect only at its end.
-            now_ms = node.context.now_ms() + machine.clock.ahead_us / MS
-            if replica.raft.committed_in_term and node.heartbeat.lease_end_ms(replica) > now_ms:
-                check_lease(group, replica.raft, node.liveness, now_ms, [voter])

@@ -6,13 +6,13 @@ The one exception is a read of a single group after a linearizable read, which s
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Any
 
 from redraft.accel.scan import key_slot
 from redraft.replica.apply import Applier
 from redraft.simulation.world.first_applies import FirstApplies
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.workspace import Workspace
@@ -24,14 +24,14 @@ class ReadSets:
         applies.observers.append(self._newest.__setitem__)
 
     def watching(self) -> AbstractContextManager[None]:
-        original = Attempt.commit
+        return wrapped(Attempt, commit=self._commit)
 
-        def commit(attempt: Attempt, workspace: Workspace, *arguments: Any) -> None:
-            changed = self._changed_keys(workspace)
-            original(attempt, workspace, *arguments)
-            Checker.SERIALIZABILITY.require(not changed, f"an attempt has missed changes of {changed}")
-
-        return replaced(Attempt, commit=commit)
+    def _commit(
+        self, commit: Callable[..., None], attempt: Attempt, workspace: Workspace, *rest: object
+    ) -> None:
+        changed = self._changed_keys(workspace)
+        commit(attempt, workspace, *rest)
+        Checker.SERIALIZABILITY.require(not changed, f"an attempt has missed changes of {changed}")
 
     def _changed_keys(self, workspace: Workspace) -> list[bytes]:
         reads = workspace.reads

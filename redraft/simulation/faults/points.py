@@ -25,7 +25,7 @@ from redraft.raft.messages import AppendEntries
 from redraft.replica.request import Request
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.machine import Process
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import replaced, wrapped
 from redraft.topology.state import TOPOLOGY_GROUP
 
 FILE_CALLS = frozenset(("sync", "sync_directory", "rename", "remove", "save_metadata"))
@@ -60,26 +60,20 @@ class Points:
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Report steps and rare states of the nodes that start within the context."""
-        original = RequestHolds.submit
-
-        def submit(holds: RequestHolds, request: Request, *, after_latch: bool = False) -> None:
-            if isinstance(request, Question) and request.group != TOPOLOGY_GROUP and not after_latch:
-                self._submit(request, partial(original, holds, request))
-            else:
-                original(holds, request, after_latch=after_latch)
-
         observers = [*rare_states.observers, self._report]
-        with replaced(RequestHolds, submit=submit), replaced(rare_states, observers=observers):
+        with wrapped(RequestHolds, submit=self._submit), replaced(rare_states, observers=observers):
             yield
 
-    def _submit(self, step: Question, submit: Callable[[], None]) -> None:
-        if self.observer is None or (process := self._cluster.running) is None:
-            submit()
-            return
-        point = Point(f"step{_commands_in(step.data)}", process, step=step, submit=submit)
-        self.observer(point)
-        if point.submit is not None:
-            submit()
+    def _submit(
+        self, submit: Callable[..., None], holds: RequestHolds, step: Request, *, after_latch: bool = False
+    ) -> None:
+        is_new = step.group != TOPOLOGY_GROUP and not after_latch
+        if is_new and isinstance(step, Question) and self.observer and (process := self._cluster.running):
+            point = Point(f"step{_commands_in(step.data)}", process, 0, step, partial(submit, holds, step))
+            self.observer(point)
+            if point.submit is None:
+                return
+        submit(holds, step, after_latch=after_latch)
 
     def _started(self, process: Process) -> None:
         process.machine.files.on_call = self._called

@@ -8,16 +8,12 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 from redraft.accel.scan import key_slot
-from redraft.node.control import migration_driver
-from redraft.replica.state.migration import write_history
 from redraft.simulation.faults.administration import GROUPS_MAX, VOTERS_MIN, Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.world.event_queue import MS
-from redraft.simulation.world.patching import replaced
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
@@ -25,18 +21,6 @@ from redraft.topology.slots import ranges_of, slots_in
 
 MIGRATIONS_MAX = 3
 """The most migrations at a time.  More would only wait, and run after the faults have ended."""
-
-
-@contextmanager
-def small_imports(rng: random.Random) -> Iterator[None]:
-    """Randomly shrink the import batches and the write history, so that a few keys reach those limits."""
-    keys_max = rng.choice((1, 2, migration_driver.IMPORT_KEYS))
-    history_bytes = rng.choice((300, write_history.HISTORY_BYTES_MAX))
-    with (
-        replaced(migration_driver, IMPORT_KEYS=keys_max),
-        replaced(write_history, HISTORY_BYTES_MAX=history_bytes),
-    ):
-        yield
 
 
 class SlotMigrations:

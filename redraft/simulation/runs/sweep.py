@@ -21,8 +21,8 @@ from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Scenario, Stage
 from redraft.simulation.world.violations import Checker, ViolationError
 
-SCENARIOS_PER_SEED = 4
-TRIAL_EVENTS = 2000
+SCENARIOS_PER_SEED = 5
+TRIAL_EVENTS = 1600
 """The number of events after which a seed's trials in one scenario end."""
 AFTERMATH_MS = (20, 300, 500)
 """The possible times between a trial's fault and the end of all faults."""

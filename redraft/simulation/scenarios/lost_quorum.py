@@ -30,6 +30,7 @@ from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.disk_tree import ENGINES
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import LOG, LOG_END, LOG_OPTIONS, Machine
+from redraft.simulation.world.patching import unwrapped
 from redraft.simulation.world.violations import Checker
 from redraft.storage.wal import WriteAheadLog
 from redraft.topology.records import Topology
@@ -92,7 +93,7 @@ def _has_synced(stage: Stage, keys: list[bytes]) -> bool:
 def _recover_copy(stage: Stage, keys: list[bytes], rng: random.Random) -> None:
     original = stage.cluster.machines[SURVIVOR]
     trace = stage.cluster.trace
-    with closing(Cluster(rng.getrandbits(64), nodes=3, groups=2, settings=SETTINGS)) as cluster:
+    with unwrapped(), closing(Cluster(rng.getrandbits(64), nodes=3, groups=2, settings=SETTINGS)) as cluster:
         unchecked: Any = _NoInvariants()
         cluster.invariants, cluster.trace, cluster.events.now_us = (
             unchecked,

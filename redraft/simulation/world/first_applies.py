@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 from redraft.raft.entry import Entry
-from redraft.replica.apply import Applier, BatchResult
+from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import UNGUARDED
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import wrapped
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.state import TOPOLOGY_GROUP
 
 
 class FirstApplies:
-    def __init__(self, is_watched: Callable[[], bool] = lambda: True) -> None:
-        """Watch the entries applied while `is_watched` says so.  A scenario may run other clusters."""
-        self._is_watched = is_watched
+    def __init__(self) -> None:
         self.observers: list[Callable[[int, Applier], None]] = []
         """Callbacks that receive a group and its state after a new entry."""
         self._indexes: dict[int, int] = {}
@@ -27,19 +25,15 @@ class FirstApplies:
         applier = self._applier
         return applier.guard.group if applier is not None and applier.keyspace is keyspace else 0
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
-        original = Applier.apply_entries
+    def watching(self) -> AbstractContextManager[None]:
+        return wrapped(Applier, apply_entries=self._apply)
 
-        def apply_entries(applier: Applier, entries: Iterable[Entry]) -> list[BatchResult]:
-            if applier.guard is UNGUARDED or applier.guard.group == TOPOLOGY_GROUP or not self._is_watched():
-                return original(applier, entries)
-            results = original(applier, self._watched(applier, entries))
-            self._report(applier)  # The applier may have stopped before the end.
-            return results
-
-        with replaced(Applier, apply_entries=apply_entries):
-            yield
+    def _apply(self, apply: Callable[..., object], applier: Applier, entries: Iterable[Entry]) -> object:
+        if applier.guard is UNGUARDED or applier.guard.group == TOPOLOGY_GROUP:
+            return apply(applier, entries)
+        results = apply(applier, self._watched(applier, entries))
+        self._report(applier)  # The applier may have stopped before the end.
+        return results
 
     def _watched(self, applier: Applier, entries: Iterable[Entry]) -> Iterator[Entry]:
         for entry in entries:

@@ -1,10 +1,10 @@
-"""Temporarily patches production code, to lower limits in runs and to replace functions in mutations."""
+"""Temporarily patches production code, to lower limits, to watch it for checkers, and to mutate it."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from redraft.base import rare_states
@@ -16,7 +16,7 @@ def unobserved() -> Iterator[None]:
     level = logging.root.manager.disable
     logging.disable()
     try:
-        with replaced(rare_states, observers=[]):
+        with replaced(rare_states, observers=[]), unwrapped():
             yield
     finally:
         logging.disable(level)
@@ -33,3 +33,24 @@ def replaced(owner: Any, **functions: Any) -> Iterator[None]:
     finally:
         for name, original in originals.items():
             setattr(owner, name, original)
+
+
+class _Wrappers:
+    are_on = True
+
+
+def unwrapped() -> AbstractContextManager[None]:
+    """Bypass all wrappers within the context, for nodes or states that are not part of the run's cluster."""
+    return replaced(_Wrappers, are_on=False)
+
+
+def wrapped(owner: Any, **wrappers: Callable[..., Any]) -> AbstractContextManager[None]:
+    """Wrap methods within the context.  A wrapper receives the method, and then the arguments of the call."""
+
+    def wrap(method: Any, wrapper: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return wrapper(method, *args, **kwargs) if _Wrappers.are_on else method(*args, **kwargs)
+
+        return call
+
+    return replaced(owner, **{name: wrap(vars(owner)[name], wrapper) for name, wrapper in wrappers.items()})

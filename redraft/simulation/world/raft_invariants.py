@@ -76,7 +76,6 @@ class RaftInvariants(LogInvariants):
         """Maps each group that was created by a split to the index after which its log begins."""
         self.leader_of: dict[tuple[int, int], int] = {}
         self.on_elected: list[Callable[[int, int], None]] = []
-        self.on_voted: list[Callable[[int, int], None]] = []
         self.successors: dict[tuple[int, int], list[int]] = {}
         """Maps (group, term) to the nodes that its leader has told to take over."""
         self._cores: dict[int, dict[int, _Core]] = {}
@@ -207,9 +206,6 @@ class RaftInvariants(LogInvariants):
         if term == now.term and index > now.log_end[1]:
             core.fail(Checker.COMMITS, f"has discarded entry {index}, which it acknowledged in this term")
         has_voted = now.voted_for and (now.term, now.voted_for) != (before.term, before.voted_for)
-        if has_voted:
-            for observe in self.on_voted:
-                observe(core.number, core.group)
         if has_voted and now.voted_for != core.number and now.log_end == before.log_end:
             request = self._requests.get((core.group, now.term, now.voted_for))
             if request is None or (request.last_log_term, request.last_log_index) < now.log_end:
