@@ -38,6 +38,7 @@ def extension(folder: Path) -> Extension:
     """Describe the module that is built from a folder."""
     flags = ["-O2", "-std=c11", "-Wall", "-Wextra", "-fvisibility=hidden", "-include", "native/python/abi3.h"]
     flags += ["-fsigned-char", "-ffp-contract=off"]  # With these, arm64 computes what x86-64 does.
+    flags += ["-DNDEBUG"]  # This follows CFLAGS, so only REDRAFT_CFLAGS can turn assertions on.
     return Extension(
         f"redraft.accel._{folder.name}",
         sources=sorted(map(str, folder.glob("*.c"))),

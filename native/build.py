@@ -40,6 +40,7 @@ ffibuilder.set_source(
         "-Wextra",
         "-fsigned-char",
         "-ffp-contract=off",
+        "-DNDEBUG",
         *os.environ.get("REDRAFT_CFLAGS", "").split(),
     ],
     extra_link_args=os.environ.get("REDRAFT_LDFLAGS", "").split(),

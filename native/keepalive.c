@@ -2,6 +2,7 @@
 #define _GNU_SOURCE
 #include "keepalive.h"
 
+#include <assert.h>
 #include <errno.h>
 #include <pthread.h>
 #include <signal.h>
@@ -117,6 +118,7 @@ int redraft_keepalive_add(redraft_keepalive *keepalive, int fd, const uint8_t *k
     connection added = {.fd = fd, .signs = key != NULL};
     if (key != NULL) memcpy(added.key, key, sizeof added.key);
     pthread_mutex_lock(&keepalive->lock);
+    assert(keepalive->count >= 0 && keepalive->count <= CONNECTIONS_MAX);
     int full = keepalive->count == CONNECTIONS_MAX;
     if (!full) keepalive->connections[keepalive->count++] = added;
     pthread_mutex_unlock(&keepalive->lock);

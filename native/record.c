@@ -2,6 +2,7 @@
 #define _GNU_SOURCE
 #include "record.h"
 
+#include <assert.h>
 #include <stdbool.h>
 #include <string.h>
 
@@ -158,6 +159,7 @@ static int batch_take(const uint8_t *window, size_t at, redraft_scan_state *stat
         if (end - place - RECORD_HEADER < data_length || !all_zero(record + RECORD_SPARE, RECORD_TERM - RECORD_SPARE) ||
             record_data_crc(record, data_length, state->seed) != get32(record + RECORD_DATA_CRC))
             return invalid(state, place, group);
+        assert(row < state->records_max);
         state->offsets[row] = place;
         state->lengths[row] = (uint32_t)data_length;
         state->groups[row] = group;
@@ -168,6 +170,7 @@ static int batch_take(const uint8_t *window, size_t at, redraft_scan_state *stat
         place += RECORD_HEADER + data_length;
     }
     if (end - place > 7 || !all_zero(window + place, end - place)) return invalid(state, place, -1);
+    assert(get64(batch + BATCH_SEQUENCE) == state->sequence && row == state->records + get32(batch + BATCH_COUNT));
     state->batch_offsets[state->batches] = at;
     state->batch_durables[state->batches] = get64(batch + BATCH_DURABLE);
     state->batch_records[state->batches] = row;

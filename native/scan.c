@@ -1,5 +1,6 @@
 #include "scan.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -191,6 +192,7 @@ void redraft_scan(const redraft_commands *table, const uint16_t *groups, int one
         else if (all_group >= 0) all_group = count == 0 || all_group == group ? group : 0;
         writes |= kind == KIND_WRITE;
         last_id = id;
+        assert(consumed < at && at <= size);
         int64_t *command = out + count * COMMAND_STRIDE;
         command[0] = at;
         command[1] = id;
@@ -203,6 +205,7 @@ void redraft_scan(const redraft_commands *table, const uint16_t *groups, int one
         left = -1;
         needed = size + 1;
     }
+    assert(start <= consumed && consumed <= cursor);
     head[HEAD_CONSUMED] = consumed;
     head[HEAD_STATUS] = status;
     head[HEAD_NEEDED] = needed;

@@ -2,6 +2,7 @@
 #define _GNU_SOURCE
 #include "writer.h"
 
+#include <assert.h>
 #include <errno.h>
 #include <pthread.h>
 #include <semaphore.h>
@@ -73,6 +74,7 @@ static void count_sync(redraft_writer *writer, uint64_t usec) {
 }
 
 static int sync_up_to(redraft_writer *writer, int fd, uint64_t sequence) {
+    assert(sequence > atomic_load(&writer->durable));
     const uint64_t began = now_usec();
     while (fdatasync(fd) < 0)
         if (errno != EINTR) return errno;
@@ -85,6 +87,7 @@ static int sync_up_to(redraft_writer *writer, int fd, uint64_t sequence) {
  * can record the earlier file as durable.
  */
 static int write_jobs(redraft_writer *writer, const job *jobs) {
+    assert(atomic_load(&writer->error) == 0);
     uint64_t sequence = 0;
     int error = 0;
     for (const job *each = jobs; each != NULL && error == 0; each = each->next) {
@@ -96,6 +99,7 @@ static int write_jobs(redraft_writer *writer, const job *jobs) {
         if (error == 0 && (each->next == NULL || each->next->fd != each->fd))
             error = sync_up_to(writer, each->fd, sequence);
     }
+    assert(error != 0 || atomic_load(&writer->durable) == sequence);
     return error;
 }
 
@@ -159,6 +163,7 @@ int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8
     *added = (job){.fd = fd, .restart = restart, .offset = offset, .batch = batch, .length = length, .seed = seed};
     pthread_mutex_lock(&writer->lock);
     const int was_empty = writer->last == NULL;
+    assert(was_empty ? writer->first == NULL : writer->last->next == NULL);
     if (was_empty)
         writer->first = added;
     else
@@ -183,6 +188,7 @@ uint64_t redraft_writer_sync_times(redraft_writer *writer, uint64_t *counts) {
 int redraft_writer_stop(redraft_writer *writer, uint64_t *durable) {
     sem_post(&writer->queued);
     pthread_join(writer->thread, NULL);
+    assert(writer->first == NULL && writer->last == NULL);
     int error = atomic_load(&writer->error);
     *durable = atomic_load(&writer->durable);
     sem_destroy(&writer->queued);

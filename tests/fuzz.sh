@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 cp -R native redraft tests setup.py pyproject.toml README.md LICENSE "$copy"
 cd "$copy"
 find . -name '*.so' -delete
-CC=${CC:-clang} REDRAFT_CFLAGS="-g -O1 -fsanitize=address,fuzzer-no-link" "$python" -W ignore setup.py -q build_ext --inplace
+CC=${CC:-clang} REDRAFT_CFLAGS="-UNDEBUG -g -O1 -fsanitize=address,fuzzer-no-link" "$python" -W ignore setup.py -q build_ext --inplace
 
 runtime=$("$python" -c 'import atheris; print(atheris.path())')/asan_with_fuzzer.so
 PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0:malloc_context_size=0 LD_PRELOAD=$runtime \

@@ -44,6 +44,7 @@ static void count_lookups(batch *b, const request *r, const value *first) {
 }
 
 static PyObject *call_function(batch *b, const request *r, const value *v) {
+    assert(r->key_count > 0 && r->word_count - 2 >= r->command->count_min);
     int skipped = r->command->keys == AFTER_STREAMS ? 1 : 2;
     b->command = r->command->name;
     b->keys = r->keys;
@@ -51,6 +52,7 @@ static PyObject *call_function(batch *b, const request *r, const value *v) {
 }
 
 static void begin_command(batch *b) {
+    assert(b->is_loaded);
     if (b->table->cache) cache_evict_keys(b->table);
     emptied(&b->expired);
     b->member_size = 0;
@@ -75,7 +77,10 @@ static PyObject *run_command(batch *b, const request *r) {
     value v;
     if (!find_operand(b, r, &v)) return DECLINED;
     int64_t steps_left = b->changes.steps_left;
+    __attribute__((unused)) int64_t data_bytes = b->changes.data_bytes;
     PyObject *reply = end_command(b, call_function(b, r, &v));
+    /* The handler repeats a declined command, so C must not have written anything. */
+    assert(reply != DECLINED || b->changes.data_bytes == data_bytes || PyErr_Occurred());
     if (reply == DECLINED) b->changes.steps_left = steps_left;
     else if (!c->writes) count_lookups(b, r, &v);
     return reply;
@@ -150,6 +155,7 @@ static bool execute_runs(batch *b, slice data, PyObject *runs, PyObject *replies
                 *stop = done - data.data;
                 return true;
             }
+            assert(done < end_of(r) && end_of(r) <= data.data + data.size);
             done = end_of(r);
             Py_ssize_t size = PyBytes_CheckExact(reply) ? Py_SIZE(reply) : PyObject_Size(reply);
             append_object(replies, reply);

@@ -159,7 +159,16 @@ typedef struct {
 
 static bool has_bit(const slot_set *set, long bit) { return set->words[bit / 64] >> bit % 64 & 1; }
 
+#ifndef NDEBUG
+static Py_ssize_t count_bits(const slot_set *set) {
+    Py_ssize_t count = 0;
+    for (int word = 0; word < WORDS; word++) count += __builtin_popcountll(set->words[word]);
+    return count;
+}
+#endif
+
 static void put_bit(slot_set *set, long bit, bool value) {
+    assert(bit >= 0 && bit < BITS);
     if (has_bit(set, bit) == value) return;
     set->words[bit / 64] ^= (uint64_t)1 << bit % 64;
     set->count += value ? 1 : -1;
@@ -217,6 +226,7 @@ static void put_set(slot_set *set, const slot_set *other, bool value) {
         set->words[word] ^= changed;
         set->count += (value ? 1 : -1) * __builtin_popcountll(changed);
     }
+    assert(set->count == count_bits(set));
 }
 
 static bool put_all(PyObject *self, PyObject *slots, bool value) {
@@ -264,6 +274,7 @@ static PyObject *iterate(PyObject *self) {
     for (int slot = next_in_set(self, LOWEST); slot < SLOTS; slot = next_in_set(self, slot + 1)) {
         append_object(slots, allocated(PyLong_FromLong(slot)));
     }
+    assert(Py_SIZE(slots) == ((slot_set *)self)->count);
     PyObject *iterator = PyObject_GetIter(slots);
     Py_DECREF(slots);
     return iterator;

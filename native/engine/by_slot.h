@@ -11,7 +11,11 @@
 
 /* Local */ enum { PAGE_SLOTS = 128, SLOT_PAGES = SLOTS / PAGE_SLOTS };
 
-static inline unsigned page_number(int slot) { return (unsigned)slot / PAGE_SLOTS; }
+static inline unsigned page_number(int slot) {
+    assert(slot >= 0 && slot < SLOTS);
+    return (unsigned)slot / PAGE_SLOTS;
+}
+
 static inline unsigned in_page(int slot) { return (unsigned)slot % PAGE_SLOTS; }
 
 typedef struct {

@@ -3,6 +3,7 @@
 #define REDRAFT_BYTES_H
 
 #include <Python.h>
+#include <assert.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -67,7 +68,10 @@ static inline int compare(slice a, slice b) {
     return order ? order : (a.size > b.size) - (a.size < b.size);
 }
 
-static inline slice skip(slice bytes, size_t count) { return (slice){bytes.data + count, bytes.size - count}; }
+static inline slice skip(slice bytes, size_t count) {
+    assert(count <= bytes.size);
+    return (slice){bytes.data + count, bytes.size - count};
+}
 
 /* Numbers are stored big-endian, so that byte order matches numeric order. */
 static inline uint64_t big_endian(uint64_t number) { return PY_BIG_ENDIAN ? number : __builtin_bswap64(number); }
@@ -99,6 +103,7 @@ static inline buffer *emptied(buffer *out) {
 
 /* Grow the buffer by `size` bytes and return them for the caller to fill. */
 static inline char *extend(buffer *out, size_t size) {
+    assert(out->size <= out->capacity);
     if (out->size + size >= out->capacity) {
         out->capacity = 2 * (out->size + size) + 256;
         out->data = allocated(PyMem_Realloc(out->data, out->capacity));

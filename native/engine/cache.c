@@ -20,6 +20,14 @@ void cache_free(cache *c) {
 
 /* ---- counting ---- */
 
+#ifndef NDEBUG
+static int64_t tree_weight(const cache *c, const node *tree) {
+    int64_t bytes = 0;
+    for (cursor at = {.tree = tree, .step = 1}; at.rank < tree_size(tree);) bytes += item_weight(c, cursor_next(&at));
+    return bytes;
+}
+#endif
+
 static void count_keys(const cache *c, int slot, int change) {
     if (c->sizes) *open_number(numbers_of(c->sizes), slot) += change;
 }
@@ -60,6 +68,7 @@ static item *read_stored(const cache *c, hashed_key key) {
 }
 
 int64_t cache_add_key(table *t, hashed_key key, item *it) {
+    assert(it->kind != VALUE_DELETED);
     int64_t bytes = item_weight(t->cache, it);
     count(&t->cache->keys, key.slot, bytes);
     item_release(tree_put(open_keys(t, key.slot), key.hash, it));
@@ -68,6 +77,7 @@ int64_t cache_add_key(table *t, hashed_key key, item *it) {
 
 void cache_remove_key(table *t, hashed_key key) {
     item *it = tree_delete(open_keys(t, key.slot), key.hash, key.name);
+    assert(it && it->is_stand_in);
     count(&t->cache->keys, key.slot, -item_weight(t->cache, it));
     item_release(it);
 }
@@ -94,6 +104,7 @@ void cache_members_missed(cache *c, int slot, uint64_t id, uint64_t size, uint64
 
 /* Write an item to a tree of the memtable, or a tombstone if `it` is NULL.  Return the item written. */
 static item *write_through(cache *c, node **tree, uint64_t order, slice name, item *it) {
+    assert(!it || !it->is_stand_in);
     it = it ? item_retain(it) : item_of_deletion(name);
     item *old = tree_put(tree, order, it);
     c->dirty_bytes += item_weight(c, it) - item_weight(c, old);
@@ -114,6 +125,8 @@ void cache_key_written(cache *c, hashed_key key, const item *old, item *it) {
     if (!old || !it) count_keys(c, key.slot, it ? 1 : -1);
     int64_t grown = item_weight(c, it) - item_weight(c, old);
     if (grown) count(&c->keys, key.slot, grown);
+    assert(*number_at(&c->keys.slot_bytes, key.slot) >= item_weight(c, it));
+    assert(c->keys.bytes >= *number_at(&c->keys.slot_bytes, key.slot));
     write_key_through(c, key, old, it);
 }
 
@@ -124,6 +137,8 @@ void cache_write_uncached(cache *c, int slot, uint64_t id, slice name, item *it)
 
 void cache_member_written(cache *c, int slot, uint64_t id, slice name, const item *old, item *it) {
     count(&c->members, slot, item_weight(c, it) - item_weight(c, old));
+    /* A workspace, which has no `sizes`, shares members without counting them. */
+    assert(!c->sizes || *number_at(&c->members.slot_bytes, slot) >= item_weight(c, it));
     cache_write_uncached(c, slot, id, name, it);
 }
 
@@ -161,6 +176,7 @@ void cache_evict_keys(table *t) {
     while (c->keys.bytes > c->key_bytes_max + c->slack_bytes) {
         int slot = next_slot(&c->keys);
         if (!keys_of(t, slot)) continue;
+        assert(*number_at(&c->keys.slot_bytes, slot) == tree_weight(c, keys_of(t, slot)));
         garbage pile = {0};
         discard_tree(&pile, keys_of(t, slot));
         *open_keys(t, slot) = NULL;

@@ -24,6 +24,7 @@ collection open_collection(batch *b, const value *v, char type) {
         c.header = read_header(v->body);
         c.extra = skip(v->body, HEADER_BYTES);
         c.members = members_of(b, v);
+        assert(!c.members || tree_size(c.members) == c.header.size);
         c.is_uncached = !c.members && is_uncached(b, v);
         if (c.header.size) b->member_size = c.header.bytes / c.header.size;
     }
@@ -52,9 +53,18 @@ bool next_row(const collection *c, row *r) {
     }
     if (has_member(c)) r->member = take_string(c, &at);
     if (has_value(c)) r->value = take_string(c, &at);
+    assert(at <= c->rows.size);
     r->end = at;
     return true;
 }
+
+#ifndef NDEBUG
+static uint64_t count_rows(const collection *c) {
+    uint64_t count = 0;
+    for (row r = {0}; next_row(c, &r);) count++;
+    return count;
+}
+#endif
 
 bool find_row(const collection *c, slice member, row *r) {
     int64_t number = 0;
@@ -76,6 +86,7 @@ static size_t skip_rows(const collection *c, size_t offset, uint64_t count) {
  * start of the resized range.
  */
 static char *splice(collection *c, size_t begin, size_t end, size_t size, int64_t added) {
+    assert(is_packed(c) && begin <= end && end <= c->rows.size);
     buffer *out = &c->batch->record;
     if (!c->is_changed) {
         *extend(begin_record(c->batch, c->value->deadline_ms), ROWS_AT) = c->type;
@@ -83,18 +94,21 @@ static char *splice(collection *c, size_t begin, size_t end, size_t size, int64_
         c->is_changed = true;
     }
     size_t rows_at = out->size - c->rows.size;
+    assert(out->size >= ROWS_AT + c->rows.size && out->data[rows_at - ROWS_AT] == c->type);
     extend(out, size);
     char *rows = out->data + rows_at;
     memmove(rows + begin + size, rows + end, c->rows.size - end);
     out->size -= end - begin;
     c->rows = skip(contents(out), rows_at);
     c->header.size += (uint64_t)added;
+    assert(c->header.size <= UINT16_MAX && (c->header.size == 0) == (c->rows.size == 0));
     rows[-2] = (char)(c->header.size >> 8);
     rows[-1] = (char)c->header.size;
     return rows + begin;
 }
 
 static void append_string(buffer *out, slice string) {
+    assert(string.size <= UINT8_MAX);
     append_byte(out, (char)string.size);
     append(out, string);
 }
@@ -110,6 +124,7 @@ void put_row(collection *c, row r) {
 void delete_row(collection *c, row r) { splice(c, r.begin, r.end, 0, -1); }
 
 void delete_rows(collection *c, uint64_t index, uint64_t count) {
+    assert(index <= c->header.size && count <= c->header.size - index);
     size_t begin = skip_rows(c, 0, index);
     splice(c, begin, skip_rows(c, begin, count), 0, -(int64_t)count);
 }
@@ -119,6 +134,7 @@ bool may_pack(const collection *c, uint64_t rows, size_t longest) {
 }
 
 collection change_form(collection *c, char type) {
+    assert(is_packed(c) && type != c->type);
     collection before = *c;
     /* The old rows are in `record`, which the new form may need.  No backward reader is using `offsets` now,
      * so swap the two buffers.
@@ -139,6 +155,7 @@ collection change_form(collection *c, char type) {
 
 /* Store a member, or delete it if `it` is NULL.  Return whether the name existed before. */
 static bool write_member(collection *c, slice name, item *it) {
+    assert(!c->is_uncached);
     batch *b = c->batch;
     if (!c->header.id) c->header.id = new_collection_id(b);
     if (!c->opened) c->opened = table_open_members(b->table, c->value->key.slot, c->header.id);
@@ -182,6 +199,8 @@ void save_collection(collection *c) {
     hashed_key key = c->value->key;
     if (is_packed(c) && !c->is_changed) splice(c, 0, 0, 0, 0);
     if (!c->is_changed) return;
+    assert(c->is_uncached || c->header.size == (is_packed(c) ? count_rows(c) : tree_size(c->members)));
+    assert(c->type != 'z' || c->header.size % 2 == 0);
     if (!c->header.size && c->type != 'x') { /* Only a stream may be empty. */
         delete_key(b, key);
         return;
@@ -210,6 +229,7 @@ reader read_rows(const collection *c, uint64_t index, int step) {
 
 static row row_of(char type, const item *it) {
     slice name = name_of(it);
+    assert(type != 'z' || name.data[0] == 's');
     if (type == 'l') return (row){.member = value_of(it)};
     if (type == 'z') return (row){.number = read_u64(name.data + 1), .member = skip(name, 9), .value = value_of(it)};
     return (row){.member = skip(name, type == 'x' ? 1 : NAME_HASH_BYTES), .value = value_of(it)};
@@ -220,6 +240,7 @@ row read_row(reader *r) {
     if (!is_packed(c)) return row_of(c->type, cursor_next(&r->at));
     if (r->at.step < 0) r->last.end = ((const size_t *)c->batch->offsets.data)[r->at.rank--];
     next_row(c, &r->last);
+    assert(r->last.begin < r->last.end);
     if (!has_member(c)) r->last.member = format_integer(r->digits, (int64_t)r->last.number);
     return r->last;
 }
@@ -231,6 +252,7 @@ bool parse_ranks(const collection *c, const slice *args, uint64_t *first, uint64
     to = to < 0 ? to + size : to < size ? to : size - 1;
     *first = from <= to ? (uint64_t)from : 0;
     *count = from <= to ? (uint64_t)(to - from + 1) : 0;
+    assert(*first + *count <= member_count(c));
     return true;
 }
 

@@ -27,6 +27,7 @@ typedef struct {
 static inline bool has_members(char type) { return type >= 'a' && type <= 'z' && type != 'e' && type != 'r'; }
 
 static inline header read_header(slice body) {
+    assert(body.size >= HEADER_BYTES);
     return (header){body.data[1], read_u64(body.data + ID_AT), read_u64(body.data + 10), read_u64(body.data + 18)};
 }
 

@@ -91,6 +91,7 @@ bool is_batch_spent(batch *b) {
 }
 
 bool load_context(batch *b) {
+    assert(!b->is_loaded && !b->keyspace && !b->budget);
     int64_t write;
     b->is_loaded = true;
     b->keyspace = PyObject_GetAttr(b->context, names.keyspace);
@@ -105,6 +106,7 @@ bool load_context(batch *b) {
 }
 
 bool load_keyspace(batch *b, PyObject *keyspace) {
+    assert(!b->is_loaded);
     b->is_loaded = true;
     b->keyspace = keyspace;
     return load_for_writes(b);
@@ -117,6 +119,7 @@ static bool save_expired_keys(const batch *b) {
 }
 
 bool save_context(batch *b) {
+    assert(b->is_loaded || (!b->changes.key_count && !b->changes.data_bytes));
     if (!b->is_loaded) return true;
     bool ok = !PyErr_Occurred() && add_integer(b->keyspace, names.key_count, b->changes.key_count) &&
               add_integer(b->keyspace, names.expiring_count, b->changes.expiring_count) &&
@@ -195,6 +198,7 @@ bool load_random(batch *b) {
 
 /* Return a random number below `bound`, which is at most 2^32.  Must match redraft/commands/splitmix.py. */
 uint64_t random_below(batch *b, uint64_t bound) {
+    assert(b->random && bound > 0);
     uint64_t mixed = b->random_state += 0x9e3779b97f4a7c15;
     mixed = (mixed ^ mixed >> 30) * 0xbf58476d1ce4e5b9;
     mixed = (mixed ^ mixed >> 27) * 0x94d049bb133111eb;
@@ -210,6 +214,7 @@ bool may_hold(const batch *b, uint64_t members) {
 bool visit(batch *b, uint64_t members) { return may_hold(b, members) && spend(b, members); }
 
 bool spend(batch *b, uint64_t members) {
+    assert(b->is_loaded && (int64_t)members >= 0);
     if ((int64_t)members > b->steps_left + b->changes.steps_left) return false;
     b->changes.steps_left -= (int64_t)members;
     return true;

@@ -4,6 +4,7 @@ static item *allocate_item(slice name, uint8_t kind, size_t inline_size) {
     size_t size = kind == VALUE_INLINE ? name.size + inline_size : link_offset(name.size) + sizeof(item_link);
     item *it = allocate_block(sizeof *it + size);
     *it = (item){.references = 1, .name_size = (uint32_t)name.size, .inline_size = (uint16_t)inline_size, .kind = kind};
+    assert(it->name_size == name.size && it->inline_size == inline_size);
     it->is_from_malloc = blocks_from_malloc;
     memcpy(it->data, name.data, name.size);
     return it;
@@ -36,6 +37,7 @@ void item_release(item *it) {
 }
 
 PyObject *value_object(const item *it) {
+    assert(!it || it->kind != VALUE_TREE);
     if (!it || it->kind == VALUE_DELETED) Py_RETURN_NONE;
     return it->kind == VALUE_OBJECT ? Py_NewRef(link_of(it)->object) : new_bytes(value_of(it));
 }

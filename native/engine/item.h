@@ -28,7 +28,12 @@ typedef union {
 } item_link;
 
 static inline size_t link_offset(size_t name_size) { return (name_size + 7) & ~(size_t)7; }
-static inline item_link *link_of(const item *it) { return (item_link *)(it->data + link_offset(it->name_size)); }
+
+static inline item_link *link_of(const item *it) {
+    assert(it->kind == VALUE_OBJECT || it->kind == VALUE_TREE);
+    return (item_link *)(it->data + link_offset(it->name_size));
+}
+
 static inline slice name_of(const item *it) { return (slice){it->data, it->name_size}; }
 
 static inline slice value_of(const item *it) {
@@ -38,6 +43,7 @@ static inline slice value_of(const item *it) {
 }
 
 static inline item *item_retain(item *it) {
+    assert(it->references > 0);
     it->references++;
     return it;
 }

@@ -40,6 +40,8 @@ static cell *find(const key_indexes *t, uint64_t hash) {
 }
 
 static void put(key_indexes *t, cell new) {
+    assert(new.index != 0);
+    assert(t->count < t->size && !t->cells[t->size - 1].index);
     cell *at = find(t, new.hash);
     if (at->index && at->hash == new.hash) {
         at->index = new.index;
@@ -47,6 +49,7 @@ static void put(key_indexes *t, cell new) {
     }
     for (; new.index; at++) {
         cell displaced = *at;
+        assert(at >= place_of(t, new.hash) && (!displaced.index || displaced.hash > new.hash));
         *at = new;
         new = displaced;
     }
@@ -61,6 +64,7 @@ static void put(key_indexes *t, cell new) {
 static size_t count_max(int place_bits) { return (size_t)7 << (place_bits - 3); }
 
 static void make_room(key_indexes *t, size_t count) {
+    assert(!t->pending.index && count >= t->count);
     cell *old = t->cells;
     size_t old_size = t->size;
     while (count_max(t->place_bits) < count) t->place_bits++;
@@ -126,6 +130,7 @@ static PyObject *dump_method(PyObject *self, PyObject *Py_UNUSED(args)) {
         write_u64(out + 8, (uint64_t)at->index);
         out += DUMPED_BYTES;
     }
+    assert(out == PyBytes_AsString(dumped) + Py_SIZE(dumped));
     return dumped;
 }
 

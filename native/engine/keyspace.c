@@ -94,6 +94,7 @@ void notify(const batch *b, slice command, slice key) {
 }
 
 static void mark_modified(const batch *b, hashed_key key, const item *old, const item *it) {
+    assert(b->is_loaded && (old || it));
     if (b->changed_keys) record_change(b, key.name, old, it);
     *open_number(numbers_of(b->modified), key.slot) = b->index;
     key_indexes_put(b->recent_writes, key.name, b->index);
@@ -108,6 +109,7 @@ static bool overwrite_record(batch *b, hashed_key key, slice record) {
     if (!it || it->kind != VALUE_INLINE || it->inline_size != record.size) return false;
     char *old = it->data + it->name_size;
     if (old[0] != record.data[0]) return false;
+    assert(it->references == 1 && keys_of(b->table, key.slot)->references == 1);
     memmove(old, record.data, record.size);
     mark_modified(b, key, it, it);
     return true;
@@ -129,12 +131,15 @@ static bool write_key(batch *b, hashed_key key, item *it) {
 }
 
 void store_record(batch *b, hashed_key key, slice record) {
+    assert(record.size > 0);
+    assert(!has_members(body_of(record).data[0]) || body_of(record).size >= HEADER_BYTES);
     if (!overwrite_record(b, key, record)) write_key(b, key, item_new(key.name, record, NULL));
 }
 
 bool delete_key(batch *b, hashed_key key) { return write_key(b, key, NULL); }
 
 void remove_expired(batch *b) {
+    assert(b->expired.size % sizeof(hashed_key) == 0 && (b->may_write || !b->expired.size));
     for (size_t at = 0; at < b->expired.size; at += sizeof(hashed_key)) {
         hashed_key key;
         memcpy(&key, b->expired.data + at, sizeof key);
@@ -148,6 +153,7 @@ uint64_t expire_due(batch *b, int64_t cutoff_ms, uint64_t limit) {
     for (int slot; removed < limit; removed++) {
         const item *it = table_first_expiring(b->table, &slot);
         if (!has_expired(b, it) || has_expiring_fields(value_of(it))) break;
+        assert(it == tree_find(keys_of(b->table, slot), crc32_of(name_of(it)), name_of(it)));
         append(emptied(&b->name), name_of(it));
         delete_key(b, (hashed_key){contents(&b->name), slot, crc32_of(name_of(it))});
     }

@@ -26,6 +26,8 @@ static slice name_at(list *l, uint64_t index) {
 }
 
 static void save_list(list *l) {
+    assert(!l->c.members || l->c.members->entries[0].order == l->head);
+    assert(!l->c.members || tree_at(l->c.members, l->c.header.size - 1).order == l->head + l->c.header.size - 1);
     l->c.extra = name_at(l, 0);
     save_collection(&l->c);
 }
@@ -68,6 +70,7 @@ static void add_elements(list *l, const slice *elements, int count, enum end end
 }
 
 static void remove_elements(list *l, uint64_t count, enum end end) {
+    assert(count <= l->c.header.size);
     collection *c = &l->c;
     if (is_packed(c)) delete_rows(c, end == LEFT ? 0 : c->header.size - count, count);
     for (; !is_packed(c) && count; count--) {
@@ -314,6 +317,7 @@ COMMAND(linsert) {
  * `low` and `high` must be occurrences.
  */
 static void close_gaps(list *l, slice element, uint64_t low, uint64_t high, enum end side) {
+    assert(low <= high && high < l->c.header.size);
     uint64_t step = side == LEFT ? -(uint64_t)1 : 1, end = side == LEFT ? -(uint64_t)1 : l->c.header.size;
     for (uint64_t from = side == LEFT ? high : low, to = from; from != end; from += step) {
         slice moved = element_at(l, from);

@@ -61,6 +61,7 @@ static PyObject *execute_at(overlay *o, const request *r, PyObject *proto, PyObj
     if (PyErr_Occurred()) return NULL;
     o->is_busy = true;
     PyObject *reply = execute_command(b, r);
+    assert(o->is_busy && b->is_loaded);
     o->is_busy = false;
     return reply;
 }

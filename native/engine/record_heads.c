@@ -49,6 +49,7 @@ static bool is_head(slice head) {
 
 static void release_head(cache *c, item *it) {
     c->heads_bytes -= item_weight(c, it);
+    assert(c->heads ? c->heads_bytes >= 0 : c->heads_bytes == 0);
     item_release(it);
 }
 
@@ -78,6 +79,7 @@ void forget_heads(cache *c) {
 /* ---- stand-ins ---- */
 
 static item *new_stand_in(slice name, slice head) {
+    assert(is_head(head));
     size_t size = length_in(head);
     PyObject *record = allocated(PyBytes_FromStringAndSize(NULL, (Py_ssize_t)size));
     char *data = memcpy(PyBytes_AsString(record), head.data + LENGTH_BYTES, head.size - LENGTH_BYTES);
@@ -142,6 +144,7 @@ PyObject *stored_keys(const cache *c, const table *memtable, PyObject *slots, ui
         cursor next = {.tree = keys_of(memtable, slot), .rank = rank, .step = 1};
         while (next.rank < tree_size(next.tree) && Py_SIZE(keys) < STORED_KEYS_MAX) {
             const item *it = cursor_next(&next);
+            assert(!it->is_stand_in);
             write_u32(prefix + 7, (uint32_t)next.leaf->entries[next.index - 1].order);
             append_object(keys, joined((slice){prefix, KEY_AT}, name_of(it)));
             append_object(records, value_object(it));

@@ -19,6 +19,7 @@ static bool is_in_part(const step *s, const void *block) { return (uintptr_t)blo
 
 static void move_node(step *s, node **link) {
     node *old = *link;
+    assert(old->references == 1);
     if (!is_in_part(s, old) || old->is_from_malloc == blocks_from_malloc) return;
     *link = memcpy(allocate_block(node_bytes(old->capacity)), old, node_bytes(old->count));
     (*link)->is_from_malloc = blocks_from_malloc;
@@ -46,6 +47,7 @@ static void move_item(step *s, item **link, node **deadlines) {
  * make `rank` relative to it.
  */
 static node *move_path(step *s, node **link, uint64_t *rank) {
+    assert(*rank < tree_size(*link));
     while ((*link)->references == 1) {
         move_node(s, link);
         if ((*link)->is_leaf) break;
@@ -81,6 +83,7 @@ static walk_position move_leaf(step *s, table *t, walk_position at) {
     node *n = move_path(s, tree, &index);
     at.rank += n->size - index;
     if (n->references > 1 || at.tree == DEADLINES) return at;
+    assert(n->is_leaf && index < n->count);
     node **deadlines = at.tree == KEYS ? &open_page(t, slot)->deadlines[in_page(slot)] : NULL;
     for (; index < n->count; index++, s->work++) move_item(s, &n->entries[index].item, deadlines);
     return at;

@@ -39,6 +39,7 @@ static bool has_one_stream(const command *c, const slice *words, int count) {
 }
 
 void find_command(request *r) {
+    assert(!r->command && !r->key_count && r->word_count > 0 && r->word_count <= WORDS_MAX);
     const command *c = command_named(r->words[0]);
     int count = (int)r->word_count;
     if (!c || count - 2 < c->count_min || count - 2 > c->count_max) return;
@@ -112,6 +113,7 @@ static void fill_window(window *w) {
         }
     }
     for (const hashed_key *key = w->keys; key < keys_end; key++) tree_prefetch(keys_of(t, key->slot), key->hash);
+    assert(keys_end <= w->keys + WINDOW + WORDS_MAX);
     w->count = (int)(end - w->requests);
     w->next = 0;
 }
@@ -123,6 +125,7 @@ void open_window(window *w, const table *t, slice data) {
 }
 
 const request *next_request(window *w) {
+    assert(w->next >= 0 && w->next <= w->count && w->count <= WINDOW);
     if (w->next == w->count) fill_window(w);
     return w->next < w->count ? &w->requests[w->next++] : NULL;
 }

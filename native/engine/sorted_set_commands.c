@@ -107,6 +107,7 @@ static void convert(collection *c, char flags) {
 
 /* Set a member's score.  `old` is the previous score, or NULL for a new member. */
 static void set_score(collection *c, slice member, score s, const score *old) {
+    assert(!isnan(s.number));
     uint64_t size = member_count(c) + 1;
     if (!old && !is_compact(c, size, member.size)) convert(c, LARGE);
     if (!old && !may_pack(c, size, member.size)) convert(c, 0);
@@ -123,6 +124,7 @@ static void set_score(collection *c, slice member, score s, const score *old) {
 
 /* Delete a member's two index items.  `member` must not point into the by-name item, which is freed first. */
 static void delete_names(collection *c, slice member, uint64_t number) {
+    assert(member_count(c) > 0 && c->type == 'z');
     delete_member(c, lookup_name(c, member));
     delete_member(c, score_name(c, number, member));
 }

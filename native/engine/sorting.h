@@ -61,6 +61,7 @@ static inline void radix_sort(sort_key *keys, sort_key *spare, size_t count) {
     size_t next[RADIX + 1] = {0}; /* Where each part's next key goes, and in the end where the part ends. */
     for (size_t i = 0; i < count; i++) next[(keys[i].order >> shift) % RADIX + 1]++;
     for (int part = 1; part < RADIX; part++) next[part] += next[part - 1];
+    assert(next[RADIX - 1] + next[RADIX] == count);
     for (size_t i = 0; i < count; i++) spare[next[(keys[i].order >> shift) % RADIX]++] = keys[i];
     memcpy(keys, spare, count * sizeof *keys);
     for (size_t part = 0, begin = 0; part < RADIX; begin = next[part++]) {
@@ -73,6 +74,7 @@ static inline sort_key *allocate_keys(size_t count) { return allocated(PyMem_Mal
 static inline void sort_keys(sort_key *keys, size_t count) {
     sort_key *spare = allocate_keys(count);
     radix_sort(keys, spare, count);
+    assert(is_sorted(keys, count));
     PyMem_Free(spare);
 }
 

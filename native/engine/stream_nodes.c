@@ -62,6 +62,7 @@ bool last_node_before(const stream *s, stream_id id, stream_node *found) {
 }
 
 void drop_node(stream *s, const stream_node *n) {
+    assert(s->nodes > 0);
     stream_id last_id = n->last_id;
     /* The newest stream node is stored in the key's record.  If it goes, its predecessor leaves the tree. */
     if (is_same(last_id, s->newest.last_id) && node_at(s, member_rank(s->c.members, LITERAL("o")) - 1, &s->newest)) {
@@ -105,6 +106,7 @@ static uint64_t names_bytes(const slice *words, int count) {
 }
 
 static bool has_room(const stream *s, const slice *words, int count) {
+    assert(s->nodes > 0 && count % 2 == 0);
     const limits *l = &s->c.batch->limits;
     uint64_t size = s->newest.size + number_bytes((int64_t)s->newest.entries);
     for (int i = 0; i < count; i++) size += words[i].size;

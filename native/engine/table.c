@@ -43,6 +43,7 @@ static void update_first_deadline(table *t, int slot, uint64_t before) {
     char number[8];
     write_u64(number, (uint64_t)slot);
     slice name = {number, sizeof number};
+    assert(before == NEVER || tree_find(t->first_deadlines, before, name));
     if (before != NEVER) item_release(tree_delete(&t->first_deadlines, before, name));
     if (after != NEVER) tree_put(&t->first_deadlines, after, item_new(name, LITERAL(""), NULL));
 }
@@ -63,6 +64,7 @@ static void update_deadline(table *t, int slot, const item *old, item *it) {
 }
 
 void table_pause_expiry(table *t, int first, int end, bool paused) {
+    assert(first >= 0 && first <= end && end <= SLOTS);
     for (int slot = first; slot < end;) {
         int page_end = Py_MIN(end, slot - (int)in_page(slot) + PAGE_SLOTS);
         if (paused || page_of(t, slot) != &NO_TREES) {
@@ -80,16 +82,22 @@ void table_pause_expiry(table *t, int first, int end, bool paused) {
 const item *table_first_expiring(const table *t, int *slot) {
     if (!t->first_deadlines) return NULL;
     *slot = (int)read_u64(tree_at(t->first_deadlines, 0).item->data);
+    assert(tree_at(t->first_deadlines, 0).order == first_deadline(t, *slot));
+    assert(item_deadline(tree_at(deadlines_of(t, *slot), 0).item) == first_deadline(t, *slot));
     return tree_at(deadlines_of(t, *slot), 0).item;
 }
 
 /* ---- keys and slots ---- */
 
 item *table_write(table *t, hashed_key key, item *it) {
+    assert(key.hash == crc32_of(key.name));
+    assert(!it || equal(name_of(it), key.name));
     node **bucket = open_keys(t, key.slot);
     item *old = it ? tree_put(bucket, key.hash, it) : tree_delete(bucket, key.hash, key.name);
     if (t->cache) cache_key_written(t->cache, key, old, it);
     else update_deadline(t, key.slot, old, it);
+    assert(tree_size(deadlines_of(t, key.slot)) <= tree_size(*bucket));
+    assert(!t->cache || *bucket || *number_at(&t->cache->keys.slot_bytes, key.slot) == 0);
     return old;
 }
 
@@ -114,6 +122,7 @@ void table_delete_slot(table *t, int slot) {
 }
 
 void table_clone(table *to, const table *from) {
+    assert(table_next_slot(to, 0) == SLOTS);
     for (int slot = table_next_slot(from, 0); slot < SLOTS; slot = table_next_slot(from, slot + 1)) {
         *open_keys(to, slot) = tree_retain(keys_of(from, slot));
         *open_collections(to, slot) = tree_retain(collections_of(from, slot));
@@ -124,6 +133,7 @@ void table_share_slot(table *to, const table *from, int slot) {
     if (!keys_of(from, slot) && !collections_of(from, slot)) return;
     *open_keys(to, slot) = tree_retain(keys_of(from, slot));
     *open_collections(to, slot) = tree_retain(collections_of(from, slot));
+    assert(!to->cache && !from->cache && !deadlines_of(to, slot));
     *open_deadlines(to, slot) = tree_retain(deadlines_of(from, slot));
     update_first_deadline(to, slot, NEVER);
 }
@@ -131,6 +141,7 @@ void table_share_slot(table *to, const table *from, int slot) {
 void table_discard(table *t, garbage *pile) {
     while (pile != &t->garbage && t->garbage.first) {
         node *n = t->garbage.first;
+        assert(n->references == 0);
         t->garbage.first = n->next_garbage;
         discard_tree(pile, tree_retain(n));
     }

@@ -61,6 +61,7 @@ PyObject *execute_transaction(batch *b, const request *r) {
         if (size > b->limits.small_reply_bytes) counted_bytes += (int64_t)size;
         rest = skip(rest, (size_t)(end_of(each) - rest.data));
     }
+    assert(done == count || rest.size > 0);
     b->proto = outer_proto;
     PyObject *reply = finish_bytes(&out);
     if (!reply || done == count) return reply;

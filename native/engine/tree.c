@@ -17,6 +17,7 @@ static slice first_name(const node *n, int index) {
  * because branches on hashes are unpredictable.
  */
 static int search_order(const node *n, uint64_t order) {
+    assert(n->count > 0 && n->count <= n->capacity);
     /* Prefetch the whole node: each probe depends on the last, so their cache misses would not overlap. */
     for (int i = ENTRIES_PER_LINE; i < n->count; i += ENTRIES_PER_LINE) __builtin_prefetch(&n->entries[i]);
     int low = 0;
@@ -95,6 +96,7 @@ size_t tree_rank(const node *n, uint64_t order, slice name) {
 }
 
 const node *tree_leaf(const node *n, size_t rank, int *index) {
+    assert(rank < tree_size(n));
     while (!n->is_leaf) {
         const entry *at = n->entries;
         /* Reading each child's size touches another node, so count from the nearer end. */
@@ -107,9 +109,33 @@ const node *tree_leaf(const node *n, size_t rank, int *index) {
         }
         n = at->child;
     }
+    assert(rank < n->count && n->size == n->count);
     *index = (int)rank;
     return n;
 }
+
+/* ---- invariants ---- */
+
+#ifndef NDEBUG
+/* Return whether the entry at `index` sorts after the one before it, or either is missing. */
+static bool is_in_order(const node *n, int index) {
+    if (index == 0 || index == n->count) return true;
+    uint64_t before = n->entries[index - 1].order, order = n->entries[index].order;
+    return before != order ? before < order : compare(first_name(n, index - 1), first_name(n, index)) < 0;
+}
+
+/* Check the invariants of tree.h for one node.  This reads every child, so it is too slow for each write. */
+static bool is_valid_node(const node *n) {
+    for (int i = 0; i < n->count; i++) {
+        if (!is_in_order(n, i)) return false;
+        if (n->is_leaf) continue;
+        const node *child = n->entries[i].child;
+        if (!child->count || child->entries[0].order != n->entries[i].order) return false;
+        if (child->capacity != ENTRIES_MAX || child->is_leaf != n->entries[0].child->is_leaf) return false;
+    }
+    return n->count > 0 && n->count <= n->capacity && n->size == size_before(n, n->count);
+}
+#endif
 
 /* ---- changing nodes ---- */
 
@@ -119,6 +145,7 @@ static node *new_node(bool is_leaf, int capacity, const entry *entries, int coun
     n->is_from_malloc = blocks_from_malloc;
     memcpy(n->entries, entries, (size_t)count * sizeof(entry));
     n->size = size_before(n, count);
+    assert(is_valid_node(n));
     return n;
 }
 
@@ -128,6 +155,7 @@ static entry entry_of(node *child) { return (entry){.order = child->entries[0].o
 static node *unshare(node **link) {
     node *n = *link;
     if (n->references == 1) return n;
+    assert(n->references > 1 && n->size == size_before(n, n->count));
     n->references--;
     for (int i = 0; i < n->count; i++) {
         if (n->is_leaf) item_retain(n->entries[i].item);
@@ -139,22 +167,29 @@ static node *unshare(node **link) {
 /* Double a root's capacity.  Roots start small because most slots have few keys; other nodes are full size. */
 static node *grow(node **link) {
     int capacity = 2 * (*link)->capacity + 1;
+    assert((*link)->references == 1 && capacity <= ENTRIES_MAX);
     *link = allocated(((*link)->is_from_malloc ? realloc : PyMem_Realloc)(*link, node_bytes(capacity)));
     (*link)->capacity = (uint8_t)capacity;
     return *link;
 }
 
 static void add_entry(node *n, int index, entry added) {
+    assert(n->references == 1);
+    assert(index >= 0 && index <= n->count && n->count < n->capacity);
     memmove(&n->entries[index + 1], &n->entries[index], (size_t)(n->count++ - index) * sizeof(entry));
     n->entries[index] = added;
+    assert(is_in_order(n, index) && is_in_order(n, index + 1));
 }
 
 static void remove_entry(node *n, int index) {
+    assert(n->references == 1);
+    assert(index >= 0 && index < n->count);
     memmove(&n->entries[index], &n->entries[index + 1], (size_t)(--n->count - index) * sizeof(entry));
 }
 
 /* Split a full tree node to insert an entry, and return the new right sibling. */
 static node *split(node *left, int index, entry added) {
+    assert(left->references == 1 && left->count == ENTRIES_MAX);
     /* Lists, streams and snapshots insert at one end, where an even split would leave nodes half empty. */
     int spare = ENTRIES_MAX / 8;
     int kept = index == ENTRIES_MAX ? ENTRIES_MAX - spare : index == 0 ? spare : ENTRIES_MAX / 2;
@@ -164,6 +199,7 @@ static node *split(node *left, int index, entry added) {
     else add_entry(right, index - kept, added);
     right->size = size_before(right, right->count);
     left->size -= right->size;
+    assert(is_valid_node(left) && is_valid_node(right));
     return right;
 }
 
@@ -173,6 +209,7 @@ static node *put_below(node **link, entry added, item **old) {
     bool found;
     int index = search(n, added.order, name_of(added.item), &found);
     if (n->is_leaf && found) {
+        assert(n->references == 1);
         *old = n->entries[index].item;
         n->entries[index] = added;
         return NULL;
@@ -210,11 +247,13 @@ static bool merge(node *parent, int index) {
     entry *pair = &parent->entries[index];
     if (pair[0].child->count + pair[1].child->count > ENTRIES_MAX - ENTRIES_MIN) return false;
     node *left = unshare(&pair[0].child), *right = unshare(&pair[1].child);
+    assert(left->references == 1 && right->references == 1);
     memcpy(&left->entries[left->count], right->entries, right->count * sizeof(entry));
     left->count += right->count;
     left->size += right->size;
     free_block(right, right->is_from_malloc);
     remove_entry(parent, index + 1);
+    assert(is_valid_node(left) && is_valid_node(parent));
     return true;
 }
 
@@ -241,6 +280,7 @@ item *tree_delete(node **tree, uint64_t order, slice name) {
     item *old = *tree ? delete_below(tree, order, name) : NULL;
     while (old && *tree && (*tree)->count <= ((*tree)->is_leaf ? 0 : 1)) {
         node *root = unshare(tree);
+        assert(root->size == size_before(root, root->count));
         *tree = root->count ? root->entries[0].child : NULL;
         free_block(root, root->is_from_malloc);
     }
@@ -267,14 +307,17 @@ static void descend(finger *at, uint64_t order, slice name) {
 
 /* Update the sizes and first orders along a finger's path, after its leaf has gained or lost an entry. */
 static void resize_path(finger *at, int change) {
+    assert(at->leaf->size + (size_t)change == at->leaf->count);
     at->leaf->size = at->leaf->count;
     for (int level = at->depth; level--;) {
+        assert(at->path[level].parent->references == 1);
         at->path[level].parent->size += (size_t)change;
         *at->path[level].child = entry_of(at->path[level].child->child);
     }
 }
 
 item *tree_write(finger *at, uint64_t order, slice name, item *it) {
+    assert(!it || equal(name_of(it), name));
     if (!*at->tree) return it ? tree_put(at->tree, order, it) : NULL;
     bool found;
     int index = at->leaf && order < at->end ? search(at->leaf, order, name, &found) : -1;
@@ -284,6 +327,8 @@ item *tree_write(finger *at, uint64_t order, slice name, item *it) {
     }
     node *leaf = at->leaf;
     item *old = found ? leaf->entries[index].item : NULL;
+    assert(leaf->is_leaf && leaf->references == 1 && (*at->tree)->references == 1);
+    assert(old == tree_find(*at->tree, order, name));
     if (!it && !old) return NULL;
     if (it && old) {
         leaf->entries[index].item = it;
@@ -303,6 +348,7 @@ item *tree_write(finger *at, uint64_t order, slice name, item *it) {
 /* ---- freeing ---- */
 
 void discard_tree(garbage *pile, node *tree) {
+    assert(!tree || tree->references > 0);
     if (!tree || --tree->references) return;
     tree->next_garbage = pile->first;
     pile->first = tree;
@@ -316,6 +362,7 @@ void discard_item(garbage *pile, item *it) {
 bool free_garbage(garbage *pile, size_t limit) {
     for (size_t freed = 0; pile->first && freed < limit;) {
         node *n = pile->first;
+        assert(n->references == 0);
         pile->first = n->next_garbage;
         freed += n->count;
         for (const entry *at = n->entries; at < n->entries + n->count; at++) {

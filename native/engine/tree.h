@@ -77,6 +77,8 @@ typedef struct {
 
 /* Return the next item, which must exist. */
 static inline const item *cursor_next(cursor *at) {
+    assert(at->step == 1 || at->step == -1);
+    assert(at->rank < tree_size(at->tree));
     if (!at->leaf || at->index < 0 || at->index == at->leaf->count) {
         at->leaf = tree_leaf(at->tree, at->rank, &at->index);
     }

@@ -3,6 +3,7 @@
  *
  * Anything unusual is declined without an exception.  The Python code then handles it or reports the error.
  */
+#include <assert.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
@@ -27,7 +28,10 @@ typedef struct {
     uint8_t *at, *end;
 } cursor;
 
-static size_t left(const cursor *of) { return (size_t)(of->end - of->at); }
+static size_t left(const cursor *of) {
+    assert(of->at <= of->end);
+    return (size_t)(of->end - of->at);
+}
 
 static size_t width_of(char letter) { return letter == 'Q' ? 8 : letter == 'I' ? 4 : 1; }
 
@@ -131,6 +135,7 @@ static PyObject *append_frame(PyObject *Py_UNUSED(module), PyObject *const *args
         Py_RETURN_FALSE;
     }
     size_t size = (size_t)(out.at - frame);
+    assert(before + size <= bytes_max && size == HEADER_BYTES + load(frame, 4));
     if (PyByteArray_Resize(args[0], (Py_ssize_t)(before + size)) < 0) return NULL;
     memcpy(PyByteArray_AsString(args[0]) + before, frame, size);
     Py_RETURN_TRUE;

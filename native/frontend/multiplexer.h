@@ -10,6 +10,7 @@
 #define REDRAFT_MULTIPLEXER_H
 
 #include <Python.h>
+#include <assert.h>
 #include <stdbool.h>
 
 #include "../scan.h"

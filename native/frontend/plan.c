@@ -48,6 +48,7 @@ static int64_t take_number(const char **at) {
 }
 
 static Word take_word(const char **at) {
+    assert(**at == '$');
     size_t size = (size_t)take_number(at);
     Word word = {*at, size};
     *at += size + 2;
@@ -178,6 +179,7 @@ static int add_answered(Plan *plan, PyObject *reply) {
 /* Add a step whose request runs from `step.offset` to the end of the plan's data. */
 static int add_step(Planner *planner, Step step) {
     Plan *plan = planner->plan;
+    assert(!planner->in_transaction && step.offset < plan->data.size);
     step.size = plan->data.size - step.offset;
     plan->steps[plan->count++] = step;
     if (step.group == LOCAL) return 1;
@@ -304,6 +306,7 @@ int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_
         Command command = {turn->roles[id], id, (int)found[COMMAND_SLOT], (int)found[COMMAND_GROUP],
                            found[COMMAND_KIND] == KIND_WRITE, found[COMMAND_ARGC], plan->end,
                            (size_t)found[COMMAND_END]};
+        assert(command.begin < command.end && plan->count <= i);
         plan->end = command.end;
         plan->last_command = id;
         if (command.role == SCRIPT) return count == 1 ? add_request(&planner, &command, SCRIPTS) : 0;
@@ -317,6 +320,7 @@ int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_
         plan->unfinished = planner.transaction.begin;
         plan->unfinished_end = plan->end;
         plan->unfinished_count = plan->count - planner.transaction.first_step;
+        assert(plan->unfinished_count > planner.transaction.count);
         plan->afterwards = plan->afterwards_end = 0;
     }
     if (planner.needs_joining) return join_steps(&planner);

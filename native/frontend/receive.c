@@ -32,12 +32,14 @@ int buffer_append(Buffer *buffer, const void *bytes, size_t size) {
 /* ---- bundles ---- */
 
 static Bundle **newest_bundle(Multiplexer *self, int group, int proto, int write) {
+    assert(group >= 0 && group <= LOCAL && (write == 0 || write == 1));
     return &self->newest[group << 2 | (proto == 3) << 1 | write];
 }
 
 static Bundle *bundle_with_room(Multiplexer *self, int group, int proto, int write) {
     Bundle **newest = newest_bundle(self, group, proto, write);
     Bundle *bundle = *newest;
+    assert(bundle == NULL || (bundle->group == group && bundle->proto == proto && bundle->write == write));
     if (bundle != NULL && bundle->data.size < (size_t)self->bundle_bytes && bundle->count < self->bundle_commands)
         return bundle;
     PyObject *afterwards = PyList_New(0);
@@ -48,6 +50,7 @@ static Bundle *bundle_with_room(Multiplexer *self, int group, int proto, int wri
     }
     *bundle = (Bundle){.group = group, .proto = proto, .write = write, .afterwards = afterwards};
     Bundles *bundles = group == LOCAL ? &self->local : &self->others;
+    assert(bundles->last == NULL ? bundles->first == NULL : bundles->last->next == NULL);
     *(bundles->last != NULL ? &bundles->last->next : &bundles->first) = bundle;
     return *newest = bundles->last = bundle;
 }
@@ -101,12 +104,14 @@ static int add_member(Multiplexer *self, int fd, const Client *client, int64_t f
     Member member = {.number = client->number, .fd = fd};
     for (Step *step = begin; step < end; step++) {
         if (step->group != group) continue;
+        assert(step->size > 0 && step->offset + step->size <= plan->data.size);
         if (buffer_append(&bundle->data, plan->data.bytes + step->offset, step->size) < 0) return -1;
         step->group = ANSWERED;
         member.count++;
         member.size += (int64_t)step->size;
         bundle->has_transactions |= step->is_transaction;
     }
+    assert(member.count > 0 && member.count <= client->unanswered);
     bundle->count += member.count;
     return buffer_append(&bundle->members, &member, sizeof member);
 }
@@ -114,10 +119,13 @@ static int add_member(Multiplexer *self, int fd, const Client *client, int64_t f
 /* Start the client's pipeline with the planned steps, skipping those before `first`. */
 static int begin_pipeline(Multiplexer *self, int fd, Client *client, Turn *turn, int64_t first) {
     const Plan *plan = &self->plan;
+    assert(client->inflight == NULL && !client->count && !client->unanswered && !client->reply_bytes);
+    assert(first < plan->count);
     client->inflight = PyMem_Calloc((size_t)(plan->count - first), sizeof *client->inflight);
     if (client->inflight == NULL) return no_memory();
     bool has_arrived = false;
     for (const Step *step = plan->steps + first; step < plan->steps + plan->count; step++) {
+        assert((step->group == ANSWERED) == (step->reply != NULL));
         client->inflight[client->count++] = (InflightCommand){step->group, Py_XNewRef(step->reply)};
         if (step->reply != NULL) client->reply_bytes += PyBytes_Size(step->reply);
         else client->unanswered++;
@@ -168,6 +176,7 @@ static int take_input(Multiplexer *self, int fd, Client *client, Turn *turn, Py_
     result = multiplexer_plan(self, client, turn, count);
     const Plan *plan = &self->plan;
     if (result <= 0) return result;
+    assert(plan->unfinished <= plan->unfinished_end && plan->unfinished_end <= plan->end && plan->end <= (size_t)size);
     size_t kept = plan->unfinished_end - plan->unfinished + (size_t)size - plan->end;
     if (kept > (size_t)self->kept_bytes_max) return LEFT_TO_PYTHON;
 
@@ -220,6 +229,7 @@ static int handle_event(Multiplexer *self, int fd, unsigned mask, Turn *turn) {
         return HANDLED;
     }
     Py_ssize_t kept = restore(self, client->rest, restore(self, client->unfinished, 0));
+    assert(kept <= self->kept_bytes_max);
     char *input = self->input + kept;
     Py_ssize_t size = client->recv != NULL ? read_stream(self, client, input) : read_socket(self, fd, input);
     client->readable = size == self->read_bytes || size == 0; /* Python must see the end of file too. */

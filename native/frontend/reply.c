@@ -47,6 +47,7 @@ static bool keep_replies(const Multiplexer *self, Client *client, int group, PyO
         if (waits_for(&client->inflight[i], group))
             client->inflight[i].reply = Py_NewRef(PyList_GetItem(replies, first++));
     client->reply_bytes = size;
+    assert(count <= client->unanswered && client->unanswered <= client->count);
     client->unanswered -= count;
     return true;
 }
@@ -87,7 +88,9 @@ typedef struct {
 
 /* Send a client the replies to its pipeline. */
 static int answer(Multiplexer *self, Client *client, int fd, Py_ssize_t position, Replied *replied) {
+    assert(client->inflight != NULL && client->unanswered == 0);
     Py_ssize_t size = join_replies(client, self->output);
+    assert(size == client->reply_bytes);
     client_end_pipeline(client);
     Py_ssize_t sent = send_output(self, client, fd, size);
     if (sent < 0) return -1;

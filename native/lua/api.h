@@ -78,7 +78,11 @@ extern struct lua_api {
     __attribute__((noreturn)) int (*fail)(lua_State *, const char *, ...);
 } lua;
 
-static inline void pop(lua_State *L, int count) { lua.settop(L, -count - 1); }
+static inline void pop(lua_State *L, int count) {
+    assert(count >= 0 && count <= lua.gettop(L));
+    lua.settop(L, -count - 1);
+}
+
 static inline void push_text(lua_State *L, slice text) { lua.pushlstring(L, text.data, text.size); }
 
 /* Return the string at a stack index.  Lua terminates it with a zero byte. */
@@ -147,6 +151,7 @@ void grow_output(output *out, size_t size);
 
 static inline void put(output *out, slice bytes) {
     if (bytes.size > out->capacity - out->size) grow_output(out, bytes.size);
+    assert(out->size + bytes.size <= out->capacity);
     memcpy(out->data + out->size, bytes.data, bytes.size);
     out->size += bytes.size;
 }
@@ -154,6 +159,7 @@ static inline void put(output *out, slice bytes) {
 static inline void put_byte(output *out, int byte) { put(out, (slice){&(char){(char)byte}, 1}); }
 
 static inline int push_output(const output *out) {
+    assert(out->data == out->first || out->data == lua.touserdata(out->L, out->index));
     lua.pushlstring(out->L, out->data, out->size);
     return 1;
 }

@@ -102,6 +102,7 @@ static const char *match(matcher *m, const char *at, const char *item, progress 
     if (repeats > PATTERN_REPEATS_MAX) lua.fail(m->L, "pattern too complex");
     for (const char *after; at && *item; item = after) {
         step(m->L, &m->steps);
+        assert(at >= m->text && at <= m->end);
         after = item + 1;
         if (*item == '(') {
             if (made.count == CAPTURES_MAX) lua.fail(m->L, "too many captures");
@@ -113,6 +114,7 @@ static const char *match(matcher *m, const char *at, const char *item, progress 
         } else if (*item == ')') {
             if (!made.open) lua.fail(m->L, "invalid pattern capture");
             int innermost = 31 - __builtin_clz(made.open);
+            assert((uint32_t)innermost < made.count && m->captures[innermost].start <= at);
             m->captures[innermost].end = at;
             made.open ^= 1U << innermost;
         } else if (*item == '$' && !*after) {
@@ -277,6 +279,7 @@ int string_gsub(lua_State *L) {
     const char *start = m.text;
     for (; count < count_max && (end = search(&m, &start, pattern + is_anchored, is_anchored)); count++) {
         step(L, &m.steps);
+        assert(copied <= start && start <= end && end <= m.end);
         put(&out, (slice){copied, (size_t)(start - copied)});
         if (template.data) put_template(&m, &out, template, start, end);
         else put_looked_up(&m, &out, type, start, end);

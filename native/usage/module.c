@@ -264,6 +264,7 @@ static PyObject *record_uses(PyObject *Py_UNUSED(module), PyObject *args) {
             uint64_t odds = (counter > COUNTER_NEW ? counter - COUNTER_NEW : 0) * t.log_factor + 1;
             counter += counter < COUNTER_MAX && seed <= UINT32_MAX / odds;
         }
+        assert(counter <= COUNTER_MAX);
         *cell = mark_of(use) << 40 | counter << 32 | t.clock;
     }
     return PyLong_FromUnsignedLong(seed);
