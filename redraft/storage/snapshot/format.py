@@ -197,9 +197,8 @@ class Encoder:
             elif isinstance(item, SessionState):
                 yield from self.session(item)
             elif isinstance(item, History):
-                yield from self.session(
-                    SessionState(HISTORY_ORIGIN, 0, 0, {0: [msgspec.msgpack.encode(item)]})
-                )
+                state = SessionState(HISTORY_ORIGIN, 0, 0, {0: [msgspec.msgpack.encode(item)]})
+                yield from self._session_block(state, state.replies)
             elif isinstance(item, OwnershipState | TransactionsState):
                 yield from self._any_block(_BLOCK_TYPES[type(item)], item.state)
             elif type(item) in _BLOCK_TYPES:

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from redraft.raft.history import History, Timeline
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import (
     BLOCK_BYTES,
@@ -128,3 +129,8 @@ def test_large_replies_are_encoded_in_pieces():
     pieces = list(encoder.items(items))
     assert max(map(len, pieces)) <= PIECE_BYTES
     assert list(Decoder().feed(b"".join(pieces)))[:3] == items
+
+
+def test_history_larger_than_a_block_stays_whole() -> None:
+    history = History(1, tuple(Timeline(index, 1 << 60, index) for index in range(BLOCK_BYTES // 10)))
+    assert decoded(b"".join(Encoder().items([HEADER, history])), BLOCK_BYTES) == [HEADER, history]
