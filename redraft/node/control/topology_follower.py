@@ -89,6 +89,8 @@ class TopologyFollower:
         self.users_changed: Callable[[], None] = unwired
         """Called after a change to the ACL users has taken effect."""
         self._index(self.current, self.current.groups, ())
+        # The replica's snapshot may be newer than the saved topology, and no entry need follow it.
+        context.scheduler.call_later(self.applied)
 
     @property
     def current(self) -> Topology:

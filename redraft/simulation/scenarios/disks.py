@@ -19,7 +19,7 @@ from redraft.simulation.world.offline import change_engine
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.topology.state import Place
+from redraft.topology.state import TOPOLOGY_GROUP, Place
 
 
 def _write_and_snapshot(stage: Stage, number: int) -> None:
@@ -132,6 +132,19 @@ def topology_is_not_saved(stage: Stage) -> None:
     stage.cluster.machines[3].files.failing = FailingCalls(frozenset({"save_metadata"}), errno.ENOSPC, 1.0)
     stage.administration.submit(Place(1, (2, 1, 3)))
     stage.wait(300)
+
+
+@scenario(Shape())
+def snapshot_is_ahead_of_saved_topology(stage: Stage) -> None:
+    """A node restarts with a topology that only its snapshot has, and no later entry follows."""
+    files = stage.cluster.machines[3].files
+    files.failing = FailingCalls(frozenset({"save_metadata"}), errno.ENOSPC, 1.0)
+    stage.administration.submit(Place(1, (2, 1, 3)))
+    stage.wait(300)
+    stage.snapshot(3, TOPOLOGY_GROUP)
+    stage.wait(100)
+    files.failing = None
+    stage.restart(3)
 
 
 @scenario(Shape(disk_engines=1.0))
