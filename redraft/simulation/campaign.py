@@ -23,8 +23,8 @@ from redraft.simulation.mutations.catalog import FOUND_BY, mutated
 from redraft.simulation.runs.log_run import LogRun
 from redraft.simulation.runs.random_run import RandomRun, RunOptions
 from redraft.simulation.runs.run import Summary
-from redraft.simulation.runs.sweep import Sweep
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
+from redraft.simulation.scenarios.sweep import Sweep
 from redraft.simulation.state.run import StateRun
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError

@@ -20,7 +20,7 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Scenario, Stage
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.machine import Process
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import replaced, unwrapped
 
 Result = TypeVar("Result")
 
@@ -209,6 +209,7 @@ def on_stage(load: Load, script: Callable[[Stage, Load], Result], seed: int = 1)
         machine.turn_duration_us = TURN_US
     disk_of = cache(partial(Disk, sync_us=load.sync_us))
     with (
+        unwrapped(),  # The checkers of requests call the server, which would add to its counts.
         replaced(LeaderBalance, balance=lambda _self: None),
         replaced(Process, _schedule_disk=lambda process: disk_of(process).request()),
     ):

@@ -90,8 +90,9 @@ class AtomicCommit:
             known.no.add(group)
             may_deny = group not in known.yes or group in known.dropped or known.committed == known.groups
             self._require(may_deny, name, f"group {group} denies its yes")
-        elif words[2] == b"COMMIT" and reply.startswith(b"$") and group not in known.committed:
-            known.committed.add(group)
+        elif words[2] == b"COMMIT":
+            if reply.startswith(b"$"):
+                known.committed.add(group)
             self._require(group in known.groups == known.yes.keys(), name, "it commits without all votes")
             is_same = set(map(int, words[4:])) == set().union(*known.yes.values())
             self._require(is_same, name, f"group {group} commits without the branches {words[4:]}")

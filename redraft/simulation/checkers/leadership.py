@@ -82,7 +82,7 @@ def check_lease(
 
 
 class Leadership:
-    """Checks the confirmations in a cluster whenever a leader has new answers.  `leases` checks its leases."""
+    """Checks a cluster's confirmations whenever a leader has new answers.  `leases` checks its leases."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._confirmations = Confirmations(cluster.invariants)

@@ -85,7 +85,7 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
 
     are_whole = all(len(each.replies) == len(each.commands) for each in attempts if each.end < inf)
     likeliest = sorted(range(len(attempts)), key=lambda at: attempts[at].end)
-    if not (are_whole and can_follow([[b"DEL", *keys]], tuple(likeliest))):
+    if not (are_whole and can_follow([[b"FLUSHALL"]], tuple(likeliest))):
         shown = "\n".join(map(str, attempts))
         raise ViolationError(Checker.SERIALIZABILITY, f"no order explains these transactions:\n{shown}")
 

@@ -32,6 +32,7 @@ class Aim:
         self._is_target = defaultdict[str, bool](lambda: rng.random() < share)
         self._is_step_target = defaultdict[str, bool](lambda: rng.random() < steps_share)
         self._jitter_probability = rng.choice((0.0, 0.1, 0.3))
+        self._links_share = rng.choice((0.0, 0.2, 1.0)) if faults.of_nodes else 0.0
         self._calm_until_us = 0
         self._repeats = defaultdict[tuple[str, int], list[Fault]](list)
 
@@ -50,6 +51,8 @@ class Aim:
             is_due |= rng.random() < chance  # The protocol now lingers in this state.
         elif point.step and rng.random() < self._jitter_probability:
             faults.delay_step(point, JITTER_MS)
+        elif point.receiver and rng.random() < self._links_share * chance**2:
+            faults.strike(rng.choice(faults.of_links), point)
         if is_due and faults.of_nodes and now_us >= self._calm_until_us:
             self._calm_until_us = now_us + rng.choice(CALM_MS) * MS
             faults.strike(rng.choice(faults.of_nodes if point.step else faults.possible_at(point)), point)

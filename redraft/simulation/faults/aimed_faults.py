@@ -47,7 +47,8 @@ class AimedFaults:
         self.of_steps: list[Fault] = [self.delay_step, self.delay_answer, self.refuse_step, self.lose_answer]
         if self._cluster.has_front_ends:
             self.of_steps.append(self.hurry_recovery)
-        self.of_messages: list[Fault] = [self.withhold, self.delay, self.withhold_and_kill]
+        self.of_links: list[Fault] = [self.withhold, self.withhold_reply]
+        self.of_messages: list[Fault] = [*self.of_links, self.delay, self.withhold_and_kill]
         self.of_nodes: list[Fault] = [
             self.kill,
             self.isolate,
@@ -121,6 +122,14 @@ class AimedFaults:
         pair = (point.process.number, point.receiver)
         self._context.block_for([pair], (10,))
         self._after(5, partial(self._cluster.break_link, *pair, self._rng.choice((2, 300)) * MS))
+
+    def withhold_reply(self, point: Point) -> None:
+        """Break a link behind a message.  Its sender hears from nobody for a moment."""
+        number = point.process.number
+        self._context.block_for(
+            [(other, number) for other in self._cluster.machines if other != number], (30,)
+        )
+        self._after(2, partial(self._cluster.break_link, number, point.receiver, 2 * MS))
 
     def withhold_and_kill(self, point: Point) -> None:
         """Kill a node when all its messages but this one have arrived."""

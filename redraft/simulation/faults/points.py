@@ -29,6 +29,8 @@ from redraft.simulation.world.patching import replaced, wrapped
 from redraft.topology.state import TOPOLOGY_GROUP
 
 FILE_CALLS = frozenset(("sync", "sync_directory", "rename", "remove", "save_metadata"))
+STEP_WORDS_MAX = 6
+"""A step's name has its number of words, up to this many, because optional arguments mark rare forms."""
 _INTERNAL = re.compile(rb"\nREDRAFT\r\n\$\d+\r\n([A-Z]+)\r\n(?:\$\d+\r\n([A-Z]{3,})\r\n)?")
 
 
@@ -69,7 +71,10 @@ class Points:
     ) -> None:
         is_new = step.group != TOPOLOGY_GROUP and not after_latch
         if is_new and isinstance(step, Question) and self.observer and (process := self._cluster.running):
-            point = Point(f"step{_commands_in(step.data)}", process, 0, step, partial(submit, holds, step))
+            words = min(int(step.data[1 : step.data.index(b"\r")]), STEP_WORDS_MAX)
+            point = Point(
+                f"step{_commands_in(step.data)}/{words}", process, 0, step, partial(submit, holds, step)
+            )
             self.observer(point)
             if point.submit is None:
                 return

@@ -46,8 +46,10 @@ FIELDS_SHARE = 0.4
 VALUES_SHARE = 0.7
 """The fraction of the same runs that keep values of every type."""
 DIGESTS_SHARE = 0.25
-TWO_NODES_SHARE = 0.5
+TWO_NODES_SHARE = 0.6
 """The fraction of runs about transactions that have two nodes, and so get three times as many done."""
+ONLY_AIMED_SHARE = 0.6
+"""The fraction of runs about transactions that have no faults at random times, but only aimed ones."""
 DELEGATING_SHARE = 0.7
 ADAPTIVE_SHARE = 0.15
 """The fraction of runs in which the controller gathers and spreads slots.
@@ -86,13 +88,13 @@ class Kind(Enum):
 
 ACROSS_GROUPS = (Kind.TRANSACTIONS, Kind.SCRIPTS, Kind.RACES)
 SHARES = {
-    Kind.PLAIN: 35,
-    Kind.BUSY: 4,
-    Kind.QUEUES: 10,
+    Kind.PLAIN: 31,
+    Kind.BUSY: 3,
+    Kind.QUEUES: 8,
     Kind.TRANSACTIONS: 15,
     Kind.SCRIPTS: 7,
-    Kind.RACES: 25,
-    Kind.CACHES: 3,
+    Kind.RACES: 30,
+    Kind.CACHES: 5,
     Kind.LONG: 1,
 }
 """The percentage of seeds that draw each kind of run.  Search runs are taken from the plain runs."""
@@ -262,7 +264,8 @@ class RandomRun(Run):
 
     def _start_faults(self) -> None:
         rng, cluster, faults = self.rng_of("steps"), self.cluster, self.faults
-        faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)
+        if self.kind not in ACROSS_GROUPS or rng.random() >= ONLY_AIMED_SHARE:
+            faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)
         if self.shape.front_ends:
             faults.mean_us *= rng.choice(RARER_FAULTS if self.kind in ACROSS_GROUPS else RARER_FAULTS[:2])
         if not self.shape.old_nodes:  # Older releases don't resend soft state.
@@ -290,7 +293,7 @@ class RandomRun(Run):
         migrations = SlotMigrations(self.faults.context, self.administration, rng, keys)
         self._counts.append(migrations.counts)
         rarer = RARER_MIGRATIONS if shape.front_ends else 1
-        if shape.groups > 1 and rng.random() < (0.2 if shape.adaptive else 0.7):
+        if shape.groups > 1 and rng.random() < (0.2 if shape.adaptive else 0.4 if shape.front_ends else 0.8):
             migrations.repeat(migrations.migrate, rng.choice((30, 100, 400)) * rarer)
         if not shape.adaptive and rng.random() < SPLITS_SHARE:
             migrations.repeat(migrations.split, rng.choice((100, 300)) * rarer)
@@ -339,6 +342,7 @@ def _settings(rng: random.Random, factor: int) -> dict[str, Any]:
         "replication_factor": factor,
         "request_timeout_ms": rng.choice((600, 1500)),
         "snapshot_bytes_per_s": rng.choice((64 << 10, 0)),
+        "notify_keyspace_events": rng.choice(("", "", "", "", "AKE")),
         "ordered_pipelines": rng.random() < 0.5,
         **_tuning(rng),
     }

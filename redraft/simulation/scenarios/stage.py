@@ -191,8 +191,10 @@ class Stage(Run):
         process.run_in_turn(partial(process.main_thread.work, duration_ms * MS))
 
     def snapshot(self, number: int, group: int = 1) -> None:
-        process = self.process(number)
-        process.run_in_turn(partial(process.node.snapshots.make, self.replica(number, group)))
+        process, replica = self.process(number), self.replica(number, group)
+        process.run_in_turn(
+            lambda: None if replica.is_checkpointing else process.node.snapshots.make(replica)
+        )
 
     # ---- the network ----
 

@@ -431,6 +431,14 @@ def write_during_flushall(stage: Stage) -> None:
     )
 
 
+@scenario(replace(TWO_GROUPS, all_slots=True))
+def race_on_all_keys(stage: Stage) -> None:
+    """Transactions and scripts count, flush and swap databases between their writes."""
+    stage.clients.only_read()
+    stage.races.start_on_all_keys()
+    stage.until(lambda: stage.races.have_ended, "the end of the race")
+
+
 @scenario(replace(TWO_GROUPS, delegates=False))
 def competing_writers(stage: Stage) -> None:
     """Many transactions are batched together and wait for each other's locks."""

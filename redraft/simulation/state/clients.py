@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 
 from redraft.accel.scan import key_slot
@@ -16,7 +16,10 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
 from redraft.commands.reply import NULL_ARRAY, OK, REFUSED
+from redraft.commands.semantics import NEWEST
 from redraft.commands.transaction import encode_exec
+from redraft.raft.entry import EntryKind
+from redraft.replica.request_batch import encode_evicted
 from redraft.replica.state import group_transactions as steps
 from redraft.replica.state.group_reads import decode_found, encode_lookup
 from redraft.replica.state.prediction import is_worth_predicting, predict
@@ -95,7 +98,7 @@ class Clients:
 
     def check_and_set(self, group: Replicas) -> Actor[None]:
         """Read keys, and later use one of the requests that fail if they have changed."""
-        commands, form = self._commands(self._keys_of(group), 2), self._rng.randrange(4)
+        commands, form = self._commands(self._keys_of(group), 2), self._rng.randrange(5)
         if (seen := self._watch(group, self._some_keys(group))) is None:
             return
         yield None
@@ -112,6 +115,13 @@ class Clients:
         elif form == 2:
             if self._read(group, encode_fetch(seen.index, Records((), seen.keys))).startswith(b"$"):
                 self._require_unchanged(seen, seen.at_ms)
+        elif form == 3:
+            before, clock_ms = group.steady.evicted_keys, self._schedule.clock_ms(group)
+            seen = replace(seen, keys=seen.keys[:1], values=seen.values[::2])
+            group.apply(EntryKind.EVICT, encode_evicted(clock_ms, seen.index, seen.keys, NEWEST))
+            if group.steady.evicted_keys > before:
+                self._require_unchanged(seen, seen.at_ms)
+                self._execute([[b"DEL", *seen.keys]])
         else:
             reads = whole_values(self._reads, seen.keys)
             reply = self._read(group, encode_lookup(seen.index, list(map(encode_request, reads)), seen.keys))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from redraft.accel.words import slots_of_keys
 from redraft.commands.semantics import NEWEST
@@ -102,7 +102,7 @@ class _Episode:
         self._schedule.events.run(ENDED_MS * MS)
         Checker.CONVERGENCE.require(not self._schedule.actors, "a migration or split does not end")
 
-    def _repeat(self, kinds: list[Callable[[Replicas], Actor[None]]]) -> Actor[None]:
+    def _repeat(self, kinds: Sequence[Callable[[Replicas], Actor[None]]]) -> Actor[None]:
         rng = self._schedule.rng
         while self._schedule.events.now_us < EPISODE_MS * MS:
             yield from rng.choice(kinds)(rng.choice(self._clients.owners()))

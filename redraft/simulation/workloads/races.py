@@ -30,6 +30,10 @@ from redraft.tools.consistency.history import Outcome
 
 FORMS = ("plain", "multi", "multi", "watch", "script", "pointer", "function")
 """The ways to send a transaction."""
+DIVIDED_SHARE = 0.35
+"""The fraction of runs whose races have only simple writes and no scripts, and so share batches."""
+ON_ALL_KEYS = ["DBSIZE", "KEYS *", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 1"]
+SWAP = [b"SWAPDB", b"0", b"1"]
 TURNS = 3
 """The number of transactions that each client of a race sends."""
 
@@ -45,6 +49,7 @@ class _Race:
     nodes: list[Process]
     attempts: list[Attempt] = field(default_factory=list)
     clients: int = 0
+    is_last: bool = False
 
     @property
     def pointer(self) -> bytes:
@@ -63,7 +68,8 @@ class Races:
         self._cluster, self._rng = cluster, rng
         self._active = True
         self._has_library = False
-        self._reader = rng.randrange(3)
+        self._is_divided = rng.random() < DIVIDED_SHARE
+        self._reader = 0 if self._is_divided else rng.randrange(3)
         """The node that gets only reads, if any.  A single write would make a whole batch take locks."""
         self._scripts = Scripts(rng)
         self._races: list[_Race] = []
@@ -75,8 +81,19 @@ class Races:
             self._has_library = outcome_of(replies[0] if replies else None) is Outcome.OK
 
         self._cluster.processes[0].server.call([[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY]], loaded)
-        for _ in range(at_once):
+        for _ in range(at_once * (3 if self._is_divided else 1)):
             self._begin()
+
+    def start_on_all_keys(self) -> None:
+        """Run one race whose transactions also count, flush and swap databases.  Nobody else may write."""
+        self._begin()
+        race = self._races[-1]
+        race.writes, race.forms = race.writes[:1] * len(ON_ALL_KEYS) + ON_ALL_KEYS, ["multi", "script"]
+        race.is_last = True
+
+    @property
+    def have_ended(self) -> bool:
+        return not any(race.clients for race in self._races)
 
     def stop(self) -> None:
         self._active = False
@@ -94,8 +111,8 @@ class Races:
                 for tag in rng.sample(self.tags, min(rng.randint(2, 4), len(self.tags)))
             ],
             reads,
-            [writes[0], *rng.sample(writes[1:] * 2 + ANY_TYPE, rng.randint(0, 3))],
-            rng.sample(FORMS, rng.randint(1, 3)),
+            [writes[0], *rng.sample(writes[1:] * 2 + ANY_TYPE, 0 if self._is_divided else rng.randint(0, 3))],
+            ["multi"] if self._is_divided else rng.sample(FORMS, rng.randint(1, 3)),
             rng.sample(alive, min(len(alive), rng.choice((1, 2, 3, 3, 3)))),
             clients=rng.randint(3, 5),
         )
@@ -112,7 +129,7 @@ class Races:
             return
         if not (turns and alive):
             race.clients -= 1
-            if not race.clients:
+            if not (race.clients or race.is_last):
                 self._cluster.events.after(MS if alive else 100 * MS, self._begin)
             return
         form, process = rng.choice(race.forms), rng.choice(alive)
@@ -196,4 +213,6 @@ class Races:
         for race in self._races:
             keys = race.all_keys
             state = [*whole_values(race.reads, keys), *([b"TTL", key] for key in keys)]
+            if race.is_last:
+                state += [SWAP, *state]
             check_order(race.attempts, [*keys, race.pointer], state)

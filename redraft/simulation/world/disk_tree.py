@@ -39,7 +39,7 @@ class SimulatedFileTree(SimulatedFileSystem):
 
     def _key(self, directory: Path) -> Path:
         """Return the stable key under which a directory's entries are stored, or raise FileNotFoundError."""
-        if directory == ENGINES or not directory.is_relative_to(ENGINES):
+        if not str(directory).startswith(f"{ENGINES}/"):
             return directory
         found = self._names.get(str(self._entry(directory)))
         if not isinstance(found, _Directory):

@@ -1,0 +1,126 @@
+"""A campaign searches in every way, finds bugs without their scenarios, and accounts for rare states."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+from click import UsageError
+
+from redraft.base import rare_states
+from redraft.cli import simulate as command
+from redraft.simulation import campaign
+from redraft.simulation.campaign import RARE_STATE_SEEDS, ROUND, Failure, Search, Way, make_run, run_seed
+from redraft.simulation.faults.points import rare_state_names
+from redraft.simulation.mutations.catalog import mutated
+from redraft.simulation.runs.random_run import Kind, RunOptions
+from redraft.simulation.runs.run import Summary
+from redraft.simulation.scenarios.stage import SCENARIOS, Stage
+from redraft.simulation.scenarios.sweep import Sweep, Trial
+from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.transactions import recovery
+from redraft.transactions.read_set import ReadSet
+from tests.simulation.steady_load import INCR, MULTI, SCRIPT, Load, measure
+
+
+def simulate(*arguments):
+    return command.simulate.main([*arguments, "--jobs", "1"], standalone_mode=False)
+
+
+def first_failure(subject, count):
+    results = (run_seed(seed, subject) for seed in range(1, count + 1))
+    return next((each for each in results if isinstance(each, Failure)), None)
+
+
+def test_consecutive_seeds_search_in_every_way_and_sweep_every_scenario(monkeypatch):
+    assert len({type(make_run(seed, RunOptions())) for seed in range(777, 777 + len(ROUND))}) == len(Way)
+    swept = set()
+    monkeypatch.setattr(Sweep, "_sweep", lambda _sweep, scenario, _total: swept.add(scenario.name))
+    for seed in range(777, 977):
+        if ROUND[seed % len(ROUND)] is Way.SWEEP:
+            make_run(seed, RunOptions()).execute()
+    assert swept == {name for name, scenario in SCENARIOS.items() if scenario.is_swept}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", [Way.SWEEP, Way.STATE])
+def test_seed_replays_in_another_process(way):
+    seed, lines = ROUND.index(way), []
+    make_run(seed, RunOptions(), lines.append).execute()
+    shown = subprocess.check_output(
+        [sys.executable, "-m", "redraft", "simulate", "--seed", str(seed), "--trace"],
+        env=os.environ | {"PYTHONHASHSEED": "4242"},
+        text=True,
+    )
+    assert len(lines) > 1000
+    assert shown.splitlines() == "\n".join(lines).splitlines()
+
+
+@pytest.mark.slow
+def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch):
+    scenario = SCENARIOS["counter-behind-left-out-branch"]
+    (plain := Trial(1, scenario, None)).execute()
+
+    def sweep():
+        for strike in plain.strikes["step TRANSACTION COMMIT/5"]:
+            Trial(1, scenario, None, strike, plain.strikes).execute()
+
+    monkeypatch.setattr(recovery, "left_out_by", lambda _votes: [])
+    Stage(1, scenario).execute()
+    with pytest.raises(ViolationError, match="commits without the branches"):
+        sweep()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name", ["resumed-migration-misses-writes", "split-despite-a-transaction", "snapshot-without-votes"]
+)
+def test_search_of_the_state_machines_finds_mutation(name):
+    with mutated(name):
+        assert first_failure(Search(Way.STATE), 30).checker is not Checker.ASSERTIONS
+
+
+@pytest.mark.slow
+def test_races_find_reads_that_are_not_validated(monkeypatch):
+    monkeypatch.setattr(ReadSet, "validate", lambda _reads: None)
+    assert (
+        first_failure(RunOptions(nodes=2, steps=2500, kind=Kind.RACES), 40).checker is Checker.SERIALIZABILITY
+    )
+
+
+@pytest.mark.parametrize(
+    ("seeds", "missed", "options", "code"),
+    [
+        (RARE_STATE_SEEDS, 0, [], 0),
+        (RARE_STATE_SEEDS, 1, [], 1),
+        (RARE_STATE_SEEDS - 1, 1, [], 0),
+        (RARE_STATE_SEEDS, 1, ["--queues"], 0),
+    ],
+)
+def test_long_campaign_fails_if_it_misses_a_rare_state(seeds, missed, options, code, monkeypatch, capsys):
+    names = rare_state_names()
+    assert "a leader removes itself" in names
+    summary = Summary(1, rare_states=Counter(names[missed:]))
+    monkeypatch.setattr(campaign, "run_seed", lambda *_seed, **_subject: summary)
+    assert simulate("--seeds", f"1-{seeds}", *options) == code
+    assert (f" {0 if missed else seeds}  {names[0]}\n" in capsys.readouterr().out) == (not options)
+
+
+def test_steady_traffic_reaches_no_rare_state(monkeypatch):
+    """So the names cost a server nothing."""
+    reached = []
+    monkeypatch.setattr(rare_states, "observers", [reached.append])
+    measure(Load((INCR, "GET count{2}", MULTI, SCRIPT), leaders=(1, 2, 3)))
+    assert not reached
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    ["core --nodes 3", "state --scenario late-commit", "sweep --scenario busy-leader", "sweep --queues"],
+)
+def test_way_is_refused_with_options_that_it_would_ignore(arguments):
+    with pytest.raises(UsageError, match=r"only with|can't be swept"):
+        simulate("--way", *arguments.split())
