@@ -28,7 +28,7 @@ from typing import NamedTuple
 
 from redraft.accel.record import RECORD_HEADER, RECORD_HEADER_BYTES, TYPE_OLDEST
 from redraft.storage.wal.entry_cache import EntryCache
-from redraft.storage.wal.group_log import ADDRESS_MAX, GroupLog
+from redraft.storage.wal.group_log import GroupLog
 from redraft.storage.wal.pending_batch import PendingBatch
 from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
@@ -75,12 +75,13 @@ class _Rewrite(NamedTuple):
 class _Collection:
     """The progress of a garbage collection that copies the live records before the address `below`."""
 
-    def __init__(self, below: int, groups: list[GroupLog], pace: int) -> None:
+    def __init__(self, below: int, newest: Segment, groups: list[GroupLog], pace: int) -> None:
         self.below = below
         self.pace = pace
         self.groups = groups  # The remaining groups are visited from the end of this list.
         self.low = 0  # The current group is resumed at this index.
-        self.lowest_live = ADDRESS_MAX  # This is the lowest address of a live record left in place.
+        self.lowest_live = newest.start
+        """No live record that stays in place lies before this, and neither does one that is written later."""
         self._prefetch_steps = 0
 
     def may_read(self, log: GroupLog, low: int, high: int) -> bool:
@@ -195,7 +196,7 @@ class GarbageCollector:
             if disk_full or covered * COLLECTION_DIVISOR >= size:
                 break
         groups = [self._groups[group] for group in sorted(self._groups, reverse=True)]
-        self._collection = _Collection(self._segments.end_of(last), groups, pace)
+        self._collection = _Collection(self._segments.end_of(last), self._segments.newest, groups, pace)
         return True
 
     def _pace(self, closed: Sequence[Segment], size: int, disk_full: bool) -> int:
@@ -251,9 +252,7 @@ class GarbageCollector:
 
     def _finish(self, collection: _Collection) -> None:
         """Write the OLDEST record with the log's new first segment, which may lie beyond the boundary."""
-        newest = self._segments.newest
-        lowest_live = collection.lowest_live
-        oldest = newest if lowest_live == ADDRESS_MAX else self._segments.locate(lowest_live)[0]
+        oldest = self._segments.locate(collection.lowest_live)[0]
         self._batch.add(RECORD_HEADER.pack(0, 0, 0, 0, TYPE_OLDEST, 0, 0, 0, oldest.number, 0), b"", 0)
         self._new_start = (self._cache.next_sequence, oldest.number)
         self._collection = None

@@ -549,3 +549,15 @@ def test_collection_does_not_wait_for_the_disk(tries: int) -> None:
     settle(log)
     assert calls.index("read") == min(tries, PREFETCH_STEPS_MAX)
     assert len(numbers(files)) == 2
+
+
+def test_segments_that_fill_up_during_a_collection_are_kept() -> None:
+    """They hold its copies, even if it has left no other record in place."""
+    log = opened(FaultyFileSystem(), replace(SMALL, cache_bytes=0))
+    append(log, 1, 8)
+    busy(log)
+    while not log.collect(1):
+        pass
+    busy(log)
+    settle(log)
+    assert contents(log.group(1)) == [entry(index) for index in range(1, 9)]
