@@ -178,7 +178,8 @@ def _state(applier: Applier) -> dict[str, Any]:
         "members": {
             key: list(engine.members(slot, number).range())
             for (slot, key), record in keys.items()
-            if (number := collection_id(record))
+            # An import may drop a collection before its key, and a store deletes its members only later.
+            if (number := collection_id(record)) and slot not in keyspace.importing
         },
         "collections_made": keyspace.collections_made,
         "counts": (keyspace.counts, _fields(keyspace.databases)),

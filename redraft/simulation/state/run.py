@@ -48,7 +48,7 @@ class StateRun:
         started_s, summary = time.process_time(), Summary(self._seed)
         for number in range(EPISODES):
             schedule, applies = Schedule(random.Random(f"{self._seed} {number}"), self._trace), FirstApplies()
-            families = [each for each in THRESHOLDS if schedule.rng.random() < 0.3]
+            families = [each for each in THRESHOLDS if schedule.rng.random() < 0.5]
             if schedule.trace is not None:
                 schedule.trace.line("", f"episode {number}, with small {families}")
             MovedSlots(applies)
