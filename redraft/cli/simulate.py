@@ -191,7 +191,7 @@ def simulate(
     wanted: Iterable[int] = itertools.count(first) if overnight else range(first, last + 1)
     totals = _campaign(wanted, None if overnight else last - first + 1, options, processes)
     misses = options == RunOptions() and totals.seeds >= RARE_STATE_SEEDS and totals.missed_states
-    if misses:
+    if misses and not totals.failures:
         click.echo(f"{RARE_STATE_SEEDS} seeds or more must reach every rare state", err=True)
     return FAILED if totals.failures or misses else 0
 

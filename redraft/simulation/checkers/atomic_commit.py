@@ -4,7 +4,7 @@
 - A group commits only if all groups have voted yes, and leaves out exactly the branches that any of them has.
 - No group drops its yes vote for a transaction that all groups vote for.
 - A group forgets a commit, and a node asks for that, only after all groups have committed.
-- From a vote until its end, the group serves the slots of the transaction's keys, and withholds these keys.
+- A group withholds a transaction's keys until its end, and serves their slots until it forgets the vote.
 
 A step counts when the first replica applies it, which is before any node can know its reply.
 """
@@ -119,6 +119,8 @@ class AtomicCommit:
             raise ViolationError(Checker.ATOMIC_COMMIT, self._broken[0])
         keyspace = applier.keyspace
         for name, vote in keyspace.transactions.votes.items():
+            if not keyspace.foreign.isdisjoint(vote.slot_set):
+                raise ViolationError(Checker.LOCK_RULES, f"group {group} has given up slots of {name}")
             if vote.phase not in LOCKING:
                 continue
             taken = [branch for at, branch in enumerate(vote.branches) if at not in vote.left_out]

@@ -162,12 +162,15 @@ def fetch_overtaken_by_checkpoint(stage: Stage) -> None:
 
     write_to_store()
     reports = process.cold_reads.held = []
-    stage.read(1)
-    stage.wait(60)
-    process.cold_reads.held = None
-    write_to_store()
-    for report in reports:
-        process.run_in_turn(report)
+    try:
+        stage.read(1)
+        stage.wait(60)
+        process.cold_reads.held = None
+        write_to_store()
+    finally:
+        process.cold_reads.held = None
+        for report in reports:
+            process.run_in_turn(report)
     stage.read(1)
 
 

@@ -223,10 +223,12 @@ def queries_during_import(stage: Stage) -> None:
     _indexed_shelf(stage)
     ended: list[bool] = []
     with replaced(IndexHealth, begin_wait=lambda *_: lambda: bool(ended)):
-        begin_migration(stage)
-        stage.wait(600)
-        _query(stage, 1, 2, 3)
-        ended.append(True)
+        try:
+            begin_migration(stage)
+            stage.wait(600)
+            _query(stage, 1, 2, 3)
+        finally:
+            ended.append(True)
     await_migrations(stage)
     _query(stage, 1, 2, 3)
 
@@ -237,10 +239,12 @@ def split_of_stale_index(stage: Stage) -> None:
     _indexed_shelf(stage)
     ended: list[bool] = []
     with replaced(LiveIndex, _wait_for_save=lambda live: wait_until(lambda: ended and not live.is_saving)):
-        _rewrite(stage, stage.searches.writers.new_shelf())
-        begin_split(stage)
-        await_migrations(stage)
-        ended.append(True)
+        try:
+            _rewrite(stage, stage.searches.writers.new_shelf())
+            begin_split(stage)
+            await_migrations(stage)
+        finally:
+            ended.append(True)
     _query(stage, 1, 2, 3)
 
 

@@ -2,7 +2,8 @@
 
 A scenario is a function that takes a `Stage`.  Time passes only inside the stage's methods.  A step waits for
 what it needs, such as a message or a leader, so a scenario doesn't rely on the timing of one seed.  Scenarios
-need few assertions, because the run ends like any other, with all checkers.
+need few assertions, because the run ends like any other, with all checkers.  A sweep may end a script at any
+wait, so whatever it holds back outside the network must be released in a `finally`.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from redraft.simulation.faults.points import Point
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Scenario, Stage
-from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.simulation.world.violations import ViolationError
 
 SCENARIOS_PER_SEED = 5
 TRIAL_EVENTS = 1600
@@ -29,7 +29,7 @@ AFTERMATH_MS = (20, 300, 500)
 SECOND_FAULT_PROBABILITY = 0.2
 """The chance of another fault at a step that the undisturbed scenario doesn't have."""
 STEP_WEIGHT = 4
-"""How much likelier a seed tries a name that is not one of the plain messages or file operations."""
+"""How much likelier a seed tries steps, rare states, entries and the topology's messages than the rest."""
 
 Trace = Callable[[str], None] | None
 
@@ -57,17 +57,22 @@ class Trial(Stage):
         self._strike, self._usual = strike, usual
         self._passed = 0
         self._aim_rng = self.rng_of(f"{strike}")
-        self.cluster.trace_event(0, f"scenario {of.name}, {strike or 'undisturbed'}")
+        self._title = f"scenario {of.name}, {strike or 'undisturbed'}"
+        self.cluster.trace_event(0, self._title)
+
+    def execute(self) -> Summary:
+        try:
+            return super().execute()
+        except ViolationError as violation:
+            raise ViolationError(violation.checker, f"{self._title}: {violation}") from violation
+        except Exception as bug:
+            bug.add_note(self._title)
+            raise
 
     def _play(self) -> None:
         self.points.observer = self._pass
-        try:
-            with suppress(_StruckError):
-                super()._play()
-        except ViolationError as violation:
-            if violation.checker is not Checker.SCENARIO:
-                raise
-            self.aimed.counts["scenario_off_script"] += 1  # With this seed, the cluster has gone another way.
+        with suppress(_StruckError):
+            super()._play()
         if self._strike is not None:
             assert self._passed > self._strike.point, "a scenario plays the same way each time"
             self._aftermath()
@@ -120,10 +125,7 @@ class Sweep:
             first = self._of * SCENARIOS_PER_SEED
             scenarios = [swept[at % len(swept)] for at in range(first, first + SCENARIOS_PER_SEED)]
         for scenario in scenarios:
-            try:
-                self._sweep(scenario, total)
-            except ViolationError as violation:
-                raise ViolationError(violation.checker, f"in {scenario.name}: {violation}") from violation
+            self._sweep(scenario, total)
         return total
 
     def _sweep(self, scenario: Scenario, total: Summary) -> None:
