@@ -327,7 +327,9 @@ class Adversary:
         if node.applied_index > node.snapshot.last_index:
             index = rng.randint(node.snapshot.last_index + 1, node.applied_index)
             node.trace(f"can't apply entry {index}")
-            node.raft.stall(index, wants_snapshot=node.raft.leader_id > 0 and rng.random() < 0.8)
+            wants = node.raft.leader_id > 0 and rng.random() < 0.8
+            ahead = [each.number for each in self._group.nodes if each.applied_index >= index]
+            node.raft.stall(index, wants_snapshot=wants and node.raft.leader_id in ahead)
             if rng.random() < 0.5:
                 self._pass_snapshot(node)
                 self._talk(node)
