@@ -244,6 +244,25 @@ def test_replica_with_a_damaged_checkpoint_is_repaired(made: Make) -> None:
     assert check_equal(cluster)
 
 
+def test_damaged_replica_remembers_the_end_of_its_log(made: Make) -> None:
+    """It may have acknowledged every entry, so no older snapshot may let it vote again."""
+    cluster = made(1, "btree")
+    cluster.elect()
+    replica, rng = cluster.nodes[2].replicas[1], random.Random(1)
+    write(cluster, rng, 5)
+    checkpoint_now(cluster, 2)
+    replica.raft.log.compact(replica.disk.durable_index)
+    write(cluster, rng, 2)
+    cluster.run(100)
+    last_index, engine = replica.raft.last_index, replica.disk
+    assert replica.raft.log.first_index <= last_index
+    engine.checkpoint_now(engine.checkpoint[:-1] + bytes([engine.checkpoint[-1] ^ 1]))
+    cluster.crash(2)
+    cluster.start(2)
+    raft = cluster.nodes[2].replicas[1].raft
+    assert (raft.is_uninitialized, raft.commit_index) == (True, last_index)
+
+
 def checkpoint_now(cluster: Mixed, number: int) -> None:
     """Let a node create a checkpoint of its current state."""
     replica = cluster.nodes[number].replicas[1]
