@@ -7,12 +7,15 @@ A snapshot may become durable before the entries that it covers, but not before 
 
 from __future__ import annotations
 
+import random
 from collections import deque
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from redraft.raft.configuration import Configuration
-from redraft.raft.core import LEADER, NEVER_MS, Output, Raft
+from redraft.raft.core import LEADER, NEVER_MS, Output, Raft, RaftOptions
+from redraft.raft.entry import Entry
 from redraft.raft.liveness import Liveness
 from redraft.raft.log_view import matches_term
 from redraft.raft.messages import (
@@ -29,10 +32,8 @@ from redraft.raft.messages import (
 )
 from redraft.raft.progress import ProgressState
 from redraft.simulation.core.memory_log import MemoryLog
+from redraft.simulation.world.raft_invariants import RaftInvariants
 from redraft.simulation.world.trace import format_message
-
-if TYPE_CHECKING:
-    from redraft.simulation.core.group import Group
 
 GROUP = 1
 TIMEOUT_MS = 100.0
@@ -47,11 +48,33 @@ class Snapshot(NamedTuple):
     configuration: Configuration = Configuration()
 
 
+class GroupHooks(Protocol):
+    """The part of `redraft.simulation.core.group.Group` that a driver uses."""
+
+    rng: random.Random
+    options: RaftOptions
+    trace: Callable[[str], None] | None
+    has_heartbeats: bool
+    now_ms: float
+    inputs: int
+    invariants: RaftInvariants
+    nodes: list[Driver]
+
+    def jitter(self) -> float: ...
+    def check(self, node: Driver) -> None: ...
+    def check_append(self, node: Driver, message: AppendEntries, commit_index: int) -> None: ...
+    def check_sent(self, node: Driver, peer: int, message: Any) -> None: ...
+    def check_reads(self, node: Driver) -> None: ...
+    def check_snapshot(self, node: Driver) -> None: ...
+    def check_installation(self, node: Driver, snapshot: Snapshot) -> None: ...
+    def check_retirement(self, node: Driver, discarded: Sequence[Entry]) -> None: ...
+
+
 class Driver:
     raft: Raft
     liveness: Liveness
 
-    def __init__(self, group: Group, number: int, configuration: Configuration) -> None:
+    def __init__(self, group: GroupHooks, number: int, configuration: Configuration) -> None:
         self.number = number
         self.log = MemoryLog()
         self.snapshot = Snapshot(0, 0, configuration)
