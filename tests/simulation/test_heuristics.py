@@ -10,10 +10,11 @@ pauses of transactions (`test_mutations.py`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from math import inf
+from statistics import mean
 from typing import NamedTuple
 
 import pytest
@@ -67,7 +68,7 @@ class Heuristic(NamedTuple):
     """The least ratio of that cost without the heuristic to the cost with it."""
     given: Switch = nullcontext
     """A condition that holds in both runs."""
-    seed: int = 1
+    seeds: Sequence[int] = (1,)
     """With a few seeds, the clients miss each other, or one starves without the heuristic."""
 
 
@@ -240,7 +241,7 @@ HEURISTICS = {
         Load((MULTI_2, INCR, INCR_2), (1, 1)),
         "rounds",
         1.5,
-        seed=2,
+        seeds=(2,),
     ),
     "read-waits-for-commit": Heuristic(
         returning(Latches, "wait_for_commit"),
@@ -294,13 +295,13 @@ HEURISTICS = {
     "shared-locks": Heuristic(
         setting(shared_locks, _COMMANDS={}), Load((CELERY,), (1, 2), nodes=(1, 2)), "rounds", 1.5
     ),
-    "contend": Heuristic(returning(LockWaits, "contend"), REMOTE_WRITER, "slowest_rounds", 2, seed=2),
+    "contend": Heuristic(returning(LockWaits, "contend"), REMOTE_WRITER, "slowest_rounds", 2, seeds=(2,)),
     "keep-free": Heuristic(
         returning(LockWaits, "keep_free"),
         at_one_node((CELERY, "@2 " + CELERY, "@3 " + CELERY, "@3 HLEN jobs{1}"), (1, 2), pause_us=1500),
         "slowest_rounds",
         1.1,
-        seed=3,
+        seeds=range(1, 7),
     ),
     "local-check-of-watched-keys": Heuristic(
         returning(writes, "_has_changed", False), at_one_node((STALE_WATCH,), (1, 2)), "entries", 2
@@ -356,9 +357,9 @@ def costs_with_all(load: Load, given: Switch, seed: int) -> Costs:
 
 @pytest.mark.parametrize("name", HEURISTICS)
 def test_heuristic_lowers_a_cost(name: str) -> None:
-    off, load, cost, gain_min, given, seed = HEURISTICS[name]
-    with_it = getattr(costs_with_all(load, given, seed), cost)
+    off, load, cost, gain_min, given, seeds = HEURISTICS[name]
+    with_it = mean(getattr(costs_with_all(load, given, seed), cost) for seed in seeds)
     with given(), off():
-        without_it = getattr(measure(load, seed), cost)
+        without_it = mean(getattr(measure(load, seed), cost) for seed in seeds)
     print(f"{name}: {with_it:.2f} {cost} with it, and {without_it:.2f} without")
     assert without_it >= gain_min * with_it

@@ -36,7 +36,6 @@ class MemoryLog:
         """Start with durable entries after a snapshot at `base` (index, term)."""
         base_index, self.base_term = base
         self.first_index = base_index + 1
-        self.last_index = base_index + len(entries)
         self.entries = list(entries)
         last_term = entries[-1].term if entries else self.base_term
         self.hard_state = hard_state or HardState(last_term)
@@ -46,6 +45,10 @@ class MemoryLog:
         self._waiting: list[Record] = []
         self._lsn = 0
         self._durable_lsn = 0
+
+    @property
+    def last_index(self) -> int:
+        return self.first_index + len(self.entries) - 1
 
     def term(self, index: int) -> int:
         if index > self.last_index:
@@ -73,7 +76,6 @@ class MemoryLog:
         assert entries[0].term >= self.term(first - 1), "terms fall along the log"
         del self.entries[first - self.first_index :]
         self.entries.extend(entries)
-        self.last_index = entries[-1].index
         self._write(tuple(entries))
 
     def save(self, hard_state: HardState) -> None:
@@ -108,7 +110,7 @@ class MemoryLog:
 
     def restore(self, index: int, term: int) -> None:
         self.entries.clear()
-        self.first_index, self.last_index, self.base_term = index + 1, index, term
+        self.first_index, self.base_term = index + 1, term
         self._write(Base(index, term, whole=True))
 
     def flush(self) -> int:
