@@ -35,7 +35,7 @@ RARER_FAULTS = (1, 10, 30, 100)
 """The possible factors by which faults are less frequent in runs with front ends."""
 START_MS = 2000
 """The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
-CALM_SHARE = 0.15
+CALM_SHARE = 0.3
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
 SCRIPTS_SHARE = 0.7
 """The fraction of transactions that are sent as Lua scripts in a `Kind.SCRIPTS` run."""

@@ -195,10 +195,12 @@ def snapshot_replaces_documents(stage: Stage) -> None:
     stage.hold(Match(receiver=3))
     _rewrite(stage, shelf)
     stage.wait(500)
-    stage.send_large(1, 3)
-    stage.write(1)
-    stage.snapshot(1)
-    stage.wait(200)
+    for _ in range(5):  # The leader keeps its log for a while for a follower that may return.
+        if stage.replica(1).raft.log.first_index <= stage.replica(3).raft.last_index + 1:
+            stage.send_large(1, 3)
+            stage.write(1)
+            stage.snapshot(1)
+            stage.wait(200)
     stage.release(lose=True)
     stage.link(1, 3)
     stage.until(lambda: stage.replica(3).applier is not before, "the snapshot")

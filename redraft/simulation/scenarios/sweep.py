@@ -19,11 +19,13 @@ from typing import NamedTuple
 from redraft.simulation.faults.points import Point
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Scenario, Stage
-from redraft.simulation.world.violations import ViolationError
+from redraft.simulation.world.violations import Checker, ViolationError
 
 SCENARIOS_PER_SEED = 5
 TRIAL_EVENTS = 1600
 """The number of events after which a seed's trials in one scenario end."""
+PLAYS_MAX = 4
+"""With a few seeds, a script waits for something that doesn't happen.  It fails after this many."""
 AFTERMATH_MS = (20, 300, 500)
 """The possible times between a trial's fault and the end of all faults."""
 SECOND_FAULT_PROBABILITY = 0.2
@@ -128,13 +130,24 @@ class Sweep:
             self._sweep(scenario, total)
         return total
 
+    def _play_undisturbed(self, scenario: Scenario, total: Summary, seed: int) -> Trial:
+        trial = Trial(seed, scenario, self._trace)
+        try:
+            total.add(trial.execute())
+        except ViolationError as violation:
+            if violation.checker is not Checker.SCENARIO or seed + 1 == self._seed + PLAYS_MAX:
+                raise
+            total.counts[f"{scenario.name} off script"] += 1
+            return self._play_undisturbed(scenario, total, seed + 1)
+        return trial
+
     def _sweep(self, scenario: Scenario, total: Summary) -> None:
-        plain, end = Trial(self._seed, scenario, self._trace), total.events + TRIAL_EVENTS
-        total.add(plain.execute())
+        end = total.events + TRIAL_EVENTS
+        plain = self._play_undisturbed(scenario, total, self._seed)
         is_whole = isinstance(self._of, str)
         every = (strike for strikes in plain.strikes.values() for strike in strikes)
         for strike in sorted(every) if is_whole else _drawn(plain.rng_of(scenario.name), plain.strikes):
-            total.add(Trial(self._seed, scenario, self._trace, strike, plain.strikes).execute())
+            total.add(Trial(plain.seed, scenario, self._trace, strike, plain.strikes).execute())
             total.counts["trial"] += 1
             gc.collect(0)  # A campaign turns the collector off during a seed.
             if total.events >= end and not is_whole:

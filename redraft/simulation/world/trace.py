@@ -43,9 +43,11 @@ def format_message(message: Any) -> str:
 
 
 def format_value(value: object) -> str:
-    """Format a value; show only the length of long bytes."""
+    """Format a value; show only the length of long or binary bytes, which may encode a set in any order."""
     if isinstance(value, bytes | bytearray):
-        return f"<{len(value)} bytes>" if len(value) > BYTES_SHOWN else repr(bytes(value))
+        return (
+            f"<{len(value)} bytes>" if len(value) > BYTES_SHOWN or not value.isascii() else repr(bytes(value))
+        )
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(format_value, value))}]"
     return repr(value)
