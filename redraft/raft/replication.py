@@ -167,9 +167,10 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
         else:
             _on_rejection(state, progress, match_index, message.hint_index, message.hint_term)
         return
-    assert match_index <= state.log.last_index, (
-        "a follower acknowledged entries that the leader does not have"
-    )
+    if match_index > state.log.last_index:
+        # The follower has a later leader's snapshot, but crashed before it had synced that leader's term.
+        state.become_follower(state.term, 0, state.now_ms)
+        return
     advanced = progress.acknowledge(match_index)
     if progress.state is REPLICATE:
         progress.waiting_since_ms = state.now_ms if progress.inflight else None

@@ -61,6 +61,13 @@ def test_append_acknowledgements_are_merged() -> None:
     assert sent(raft) == [(2, AppendReply(1, True, 2, 0, 0))]
 
 
+def test_leader_steps_down_for_a_follower_whose_snapshot_outlasted_its_term() -> None:
+    """A later leader has committed entries of an earlier term, which this leader never had (figure 8)."""
+    leader = lead(raft_of(1, term=2))
+    leader.step(2, AppendReply(leader.term, True, leader.last_index + 1, 0, 0), 10.0)
+    assert (leader.leader_id, leader.commit_index) == (0, 0)
+
+
 def test_append_of_an_old_term_is_rejected() -> None:
     """ "Reply false if term < currentTerm" (figure 2, AppendEntries 1)."""
     raft = raft_of(term=3)

@@ -55,7 +55,7 @@ def test_redisraft_proxy_that_executes_twice(variant: Variant) -> None:
 
 @also_mutated(
     followers_do_not_apply="all data is lost",
-    vote_for_outdated_log="all data is lost|committed entry|does not have",
+    vote_for_outdated_log="all data is lost|committed entry|was elected",
 )
 def test_redisraft_all_data_lost_at_failover(variant: Variant) -> None:
     """RedisRaft #14: Every failover lost all keys, because a new leader started with an empty state.
@@ -76,12 +76,13 @@ def test_redisraft_all_data_lost_at_failover(variant: Variant) -> None:
                 cluster.call(leader, [b"SET", b"%d:%d" % (round_, key), b"v"], write=True)
             cluster.cut.clear()
             cluster.crash(leader)
-            cluster.nodes[third].replicas[
-                1
-            ].raft.deadline_ms += 2000  # so that the node without the keys campaigns first
+            raft = cluster.nodes[third].replicas[1].raft
+            raft.deadline_ms += 2000  # The node without the keys campaigns first.
+            term = raft.term
             cluster.connect(third, late)
             found = cluster.call(late, [b"DBSIZE"], write=False)
             assert found == [b":%d\r\n" % (5 * (round_ + 1))], "all data is lost"
+            assert (raft.leader_id, raft.term) == (third, term + 1), "the node without the keys was elected"
             cluster.start(leader)
             run_until_converged(cluster)
 
@@ -279,7 +280,7 @@ def test_redisraft_gap_between_snapshot_and_log_at_restart(variant: Variant) -> 
 @pytest.mark.slow
 @also_mutated(
     snapshot_without_sessions="executed twice",
-    append_without_consistency_check="executed twice|histories differ|committed entry|does not have",
+    append_without_consistency_check="executed twice|histories differ|committed entry",
 )
 def test_redisraft_duplicate_application_from_dueling_histories(variant: Variant) -> None:
     """RedisRaft #52: After crashes and partitions, lists had duplicates and differed between nodes.
