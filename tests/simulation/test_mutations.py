@@ -8,7 +8,7 @@ from redraft.raft import election
 from redraft.simulation.campaign import Failure, detect, run_seed
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
 from redraft.simulation.scenarios.stage import SCENARIOS
-from redraft.simulation.world import machine
+from redraft.simulation.world import machine, watched_log
 from tests.rules import (
     checks,
     cluster_rules,
@@ -42,7 +42,8 @@ def test_mutation_is_found_in_its_scenario_by_its_checker(name: str) -> None:
 @pytest.mark.parametrize("name", ["ack-before-fsync", "leader-counts-unsynced-entries"])
 def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """There a turn checks only the replicas that had work, and a flush only the logs that were written."""
-    monkeypatch.setattr(machine, "ALWAYS_CHECKED_MAX", 0)
+    for module in (machine, watched_log):
+        monkeypatch.setattr(module, "ALWAYS_CHECKED_MAX", 0)
     assert any(is_found for is_found, _result in detect(name, range(1, 1 + TRIES)))
     assert not isinstance(run_seed(1, FOUND_BY[name][0].name), Failure)
 

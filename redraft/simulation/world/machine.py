@@ -40,7 +40,6 @@ from redraft.node.transport import link as transport_link
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
 from redraft.node.transport.node_messages import NO_GROUP, Published
 from redraft.node.transport.reactor import LONG_CYCLE_S
-from redraft.raft.entry import HardState
 from redraft.raft.log_view import LogView
 from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
@@ -64,6 +63,7 @@ from redraft.simulation.world.stand_ins import bare_coordinator, wire_bare_node
 from redraft.simulation.world.timed_applier import TimedApplier
 from redraft.simulation.world.trace import Trace, format_message
 from redraft.simulation.world.violations import Checker
+from redraft.simulation.world.watched_log import ALWAYS_CHECKED_MAX, Promises, WatchedLog
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
@@ -96,11 +96,6 @@ METADATA_BYTES = 2 << 10
 """The free disk space that saving a node's metadata requires."""
 BATCH_DELAY_US = 300
 """The delay before the next turn of a node that is still filling a request batch."""
-ALWAYS_CHECKED_MAX = 32
-"""The most replicas for which a node is fully checked after each turn.
-
-With more, only the replicas that had work are checked.
-"""
 CHECK_ALL_US = 250 * MS
 """The interval at which the invariants are checked on all replicas of a node, including idle ones."""
 
@@ -354,13 +349,14 @@ class Process:
         )
         machine.load_fails = False
         had_entries = {group for group, view in self._views() if view.last_index >= view.first_index}
-        promised = {group: (view.hard_state, self._last_committed(group)) for group, view in self._views()}
+        committed = cluster.invariants.committed
+        promised = {group: Promises(view, committed.get(group, ())) for group, view in self._views()}
         with replaced(files, failing=failing):
             self.node = Node(
                 replace(cluster.config, **machine.settings) if machine.settings else cluster.config,
                 self.startup_state(),
                 machine.incarnation,
-                _WatchedLog(self, cluster.invariants),
+                WatchedLog(self.number, self.log, cluster.invariants),
                 machine.clock,
                 store=snapshots,
                 storage=self.storage_on(files, self.worker),
@@ -380,7 +376,7 @@ class Process:
                 f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
             )
             if group in promised:
-                self._check_promises(group, *promised[group])
+                promised[group].check(group, replica.raft)
         self.node.semantics_upgrade.newest = self.semantics
         self.node.semantics_upgrade.founding_semantics = self._cluster.founding_semantics
         if machine.has_disk_engine and rng.random() < COLD_SHARE:
@@ -399,27 +395,6 @@ class Process:
         self.node.topology.changed = self._topology_changed
         self._schedule_disk()
         self._events.after(rng.randrange(TICK_MS * MS), self._tick)
-
-    def _last_committed(self, group: int) -> int:
-        """Return the index of the last committed entry that a group's log has, or has compacted."""
-        view, terms = self.log.group(group), self._cluster.invariants.committed.get(group, [])
-        index = min(view.last_index, len(terms))
-        while index >= view.first_index and view.term(index) != terms[index - 1]:
-            index -= 1
-        return index
-
-    def _check_promises(self, group: int, hard_state: HardState, index: int) -> None:
-        """Check that opening a replica, even a damaged one, has kept its vote and the end of its log."""
-        raft, who = self.node.replicas[group].raft, f"node {self.number} in group {group}"
-        Checker.RECOVERY.require(
-            raft.log.hard_state.term > hard_state.term or raft.log.hard_state == hard_state,
-            f"{who} has forgotten {hard_state}",
-        )
-        Checker.RECOVERY.require(raft.log.last_index >= index, f"{who} has forgotten entry {index}")
-        Checker.RECOVERY.require(
-            not (index and raft.is_uninitialized and raft.votes_uninitialized),
-            f"{who} has lost its state, but may vote",
-        )
 
     def stop(self) -> None:
         """Hand over the node's leaderships, close its log and exit, as SIGTERM makes a node do."""
@@ -444,7 +419,7 @@ class Process:
 
     def _close(self) -> None:
         self.effects_until_crash = 0
-        sequence = _WatchedLog(self, self._cluster.invariants).flush()
+        sequence = WatchedLog(self.number, self.log, self._cluster.invariants).flush()
         self.machine.files.event_fds.remove(self.log.fileno())
         self.log.close()
         self._cluster.invariants.durable(self.number, sequence)
@@ -827,68 +802,6 @@ class Process:
         self.runs_job = False
         if self.worker.busy:
             self._schedule_disk()
-
-
-class _WatchedLog:
-    """A wrapper around a node's log that reports flushes and their durability to the invariant checker."""
-
-    __slots__ = (
-        "_invariants",
-        "_log",
-        "_process",
-        "_sequence",
-        "free_bytes",
-        "group",
-        "has_group",
-        "has_reserved_room",
-        "has_room",
-        "progress",
-        "shortage_errno",
-        "uncache",
-    )
-
-    def __init__(self, process: Process, invariants: Invariants) -> None:
-        self._process = process
-        self._invariants = invariants
-        self._log = process.log
-        self._sequence = -1
-        self.group = process.log.group
-        self.has_group = process.log.has_group
-        self.free_bytes = process.log.free_bytes
-        self.has_reserved_room = process.log.has_reserved_room
-        self.has_room = process.log.has_room
-        self.progress = process.log.progress
-        self.shortage_errno = process.log.shortage_errno
-        self.uncache = process.log.uncache
-
-    def flush(self) -> int:
-        views = self._views_to_check()
-        self._sequence = self._log.flush()
-        self._invariants.flushed(self._process.number, self._sequence, views)
-        return self._sequence
-
-    def maintain(self, now_ms: float) -> None:
-        """Let the log do its maintenance, which may flush pending writes."""
-        before, views = self._log.sequence, self._views_to_check()
-        self._log.maintain(now_ms)
-        if self._log.sequence != before:
-            self._sequence = self._log.sequence
-            self._invariants.flushed(self._process.number, self._sequence, views)
-
-    def _views_to_check(self) -> Iterable[tuple[int, LogView]]:
-        """Return the group logs that the next flush may change.
-
-        Return all if there are few, or if a flush has bypassed this wrapper.
-        """
-        log = self._log
-        if len(log._groups) <= ALWAYS_CHECKED_MAX or log.sequence != self._sequence:
-            return self._process._views()
-        return [(group, log.group(group)) for group in log._batch.groups()]
-
-    def take_durable(self) -> int:
-        sequence = self._log.take_durable()
-        self._invariants.durable(self._process.number, sequence)
-        return sequence
 
 
 def segments_on(files: SimulatedFileSystem) -> list[str]:
