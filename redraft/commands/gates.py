@@ -318,3 +318,5 @@ COUNTED_MIGRATIONS: Final[Replay] = RELEASE_0_7
 """The target of a migration accepts the slots only if it has as many keys in them as the source."""
 TIME_REPORTS: Final[Peers] = RELEASE_0_7
 """A node tells its peers its estimate of the cluster time."""
+LAYOUT_TRIALS: Final[Peers] = RELEASE_0_7
+"""Every node reports its commands that span slots, and the layout can have a trial and several leaders."""

@@ -46,7 +46,7 @@ def build_map(
         owners = owner_table([(group.group_id, group.slots) for group in groups])
     else:
         groups, owners = _updated(topology, before)
-        if topology.gathering.leader != before.topology.gathering.leader:
+        if not topology.gathering.has_leaders_of(before.topology.gathering):
             groups = tuple(_group(topology, record) for record in topology.groups)
     return ClusterMap(topology.epoch, cluster_id, members, groups, owners)
 
@@ -71,17 +71,18 @@ def _updated(topology: Topology, before: MappedTopology) -> tuple[tuple[Group, .
 
 
 def _group(topology: Topology, record: GroupRecord) -> Group:
-    """Build a group's map entry, preferring the node that leads all groups, if there is such a node.
+    """Build a group's map entry, preferring a shared leader if the layout has any.
 
     The first voter of the placement remains the primary for cluster clients.  A group whose replicas are
     moving keeps its own leader, so that many nodes can send snapshots at once.  So does a group with a single
     slot, which non-cluster clients hardly use.
     """
-    leader = topology.gathering.leader
-    if leader is UNSET or record.reconfiguring:
+    layout = topology.gathering
+    if layout.leader is UNSET or record.reconfiguring:
         return Group(record.group_id, record.slots, record.voters, record.initial)
     voters = record.voters
     if slot_count(record.slots) != 1:
+        leader = next(filter(voters.__contains__, layout.leaders), 0)
         voters = tuple(sorted(voters, key=lambda voter: voter != leader))
     return Group(record.group_id, record.slots, voters, record.initial, record.voters[0])
 

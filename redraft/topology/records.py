@@ -144,6 +144,22 @@ class MigrationRecord(msgspec.Struct, frozen=True):
         return self.stored_in_place is True
 
 
+class Trial(msgspec.Struct, frozen=True):
+    """A change of the layout, with the load that was measured before it (`node.balancer.trials`)."""
+
+    spreads: bool
+    since_ms: int
+    """The Unix time at which the change was made, or undone."""
+    nodes: int
+    mix: tuple[float, ...]
+    commands: float
+    waiting: float
+    failures: int = 0
+    """How often in a row the change was undone under this kind of load."""
+    undone_at: float | None = None
+    """The commands per second at which the change was undone, or None if it wasn't."""
+
+
 class Gathering(msgspec.Struct, frozen=True):
     """The controller's choice to gather slots in one group or to spread them (`node.balancer.layout`)."""
 
@@ -160,6 +176,22 @@ class Gathering(msgspec.Struct, frozen=True):
 
     The value is 0 while the groups return to their own leaders, and unset afterward.
     """
+    other_leaders: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The nodes that lead the groups that `leader` lacks.  This and `trial` require release 0.7 semantics."""
+    trial: Trial | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def leaders(self) -> tuple[int, ...]:
+        """The shared leaders.  Each group is led by the first of them that has a replica of it."""
+        return (self.leader, *(self.other_leaders or ())) if self.leader else ()
+
+    @property
+    def is_together(self) -> bool:
+        """Whether the slots or the leaders are kept together."""
+        return bool(self.leader or (self.home and not self.spreading))
+
+    def has_leaders_of(self, other: Gathering) -> bool:
+        return (self.leader, self.other_leaders) == (other.leader, other.other_leaders)
 
 
 class Topology(msgspec.Struct, frozen=True):

@@ -37,7 +37,7 @@ from redraft.commands.generic.database_commands import check_flush_mode, keys_in
 from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.splitmix import SplitMix64
-from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
 from redraft.node.node_api import NodeApi
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
@@ -160,6 +160,11 @@ class Workspace:
         """Whether a write command has run.  Reads can also change the workspace, by removing expired keys."""
         kinds = (COMMANDS_BY_NAME[name].kind for name in self._calls_in_c)
         return self._has_written or CommandKind.WRITE in kinds
+
+    def count_writes(self) -> int:
+        """Return the number of write commands that scripts have called so far."""
+        calls = [*self._calls_in_c.items(), *((name, count) for (name, _), count in self.calls.items())]
+        return sum(count for name, count in calls if ROWS[name].kind is CommandKind.WRITE)
 
     @property
     def has_shown_time(self) -> bool:

@@ -127,6 +127,27 @@ def test_placement_of_an_operator_ends_the_sharing_even_without_a_controller():
         assert site.cluster.run(5000, until=lambda: leaders(site) == [3, 2, 3])
 
 
+@pytest.mark.slow
+@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
+def test_next_controller_undoes_a_slower_layout(gathered):
+    site = gathered
+    for number, node in site.cluster.nodes.items():
+        site.cluster.clocks[number].busy = 0.9
+        node.controller.take_traffic = lambda: Traffic(
+            rate := 100 if slots(site)[0] == GATHERED else 30, cluster=rate, waited_ms=500
+        )
+    assert site.cluster.run(5000, until=lambda: slots(site) == EVEN)
+    first = site.cluster.leader(0)
+    site.cluster.nodes[first].leader_balance.transfer(
+        site.cluster.nodes[first].replicas[0].group, first % 3 + 1
+    )
+    assert site.cluster.run(1000, until=lambda: site.cluster.leader(0) == first % 3 + 1)
+    assert not site.cluster.run(7000, until=lambda: slots(site) != EVEN)
+    assert site.cluster.run(9000, until=lambda: slots(site)[0] == GATHERED)
+    assert not site.cluster.run(2000, until=lambda: slots(site)[0] != GATHERED)
+    assert "is not tried again" in report(site)["layout"]
+
+
 def test_burst_moves_nothing():
     with ServedCluster(**ON) as site:
         use(site, [(site.client(1), "n")] * 20, 1)
@@ -168,7 +189,11 @@ def test_placement_of_an_operator_fixes_the_layout_at_all_nodes(port, command):
 
 def test_traffic_counts_commands_on_keys_by_port():
     with ServedCluster() as site:
-        client, take = site.client(1), site.fronts[1].stats.traffic.take
+        client, meter = site.client(1), site.fronts[1].stats.traffic
+
+        def take():
+            return msgspec.structs.replace(meter.take(), waited_ms=0)
+
         site.cluster.nodes[1].controller.take_traffic = Traffic
         for line in (
             "PING",
@@ -183,14 +208,14 @@ def test_traffic_counts_commands_on_keys_by_port():
         ):
             client.call(*line.split())
         client.call("EVAL", "return redis.call('get', KEYS[1])", 1, "a")
-        assert take() == Traffic(6, scripts=1)  # The script counts once, whatever it calls.
+        assert take() == Traffic(6, scripts=1, sampled=6, cross_writes=1)  # The script counts once.
         client.call("CONFIG", "RESETSTAT")
         site.run(2 * TICK_MS)
         site.client(1, port="primary_port").call("GET", "b")
-        assert take() == Traffic(1, 0, 1)
+        assert take() == Traffic(1, 0, 1, sampled=1)
         for each in [client] * 9 + [site.client(1, port="primary_port")]:
             each.call("GET", "b")
-        assert take() == Traffic(10, 0, 1)
+        assert take() == Traffic(10, 0, 1, sampled=10)
 
 
 @checks(cluster_rules.GATHERING_WAITS_FOR_UPGRADE)

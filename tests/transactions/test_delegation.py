@@ -461,7 +461,8 @@ def test_script_counts_as_traffic_of_its_clients_node(site):
         each.take_traffic()
     with delegations(COMMITTED):
         assert client.call(*script) == 1
-    assert [each.take_traffic().commands for each in controllers] == [0, 1]
+    counted = [each.take_traffic() for each in controllers]
+    assert [(each.commands, each.sampled) for each in counted] == [(0, 1), (1, 0)]
 
 
 # ---- nodes without a replica ----

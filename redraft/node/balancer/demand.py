@@ -9,11 +9,15 @@ a cheap command by about five.  More leaders therefore help in only four cases:
 - Most nodes are nearly idle, because the commands cost the leader far more than forwarding costs them.
 - The requests are scattered already, and some node leads nothing.
 
+Even then they help only if few commands span slots, and no single slot has most of the load (`gain`).
+
 Commands are counted as clients send them, so changing the layout does not change the measured demand.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from math import sqrt
 from statistics import median_low
 from typing import Final, NamedTuple
 
@@ -21,6 +25,10 @@ from redraft.node.balancer.cluster_state import ClusterState
 
 CLIENTS_STAY_MS: Final = 5000.0
 """A node that has been silent for less than this may only be busy, so its load is unknown and not zero."""
+CROSS_WRITE_COST: Final = 3.0
+"""How many times as much a write costs once its keys are in several groups."""
+CROSS_READ_COST: Final = 1.5
+PLAIN_GAIN_MAX: Final = 2.0
 
 
 class Demand(NamedTuple):
@@ -36,18 +44,33 @@ class Demand(NamedTuple):
     """The fraction of commands that each node received."""
     top_node: int
     """The node that received the most commands."""
+    write_share: float
+    """The fraction of commands that write and span slots."""
+    read_share: float
+    """The fraction of commands that only read and span slots."""
+    hot_share: float
+    """The fraction of key accesses that go to the busiest slot."""
+    waiting: float
+    """The mean number of commands that await their replies: the rate times the latency (Little's law)."""
+
+    @property
+    def mix(self) -> tuple[float, ...]:
+        """The shares that tell one kind of load from another."""
+        return self.cluster_share, self.script_share, self.write_share, self.read_share
 
     def __str__(self) -> str:
+        share = self.write_share + self.read_share
         return (
             f"the clients of node {self.top_node} send {self.shares[self.top_node]:.0%} of "
-            f"{self.commands:.0f} commands/s, and {self.cluster_share:.0%} come from cluster clients"
+            f"{self.commands:.0f} commands/s, {f'{share:.0%} span slots, ' if share else ''}"
+            f"and {self.cluster_share:.0%} come from cluster clients"
         )
 
 
-def demand_of(cluster: ClusterState, *, lasting: bool) -> Demand | None:
+def demand_of(cluster: ClusterState, *, lasting: bool, least: float = 0.0) -> Demand | None:
     """Return the mean client load, or the median if `lasting`.
 
-    Return None if the load is negligible or some node has not reported it.
+    Return None if some node has not reported it, or it is below `least`, by default `least_commands`.
     """
     if any(0 < node.dead_ms < CLIENTS_STAY_MS for node in cluster.facts.nodes.values()):
         return None
@@ -58,16 +81,56 @@ def demand_of(cluster: ClusterState, *, lasting: bool) -> Demand | None:
     }
     commands = sum(each.commands for each in sent.values())
     is_known = sent.keys() == cluster.alive and len(cluster.facts.nodes) == len(cluster.facts.topology.nodes)
-    if not is_known or commands < cluster.thresholds.least_commands:
+    if not is_known or commands < (least or cluster.thresholds.least_commands):
         return None
     shares = {node: sent[node].commands / commands for node in sorted(sent)}
-    cluster_share = sum(each.cluster for each in sent.values()) / commands
-    script_share = sum(each.scripts for each in sent.values()) / commands
-    return Demand(commands, cluster_share, script_share, shares, max(shares, key=shares.__getitem__))
+    sampled = sum(each.sampled for each in sent.values()) or commands
+    uses, all_uses = Counter[int](), 0
+    for slot, count, total in filter(None, (node.hot_slot for node in cluster.facts.nodes.values())):
+        uses[slot] += count
+        all_uses += total
+    return Demand(
+        commands,
+        cluster_share=sum(each.cluster for each in sent.values()) / commands,
+        script_share=sum(each.scripts for each in sent.values()) / commands,
+        shares=shares,
+        top_node=max(shares, key=shares.__getitem__),
+        write_share=sum(each.cross_writes for each in sent.values()) / sampled,
+        read_share=sum(each.cross_reads for each in sent.values()) / sampled,
+        hot_share=max(uses.values()) / all_uses if all_uses else 0.0,
+        waiting=sum(each.waited_ms for each in sent.values()) / 1000,
+    )
+
+
+def gain(cluster: ClusterState, demand: Demand) -> float:
+    """Forecast the rate with spread slots, as a multiple of the rate with gathered ones.
+
+    Cluster clients gain from every leader.  Plain clients get about twice as much from four times the nodes,
+    and nothing for the part of their work that is on one slot.
+    """
+    nodes, plain = max(1, len(cluster.may_lead)), 1 - demand.cluster_share
+    speedup = min(PLAIN_GAIN_MAX, sqrt(max(1, len(cluster.regular) / cluster.replication_factor)))
+    work = plain + (CROSS_WRITE_COST - 1) * demand.write_share + (CROSS_READ_COST - 1) * demand.read_share
+    return 1 / (demand.cluster_share / nodes + work * max(demand.hot_share, 1 / speedup))
+
+
+def why_no_gain(cluster: ClusterState, demand: Demand) -> str:
+    """Return why spreading is not expected to raise the rate, or "" if it is."""
+    if cluster.facts.has_older_nodes:
+        demand = demand._replace(write_share=1 - demand.cluster_share, read_share=0.0)
+    limits, is_divided = cluster.thresholds, cluster.is_large and cluster.layout.leader
+    if gain(cluster, demand) >= (limits.large_gain if is_divided else limits.spread_gain):
+        return ""
+    if cluster.facts.has_older_nodes:
+        return "the share of commands that span slots is unknown until the upgrade is complete"
+    return (
+        f"spreading would not help, since {demand.write_share + demand.read_share:.0%} of the commands span "
+        f"slots and the busiest slot gets {demand.hot_share:.0%} of the accesses"
+    )
 
 
 def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
-    """Return the busiest leader if it is saturated and more leaders would relieve it, otherwise 0.
+    """Return the busiest leader if it is saturated and other nodes could relieve it, otherwise 0.
 
     Moving data keeps nodes busy too, so no node counts as saturated during a change.
     """
@@ -79,12 +142,14 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     is_scattered = len(leaders) > 1
     costs_no_more = is_scattered or demand.script_share >= limits.spread_script_share
     others_have_time = median_low(busy.values()) <= (limits.light_cpu if costs_no_more else limits.idle_cpu)
+    works_for_others = demand.shares[node] <= limits.spread_own_share and (
+        others_have_time or (is_scattered and cluster.needs_more_groups)
+    )
     works_for_idle_nodes = (
         cluster.has_spare_nodes
         and busy[node] >= limits.busy_cpu
-        and demand.shares[node] <= limits.spread_own_share
         and demand.shares[demand.top_node] <= limits.spread_node_share
-        and (others_have_time or (is_scattered and cluster.needs_more_groups))
+        and (works_for_others or (len(cluster.main_groups) > 1 and cluster.layout.leader))
     )
     delays_cluster_clients = (
         demand.cluster_share >= limits.spread_cluster_share and busy[node] >= limits.spread_cpu

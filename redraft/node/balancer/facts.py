@@ -42,6 +42,10 @@ class NodeFacts(msgspec.Struct, frozen=True):
     """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
     evicts_after: float | None = None
     """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
+    hot_slot: tuple[int, int, int] | None = None
+    """The slot that the node has just used most, its key accesses, and all key accesses."""
+    latest: Traffic | None = None
+    """The mean command rates of the last two reports."""
 
 
 class GroupFacts(msgspec.Struct, frozen=True):
@@ -86,3 +90,7 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
     keeps_spread: bool = False
     """Whether an operator wants the data spread over all nodes, however busy or idle they are."""
+    steady_ms: float = math.inf
+    """The time since the layout, or the slots or placement of any group, last changed."""
+    has_older_nodes: bool = False
+    """Whether some nodes may not report their commands that span slots, nor know of trials."""

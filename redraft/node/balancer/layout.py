@@ -3,26 +3,30 @@
 The rule maintains one record in the topology (`redraft.topology.records.Gathering`), which names
 
 - the *home group*, which owns all slots of a small cluster except for one slot per other group;
-- the *shared leader*, a node that leads every group of which it has a replica.
+- the *shared leader*, a node that leads every group of which it has a replica, and as few other leaders as
+  the remaining groups need.
 
 The rule gives up both when a leader is saturated and more leaders would help
 (`redraft.node.balancer.demand`), and chooses them again when that is clearly no longer so.  Slots and leaders
-then move to match the record, so a new controller finishes what its predecessor began.
+then move to match the record, so a new controller finishes what its predecessor began.  A change that makes
+the cluster slower is undone (`redraft.node.balancer.trials`).
 
 An operator can ask for the data to be spread whatever the load.  The rule then clears the record and makes at
 least one group per node, each with a fair share of the slots.  Other rules spread their replicas and leaders.
 
 Invariants:
 - Cluster clients see the same primaries under every load: each group keeps a slot, and no placement changes.
-- No steady load triggers both spreading and gathering, because each pair of thresholds has a gap.
+- No steady load triggers both spreading and gathering, because each pair of thresholds has a gap.  The
+  exception is a trial that fails, which is repeated with exponential backoff.
 - Alternating loads are followed with exponential backoff.  Each gathering or new shared leader doubles the
-  cooldown before the next, and each `calm_ms` without a change halves it.  Spreading never waits.
+  cooldown before the next, and each `calm_ms` without a change halves it.  Spreading has no cooldown.
 - Slots migrate only while the cluster is small.  A large cluster is split in place, which copies nothing.
 - Under `maxmemory`, slots that will be needed elsewhere are spread early, since full nodes can't accept any.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, islice, pairwise
 from typing import Final
@@ -30,12 +34,13 @@ from typing import Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from redraft.base.plurals import counted
+from redraft.base.plurals import counted, plural
 from redraft.base.units import format_size
 from redraft.node.balancer.cluster_state import ClusterState
-from redraft.node.balancer.demand import Demand, bottleneck, demand_of
+from redraft.node.balancer.demand import Demand, bottleneck, demand_of, gain, why_no_gain
 from redraft.node.balancer.plan import Decision, DecisionKind, Plan, RuleResult
 from redraft.node.balancer.split import split_size
+from redraft.node.balancer.trials import begin_trial, open_trial, outcome, verdict, why_not_again
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
 from redraft.topology.slot_migrations import BeginMigration
@@ -58,7 +63,9 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
     """Choose the layout that suits the load, or take the next step toward the layout already chosen."""
     if cluster.facts.keeps_spread:
         return _keep_spread(cluster)
-    change, held = _release_leader(cluster) or _lasting_change(cluster), []
+    if change := _release_leader(cluster) or _end_trial(cluster) or _add_leaders(cluster):
+        return RuleResult([change])
+    change, held = _lasting_change(cluster), []
     if change is not None:
         rest_ms = cluster.thresholds.rest_ms * (1 << _recent_changes(cluster))
         if change.kind is DecisionKind.SPREAD or _age_ms(cluster) >= rest_ms:
@@ -78,17 +85,25 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
 
 def describe(cluster: ClusterState) -> str:
     """Describe the current layout and client load for operators."""
-    groups, leader = cluster.main_groups, cluster.layout.leader
+    groups, leaders = cluster.main_groups, cluster.layout.leaders
     slots = f"spread over {counted(len(groups), 'group')}"
     if len(groups) == 1:
         slots = f"gathered in group {groups[0].group_id}"
-    load = demand_of(cluster, lasting=False) or (
+    demand = demand_of(cluster, lasting=False)
+    load = demand or (
         f"the load is below {cluster.thresholds.least_commands:.0f} commands/s, "
         "or some nodes have not reported it"
     )
     if not cluster.facts.may_gather and not cluster.facts.may_follow:
         load = f"the layout is {'spread' if cluster.facts.keeps_spread else 'fixed'} (controller-layout)"
-    return f"slots are {slots}{f' and led by node {leader}' if leader else ''}: {load}"
+    elif trial := open_trial(cluster):
+        load = f"{load}; this layout is on trial against the {trial.commands:.0f} commands/s before it"
+    elif demand:
+        why = why_not_again(cluster, demand, spreads=cluster.layout.is_together)
+        if why := why or (why_no_gain(cluster, demand) if bottleneck(cluster, demand) else ""):
+            load = f"{load}; {why}"
+    led = f" and led by {plural(len(leaders), 'node')} {', '.join(map(str, leaders))}" if leaders else ""
+    return f"slots are {slots}{led}: {load}"
 
 
 def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
@@ -237,9 +252,52 @@ def _release_leader(cluster: ClusterState) -> Decision | None:
     if leader and not (facts.may_follow and (leader in cluster.may_lead or is_unreported)):
         return _change(cluster, DecisionKind.SPREAD, f"node {leader} may no longer lead all groups", leader=0)
     if leader == 0 and _age_ms(cluster) >= cluster.thresholds.steady_after_ms:
-        tidy = SetGathering(replace(cluster.layout, leader=UNSET))
+        tidy = SetGathering(replace(cluster.layout, leader=UNSET, other_leaders=UNSET))
         return Decision(DecisionKind.SPREAD, tidy, "the leaders are spread")
     return None
+
+
+def _add_leaders(cluster: ClusterState) -> Decision | None:
+    """Choose few nodes to lead the groups of which the shared leader has no replica (a greedy set cover)."""
+    layout, facts = cluster.layout, cluster.facts
+    if not layout.leader or facts.has_older_nodes or len(facts.nodes) < len(facts.topology.nodes):
+        return None
+    present, chosen = layout.leaders[1:], list[int]()
+    if cluster.may_lead.issuperset(present) and (
+        cluster.is_changing or DecisionKind.FOLLOW in cluster.thresholds.switched_off
+    ):
+        return None
+    left = {
+        each.group_id: voters
+        for each in cluster.main_groups
+        if layout.leader not in each.voters and (voters := sorted(cluster.may_lead.intersection(each.voters)))
+    }
+    is_covered = not any(map(set(present).isdisjoint, left.values()))
+    counts = Counter(node for voters in left.values() for node in voters)
+    while left:
+        chosen.append(max(counts, key=lambda node: (counts[node], node in present)))
+        for record in cluster.hosted[chosen[-1]]:
+            counts.subtract(left.pop(record.group_id, ()))
+    if is_covered and cluster.may_lead.issuperset(present) and len(present) <= len(chosen):
+        return None
+    reason = f"{counted(1 + len(chosen), 'node')} can lead all groups"
+    return Decision(DecisionKind.FOLLOW, SetGathering(replace(layout, other_leaders=tuple(chosen))), reason)
+
+
+def _end_trial(cluster: ClusterState) -> Decision | None:
+    """Keep the change that is on trial, or undo it if it has made the cluster slower."""
+    if not (trial := open_trial(cluster)) or not (found := verdict(cluster, trial)):
+        return None
+    is_slower, demand = found
+    reason = outcome(trial, demand.commands)
+    if not is_slower:
+        kind = DecisionKind.SPREAD if trial.spreads else DecisionKind.GATHER
+        return Decision(kind, SetGathering(replace(cluster.layout, trial=UNSET)), f"{reason}: keep it")
+    now_ms = round(cluster.facts.wall_ms)
+    failed = replace(trial, since_ms=now_ms, failures=trial.failures + 1, undone_at=demand.commands)
+    if trial.spreads:
+        return _concentrate(cluster, demand, reason, slots=True, leaders=True, trial=failed)
+    return _scatter(cluster, reason, trial=failed)
 
 
 def _lasting_change(cluster: ClusterState) -> Decision | None:
@@ -258,30 +316,43 @@ def _lasting_change(cluster: ClusterState) -> Decision | None:
 def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
     """Decide to spread slots and leaders if one leader is a bottleneck or no longer an advantage."""
     layout, limits, kind = cluster.layout, cluster.thresholds, DecisionKind.SPREAD
-    if kind in limits.switched_off:
+    if kind in limits.switched_off or not layout.is_together:
         return None
-    if (layout.leader or (layout.home and not layout.spreading)) and (node := bottleneck(cluster, demand)):
+    if why_no_gain(cluster, demand) or why_not_again(cluster, demand, spreads=True):
+        return None
+    if node := bottleneck(cluster, demand):
         home = cluster.by_id.get(layout.home)
         if demand.cluster_share < limits.spread_cluster_share and home and any(_gather_slots(cluster, home)):
             return None  # Nodes that have just joined first get their groups, and then their share.
-        reason = f"node {node} is busy {cluster.busy[node]:.0%} of the time, {demand}: use more leaders"
-        leader = 0 if layout.leader else layout.leader
-        return _change(cluster, kind, reason, spreading=bool(layout.home), leader=leader)
+        reason = f"node {node} is busy {cluster.busy[node]:.0%} of the time, {demand}"
+        return _scatter(cluster, reason, trial=begin_trial(cluster, spreads=True))
     is_scattered = demand.shares[demand.top_node] <= limits.spread_node_share
-    if layout.leader and cluster.has_spare_nodes and is_scattered:
+    is_direct = demand.cluster_share >= limits.spread_cluster_share
+    if layout.leader and cluster.has_spare_nodes and is_scattered and is_direct:
         return _change(cluster, kind, f"{demand}: no node is a better leader than the others", leader=0)
     return None
+
+
+def _scatter(cluster: ClusterState, why: str, **fields: object) -> Decision | None:
+    layout, kind = cluster.layout, DecisionKind.SPREAD
+    if kind in cluster.thresholds.switched_off:
+        return None
+    fields |= {"spreading": bool(layout.home), "leader": 0 if layout.leader else layout.leader}
+    return _change(cluster, kind, f"{why}: use more leaders", **fields)
 
 
 def _spread_before_full(cluster: ClusterState) -> list[Decision]:
     """Decide to spread slots before `maxmemory` is reached, given spare machines or cluster clients."""
     kind, demand, limits = DecisionKind.SPREAD, demand_of(cluster, lasting=True), cluster.thresholds
-    is_useful = cluster.has_spare_machines or (
-        demand and demand.cluster_share >= limits.spread_cluster_share and len(cluster.may_lead) > 1
-    )
-    if not (cluster.is_capped and is_useful and cluster.facts.may_gather) or kind in limits.switched_off:
+    if not (_will_fill(cluster, demand) and cluster.facts.may_gather) or kind in limits.switched_off:
         return []
     return [_change(cluster, kind, "spread the slots before the nodes reach maxmemory", spreading=True)]
+
+
+def _will_fill(cluster: ClusterState, demand: Demand | None) -> bool:
+    """Return whether the slots will be needed elsewhere when `maxmemory` no longer lets them move."""
+    is_direct = demand is not None and demand.cluster_share >= cluster.thresholds.spread_cluster_share
+    return cluster.is_capped and (cluster.has_spare_machines or (is_direct and len(cluster.may_lead) > 1))
 
 
 def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
@@ -289,22 +360,42 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     layout, limits = cluster.layout, cluster.thresholds
     is_plain = demand.cluster_share <= limits.gather_cluster_share
     one_is_best = not cluster.has_spare_nodes or demand.shares[demand.top_node] >= limits.gather_node_share
-    one_is_enough = one_is_best or sum(cluster.busy.values()) <= limits.light_cpu
-    leader = layout.leader
-    if one_is_best and (is_plain or leader):
-        leader = _shared_leader(cluster, demand) or leader
+    is_light = sum(cluster.busy.values()) <= limits.light_cpu
+    is_divided = len(cluster.main_groups) > 1 and not layout.leader
+    # Only its data can have divided a cluster that is still meant to be together.
+    few_are_enough = is_divided and (layout.is_together or is_light) and not cluster.facts.has_older_nodes
+    slots = is_plain and (one_is_best or is_light)
+    leaders = (one_is_best and (is_plain or bool(layout.leader))) or (is_plain and few_are_enough)
+    if change := _concentrate(cluster, demand, str(demand), slots=slots, leaders=leaders):
+        return change
     if (
-        is_plain
-        and one_is_enough
-        and not (cluster.is_capped and cluster.has_spare_machines)
+        len(cluster.main_groups) == 1
+        or cluster.is_changing
+        or gain(cluster, demand) > limits.gather_gain
+        or why_not_again(cluster, demand, spreads=False)
+    ):
+        return None
+    trial = begin_trial(cluster, spreads=False)
+    return _concentrate(cluster, demand, str(demand), slots=True, leaders=is_divided, trial=trial)
+
+
+def _concentrate(
+    cluster: ClusterState, demand: Demand, why: str, *, slots: bool, leaders: bool, **fields: object
+) -> Decision | None:
+    """Decide to gather the `slots` and to share `leaders`, as far as that is possible and not yet so."""
+    layout = cluster.layout
+    fields["leader"] = leader = (leaders and _shared_leader(cluster, demand)) or layout.leader
+    if (
+        slots
         and layout.home not in cluster.by_id
         and _may_gather(cluster)
+        and not _will_fill(cluster, demand)
     ):
         home = max(cluster.main_groups, key=lambda each: (leader in each.voters, -each.group_id)).group_id
-        reason = f"{demand}: gather the slots in group {home}"
-        return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, leader=leader)
+        reason = f"{why}: gather the slots in group {home}"
+        return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, **fields)
     if leader != layout.leader:
-        return _change(cluster, DecisionKind.FOLLOW, f"{demand}: let node {leader} lead", leader=leader)
+        return _change(cluster, DecisionKind.FOLLOW, f"{why}: let node {leader} lead", **fields)
     return None
 
 

@@ -1,13 +1,14 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
     report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes,
-                       free_memory]
+                       free_memory, evicts_after, hot_slot]
     group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled]
-    traffic = [commands, compound, cluster, scripts]
+    traffic = [commands, compound, cluster, scripts, sampled, cross_writes, cross_reads, waited_ms]
 
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
-`median_slot`.  `free_memory` is omitted if it is None, as it always is before release 0.4.  From that release
-on, a message without a report is a request for one.  Releases before 0.6 omit `scripts`, and ignore it.
+`median_slot`.  From `free_memory` on, new in release 0.4, trailing fields are omitted if None.  Since
+that release, a message without a report is a request for one.  Releases before 0.6 omit and ignore `scripts`,
+and those before 0.7 the rest of `traffic`.
 
 Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
 other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
@@ -52,6 +53,13 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     """The commands sent by cluster clients."""
     scripts: float = 0.0
     """The calls of scripts and functions."""
+    sampled: float = 0.0
+    """The commands that the next two fields are part of.  In these three, a script counts where it ran."""
+    cross_writes: float = 0.0
+    """The commands in requests that write, and whose keys span slots."""
+    cross_reads: float = 0.0
+    waited_ms: float = 0.0
+    """The sum of the commands' latencies."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
@@ -76,9 +84,12 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
     evicts_after: int | None = None
     """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
+    hot_slot: tuple[int, int, int] | None = None
+    """The slot that was used most since the previous report, its key accesses, and all key accesses."""
 
 
 _GROUP_FIELDS_OF_0_2: Final = 7
+_FIELDS_OF_0_3: Final = 8
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 
@@ -86,9 +97,10 @@ _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 def encode_report(report: NodeReport) -> bytes:
     """Serialize a load report, in the shorter format of release 0.2 if `traffic` is None."""
     if report.traffic is not None:
-        if report.evicts_after is not None:
-            return _encoder.encode(report)
-        return _encoder.encode(msgspec.structs.astuple(report)[: -2 if report.free_memory is None else -1])
+        fields = list(msgspec.structs.astuple(report))
+        while len(fields) > _FIELDS_OF_0_3 and fields[-1] is None:
+            fields.pop()
+        return _encoder.encode(fields)
     groups = [msgspec.structs.astuple(group)[:_GROUP_FIELDS_OF_0_2] for group in report.groups]
     return _encoder.encode((report.cpu, report.full, groups))
 

@@ -7,6 +7,8 @@ A split leaves both halves on the same nodes.  Moving replicas and leaders after
 - when its leader is saturated, another node is idle or leads nothing, and there are few groups per node;
 - when there are fewer groups than nodes, and half of its data is worth moving to another node.
 
+The last two serve only to add leaders, so they don't apply while an adaptive layout shares its leaders.
+
 Splitting by size terminates, because both halves must be substantial (`split_part`).  A group that is
 dominated by one slot therefore stays whole.  Merges never undo splits: they use a lower threshold
 (`merge_part`), create no group near the split size, wait while any node is under load, and leave at least as
@@ -22,10 +24,11 @@ from msgspec import UNSET
 
 from redraft.base.plurals import counted
 from redraft.node.balancer.cluster_state import ClusterState
-from redraft.node.balancer.demand import bottleneck, demand_of
+from redraft.node.balancer.demand import bottleneck, demand_of, why_no_gain
 from redraft.node.balancer.group_weights import format_amount, is_steady
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.node.balancer.slot_choice import BYTES, upper_half, weight_of
+from redraft.node.balancer.trials import why_not_again
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
 from redraft.topology.slots import merge_ranges, slot_count
@@ -103,6 +106,8 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
 
     Other rules are blocked while a split is imminent, since replicas moved now might have to move again.
     """
+    if cluster.layout.leader and cluster.facts.may_gather:
+        return RuleResult()
     limits, located = cluster.thresholds, cluster.domains.best(cluster.usable, ())
     idle = [
         node
@@ -125,7 +130,10 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
 
 def _split_busiest(cluster: ClusterState) -> list[Decision]:
     """Split the busiest group of a saturated leader.  If no node lacks one, the load must settle first."""
-    node, known = bottleneck(cluster, demand_of(cluster, lasting=True)), cluster.facts.groups
+    demand = demand_of(cluster, lasting=True)
+    if demand is None or why_no_gain(cluster, demand) or why_not_again(cluster, demand, spreads=True):
+        return []
+    node, known = bottleneck(cluster, demand), cluster.facts.groups
     limits, led = cluster.thresholds, [each for each in cluster.main_groups if each.voters[0] == node]
     if not led or cluster.busy[node] < limits.busy_cpu or cluster.layout.leader:
         return []

@@ -209,6 +209,27 @@ class Thresholds:
     the commands directly.
     """
 
+    spread_gain: float = 1.1
+    """The factor by which spreading must be expected to raise the rate, for the controller to try it."""
+
+    large_gain: float = 0.9
+    """The `spread_gain` for the shared leaders of a large cluster, whose keys span groups anyway."""
+
+    gather_gain: float = 0.8
+    """The expected factor up to which a spread cluster is gathered again, however busy it is."""
+
+    settle_ms: float = 8000.0
+    """How long nothing must have moved before the load reports describe the new layout."""
+
+    slower_rate: float = 0.85
+    """The fraction of the earlier rate below which a change of the layout is undone."""
+
+    retry_ms: float = 10 * MINUTE_MS
+    """How long a trial stays open, and the wait before a change that was undone is tried again.
+
+    The wait doubles with each failure.
+    """
+
     rest_ms: float = 2500.0
     """The base cooldown after a layout change, before slots may be gathered or a shared leader chosen.
 
@@ -233,6 +254,7 @@ class Thresholds:
         _require(
             self.gather_cluster_share < self.spread_cluster_share
             and self.gather_node_share > max(0.5, self.spread_node_share)
+            and self.gather_gain < self.large_gain <= self.spread_gain
             and self.idle_cpu <= self.light_cpu < min(self.spread_cpu, self.busy_cpu),
             "the thresholds for gathering and for spreading must leave a gap, or slots would move back.",
         )

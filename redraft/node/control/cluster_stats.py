@@ -61,6 +61,7 @@ class _Steady(Struct):
 
 class ClusterStats:
     __slots__ = (
+        "_changed_ms",
         "_heartbeat",
         "_is_up",
         "_known_members",
@@ -87,7 +88,7 @@ class ClusterStats:
         self._steady: dict[int, _Steady] = {}
         self._steady_as_of: Topology | None = None
         self._news = 0
-        self._watching_since_ms = 0.0
+        self._watching_since_ms = self._changed_ms = 0.0
         self._watched_ms = -GAP_MS - 1
 
     def add_report(self, node_id: int, report: NodeReport, now_ms: float) -> None:
@@ -122,7 +123,8 @@ class ClusterStats:
             for node, facts in nodes.items()
             if not facts.dead_ms and node in self._reports
         }
-        return ClusterFacts(topology, nodes, self._groups(topology, reports, now_ms))
+        groups = self._groups(topology, reports, now_ms)
+        return ClusterFacts(topology, nodes, groups, steady_ms=now_ms - self._changed_ms)
 
     def _watch(self, topology: Topology, now_ms: float) -> None:
         if now_ms - self._watched_ms > GAP_MS:
@@ -132,6 +134,9 @@ class ClusterStats:
         if topology is self._steady_as_of:
             return
         self._news += 1
+        last = self._steady_as_of
+        if last is None or (last.groups, last.gathering) != (topology.groups, topology.gathering):
+            self._changed_ms = now_ms
         self._steady_as_of, known = topology, self._steady
         self._steady = {
             group.group_id: before
@@ -172,6 +177,8 @@ class ClusterStats:
             free_bytes=report.free_bytes,
             free_memory=report.free_memory,
             evicts_after=report.evicts_after,
+            hot_slot=report.hot_slot,
+            latest=Traffic(*(fmean(each[-2:]) for each in columns)) if columns else None,
         )
 
     def _groups(

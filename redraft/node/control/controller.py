@@ -26,6 +26,7 @@ from redraft.base.wiring import unwired
 from redraft.commands.gates import (
     ADAPTIVE_LAYOUT,
     FREE_SPACE_REPORTS,
+    LAYOUT_TRIALS,
     LEADERS_FOLLOW_CLIENTS,
     RECORDED_PLACEMENTS,
     SPLITS_AND_LARGE_CLUSTERS,
@@ -278,6 +279,7 @@ class Controller:
             may_follow=adapts and self._context.semantics >= LEADERS_FOLLOW_CLIENTS,
             wall_ms=self._context.clock.wall_ms(),
             splits_in_place=self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS,
+            has_older_nodes=self._context.semantics < LAYOUT_TRIALS,
             on_disk=config.engine != "hash",
             maxmemory=config.maxmemory if limits_data else math.inf,
         )

@@ -13,7 +13,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
-from redraft.commands.gates import DETAILED_LOAD_REPORTS, EVICTION_ROOM_REPORTS, FREE_SPACE_REPORTS
+from redraft.commands.gates import (
+    DETAILED_LOAD_REPORTS,
+    EVICTION_ROOM_REPORTS,
+    FREE_SPACE_REPORTS,
+    LAYOUT_TRIALS,
+)
 from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import median_slot
 from redraft.node.control.fills import Fills
@@ -102,6 +107,7 @@ class LoadReporter:
         before_ms, self._busy_ms = self._busy_ms, self._context.clock.busy_ms()
         recent = round(min(1.0, (self._busy_ms - before_ms) / passed_ms), 4)
         evicts = limit and self._context.evicts and self._context.semantics >= EVICTION_ROOM_REPORTS
+        hot_slot = self._context.measurements.slot_uses.take_hottest()
         return NodeReport(
             *head,
             Traffic(*rates),
@@ -111,6 +117,7 @@ class LoadReporter:
             self._health.free_bytes(),
             self._free_memory(),
             max(0, limit - self._health.used_bytes()) if evicts else None,
+            hot_slot if self._context.semantics >= LAYOUT_TRIALS else None,
         )
 
     def _free_memory(self) -> int | None:

@@ -236,7 +236,7 @@ class TopologyFollower:
         self.cluster, self.group_of_slot = cluster, cluster.group_of_slot
         declined = [each for each in unborn if each in self.records and self.records[each].birth is None]
         self._lifecycle.follow(changed, gone, declined)
-        if before.gathering.leader != self.current.gathering.leader:
+        if not before.gathering.has_leaders_of(self.current.gathering):
             changed = list(cluster.groups)
         if any(self._gateways[each.group_id].group.voters[0] != each.voters[0] for each in changed):
             self._context.scheduler.call_later(self.leaders_reordered)

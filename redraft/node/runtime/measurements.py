@@ -1,6 +1,6 @@
 """A node's counters and histograms, for `redraft.server.monitoring`.
 
-Only the commit times affect the node's behavior, through the pacer.
+Only the commit times and the hottest slot affect the node's behavior, through the pacer and the controller.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ class SlotUses:
     def __init__(self) -> None:
         self._pending = bytearray()
         self._counts = Counter[int]()
+        self._unreported = Counter[int]()
         # Sample randomly, because a fixed stride could fall in step with a client's loop.
         self._random = random.Random(0)
 
@@ -52,11 +53,18 @@ class SlotUses:
         counts, self._counts = self._counts, Counter()
         return counts
 
+    def take_hottest(self) -> tuple[int, int, int] | None:
+        """Return the slot that was used most since the last call, its accesses, and all accesses."""
+        self._sample()
+        counts, self._unreported = self._unreported, Counter()
+        return (*counts.most_common(1)[0], counts.total()) if counts else None
+
     def _sample(self) -> None:
         slots, self._pending = memoryview(self._pending).cast("I")[1::2], bytearray()
         weight = max(1, len(slots) // SAMPLE_SIZE)
         for slot in slots if weight == 1 else self._random.choices(slots, k=len(slots) // weight):
             self._counts[slot] = self._counts.get(slot, 0) + weight
+            self._unreported[slot] = self._unreported.get(slot, 0) + weight
 
 
 @dataclass(slots=True)

@@ -27,7 +27,7 @@ from redraft.server.diagnostics.command_log import ClientOf, CommandLogs
 from redraft.server.diagnostics.latency import LatencyEvents
 from redraft.server.diagnostics.shown_commands import SHOWN_BYTES_MAX, short_requests
 from redraft.server.diagnostics.traffic import TrafficMeter
-from redraft.transactions.folded_transactions import transactions_in
+from redraft.transactions.folded_transactions import split_requests, transactions_in
 from redraft.transactions.workspace import Workspace
 
 ERROR_CODES_MAX: Final = 128
@@ -36,6 +36,8 @@ PRECISION_BITS: Final = 5
 """The number of significant bits that latency histograms keep of each duration."""
 SEARCHED_BYTES_MAX: Final = 256 << 10
 """The size of the largest EXEC reply that is searched for errors to count."""
+SPLIT_BYTES_MAX: Final = 1 << 20
+"""The size above which a batch is sampled only at its start."""
 
 KEY_RANGES: Final[KeyRanges] = {
     name: None
@@ -99,6 +101,16 @@ class Calls:
         self.whole_bytes = len(self.executed)
         self.executed = self.answered = encode_request(words)
 
+    def pick(self, choose: Callable[[list[int]], int]) -> tuple[list[bytes], int]:
+        """Return one executed command, or a transaction's commands and EXEC, and the number of choices."""
+        data, queues = self.answered, dict(self.transactions)
+        requests = split_requests(data) if len(data) <= SPLIT_BYTES_MAX or self.is_folded else [data]
+        choices = [at for at in range(len(requests)) if at not in self.uncounted] or list(queues) or [0]
+        at = choose(choices)
+        if self.is_folded and (found := transactions_in(requests[at])):
+            queues[at] = found[0][1]
+        return [*queues[at], encode_request([b"EXEC"])] if at in queues else [requests[at]], len(choices)
+
 
 class CommandStats:
     """Counts a node's commands.  `on_missed` receives keys that weren't found, if keymiss events are on."""
@@ -158,11 +170,16 @@ class CommandStats:
                 totals.histogram[bound] += count
         self.traffic.to_skip -= 1
         if self.traffic.to_skip < 0 and (client := client_of(0)) is not None:
-            self.traffic.sample(calls.counts, from_cluster_client=client.is_cluster_client)
+            self._sample(calls, from_cluster_client=client.is_cluster_client)
         if 0 <= config.slowlog_log_slower_than <= usec:
             self._logs.add_slow(calls.executed, calls.counts, usec, client_of, is_folded=calls.is_folded)
         if config.latency_monitor_threshold:
             self._latency.add(b"command", usec // 1000)
+
+    def _sample(self, calls: Calls, *, from_cluster_client: bool) -> None:
+        if weight := self.traffic.sample(calls.counts, from_cluster_client=from_cluster_client):
+            requests, choices = calls.pick(self.traffic.cross_slot.random.choice)
+            self.traffic.cross_slot.examine(requests, weight * choices)
 
     def count_workspace(self, workspace: Workspace) -> None:
         """Count the keys that a workspace has used and the commands that its scripts have called.

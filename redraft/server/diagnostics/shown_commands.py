@@ -20,7 +20,12 @@ _LINE: Final = re.compile(rb"(?:\*(?:0|-\d+)\r.)*[*$](\d+)\r.", re.DOTALL)
 
 
 def short_requests(
-    data: bytes, words_max: int = SHOWN_WORDS_MAX, bytes_max: int = SHOWN_BYTES_MAX, *, at: int = 0
+    data: bytes,
+    words_max: int = SHOWN_WORDS_MAX,
+    bytes_max: int = SHOWN_BYTES_MAX,
+    *,
+    at: int = 0,
+    scanned_max: int = SCANNED_BYTES_MAX,
 ) -> Iterator[list[bytes]]:
     """Yield the words of each request from offset `at`, truncated and without database prefixes.
 
@@ -29,7 +34,7 @@ def short_requests(
     while header := _LINE.match(data, at):
         count, at, words = int(header[1]), header.end(), []
         shown = count if count <= words_max else words_max - 1
-        is_last = shown < count and len(data) > SCANNED_BYTES_MAX
+        is_last = shown < count and len(data) > scanned_max
         for nth in range(shown if is_last else count):
             header = _LINE.match(data, at)
             assert header is not None

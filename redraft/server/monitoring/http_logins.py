@@ -32,8 +32,8 @@ from redraft.topology.users import DEFAULT_USER
 
 async def authorize(
     front: Services, client: HttpClient, headers: Mapping[bytes, bytes], command: Sequence[bytes]
-) -> None:
-    """Authenticate an HTTP request, and raise HttpError unless its user may execute `command`."""
+) -> User:
+    """Return the user of an HTTP request, or raise HttpError unless that user may execute `command`."""
     logins = front.logins
     audience = Audience.TLS if client.tls else Audience.ANNOUNCED
     visitor = Visitor(front, front.client_port, audience, client.address, client.local_address)
@@ -53,6 +53,7 @@ async def authorize(
     if denial := user.check(command):
         _record(visitor, "command", denial.subject, name)
         raise HttpError(HTTPStatus.FORBIDDEN, denial.error(name).decode(errors="replace"))
+    return user
 
 
 def _credentials(header: bytes) -> tuple[bytes, bytes]:

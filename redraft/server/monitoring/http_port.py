@@ -25,6 +25,7 @@ from redraft.base.checks import Check, Verdict
 from redraft.base.configuration.config import Config
 from redraft.base.errors import AddressError
 from redraft.base.limits import TICK_MS
+from redraft.commands.acl.permissions import User
 from redraft.node.peers.peer_questions import Results
 from redraft.node.transport.client_messages import Metrics, Result
 from redraft.node.transport.listening import bind_all
@@ -143,11 +144,11 @@ class HttpPort:
             raise HttpError(HTTPStatus.SERVICE_UNAVAILABLE, f"not ready: {self._why_starting()}")
         if not (client.tls or self._config.plain_ports):
             raise HttpError(HTTPStatus.FORBIDDEN, "With plain_ports no, this is served only on https_port.")
-        await authorize(observer.front, client, dict(request.headers), _COMMANDS[path])
+        user = await authorize(observer.front, client, dict(request.headers), _COMMANDS[path])
         if path in self._files:
             return self._files[path]
         with self._reactor.prioritize_tasks():
-            return await (self._metrics(observer) if path == b"/metrics" else _screen(observer))
+            return await (self._metrics(observer) if path == b"/metrics" else _screen(observer, user))
 
     async def _check(self, check: Check) -> Response:
         if self._observer is None:
@@ -233,9 +234,9 @@ class _Awaited(Generic[T]):
         return self._value
 
 
-async def _screen(observer: Observer) -> Response:
+async def _screen(observer: Observer, user: User) -> Response:
     observer.gather()
     with trio.move_on_after(GATHER_MS / 1000):
         while not observer.has_gathered():  # noqa: ASYNC110 - no event tells that a peer has fallen silent
             await trio.sleep(TICK_MS / 1000)
-    return Response(msgspec.json.encode(screen_of(observer.overview())), "application/json")
+    return Response(msgspec.json.encode(screen_of(observer.overview(user))), "application/json")

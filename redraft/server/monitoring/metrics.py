@@ -126,6 +126,13 @@ def _node(observer: Observer) -> Iterator[Family]:
         "Lines that the audit log could not take.",
         audit_log.lost_lines(),
     )
+    spans = observer.front.stats.traffic.cross_slot.recent()
+    yield labelled(
+        "redraft_cross_slot_ratio",
+        "The share of recent commands on keys that span slots.",
+        "access",
+        {"write": spans.share(spans.writes), "read": spans.share(spans.reads)},
+    )
     ahead_s = 0 - node.heartbeat.wall_offset_ms / 1000
     yield single("redraft_clock_offset_seconds", "This node's clock minus the cluster's time.", ahead_s)
     yield labelled(

@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from redraft.base.address import Audience
+from redraft.commands.acl.permissions import User
 from redraft.node.control.crash_loops import describe
 from redraft.node.node import Node
 from redraft.node.runtime.periodic import EVERY_TICK
@@ -39,6 +41,7 @@ from redraft.server.sessions.handler import Reply, reply_when
 from redraft.server.sessions.refusals import refusals
 from redraft.server.sessions.session import Services, Session
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.users import READ
 
 GATHER_MS: Final = 500.0
 """How long to wait for peers to report their load and health, and how long the results are cached."""
@@ -119,6 +122,7 @@ class Observer:
             migrations=msgspec.convert(node.operations.migrations(), list[MigrationView]),
             operations=node.operations.current(),
             upgrade=node.semantics_upgrade.describe(),
+            cross_slot=self.front.stats.traffic.cross_slot.recent(),
             controller=self._controller(),
             decisions=[
                 DecisionView(
@@ -223,8 +227,8 @@ class Observer:
         except msgspec.MsgspecError as error:
             log.debug("node %d: its vitals can't be read (%s)", peer, error)
 
-    def overview(self) -> Overview:
-        """Return an overview of the cluster as of the last `gather`."""
+    def overview(self, user: User | None) -> Overview:
+        """Return an overview of the cluster as of the last `gather`, without what the user may not see."""
         if self._overview is None:
             self._own_vitals()
             now_ms, topology = self._now_ms(), self.node.topology.current
@@ -232,7 +236,10 @@ class Observer:
             self._vitals = {peer: each for peer, each in self._vitals.items() if peer in members}
             aged = {peer: ((now_ms - ms) / 1000, each) for peer, (ms, each) in self._vitals.items()}
             self._overview = overview_of(self.node, aged, self.front.leaders.tls_ports)
-        return self._overview
+        spans = self._overview.cross_slot
+        if spans is None or (user is not None and user.may_use_prefixes([b"scan", b"0"], [b""], READ)):
+            return self._overview
+        return replace(self._overview, cross_slot=replace(spans, prefix=""))
 
     def _overview_command(self, connection: Session, _args: list[bytes]) -> Value | Reply:
         self.gather()
@@ -240,6 +247,6 @@ class Observer:
             connection,
             BlockedOn.PEERS,
             self.has_gathered,
-            lambda: msgspec.json.encode(self.overview()),
+            lambda: msgspec.json.encode(self.overview(connection.user)),
             GATHER_MS,
         )

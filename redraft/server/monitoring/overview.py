@@ -1,6 +1,6 @@
 """Combines the reports of all nodes with this node's topology into an overview of the cluster.
 
-The overview needs no quorum, and contains no key names.
+The overview needs no quorum, and contains no key names apart from the prefix in `cross_slot`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from redraft.base.units import format_duration
 from redraft.node.node import Node
 from redraft.node.status import release_of
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
+from redraft.server.diagnostics.cross_slot import combined
 from redraft.server.monitoring.activity import load_of, total_load
 from redraft.server.monitoring.vitals import (
     HISTORY_SECONDS,
@@ -84,6 +85,7 @@ def overview_of(
     decisions = [
         replace(each, age_s=each.age_s + age_s) for age_s, one in aged.values() for each in one.decisions
     ]
+    spans = [each.cross_slot for each in vitals if each.cross_slot]
     return Overview(
         cluster_id=node.topology.cluster.cluster_id,
         node=node.context.node_id,
@@ -105,6 +107,7 @@ def overview_of(
         why_together=node.controller.why_together(),
         is_standby=node.context.role.is_standby,
         upgrade=_upgrade(node, current),
+        cross_slot=combined(spans) if len(spans) == len(vitals) else None,
     )
 
 

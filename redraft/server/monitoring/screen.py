@@ -93,7 +93,7 @@ def screen_of(view: Overview) -> Screen:
         Cell(view.health, _TONES.get(view.health, "warn")),
         f"cluster {view.cluster_id[:12]}, seen from node {view.node}",
         view.problems,
-        [each for each in (view.upgrade, role, advice) if each],
+        [each for each in (view.upgrade, role, advice, _cross_slot(view)) if each],
         _totals(view),
         _charts(view),
         [
@@ -105,6 +105,17 @@ def screen_of(view: Overview) -> Screen:
             _hot_slots(view),
             _controller(view),
         ],
+    )
+
+
+def _cross_slot(view: Overview) -> str:
+    if (spans := view.cross_slot) is None or not spans.command:
+        return ""
+    keys = f' on "{spans.prefix}*"' if spans.prefix else ""
+    return (
+        f"{spans.share(spans.writes + spans.reads):.0%} of commands span slots (writes "
+        f"{spans.share(spans.writes):.0%}, reads {spans.share(spans.reads):.0%}), "
+        f"most often {spans.command.upper()}{keys}."
     )
 
 

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import UNSET, Struct, UnsetType
 
 from redraft.base.progress import Operation
+from redraft.server.diagnostics.cross_slot import CrossSlot
 
 HISTORY_SECONDS: Final = 120
 LINKS_SHOWN_MAX: Final = 8
@@ -118,6 +119,7 @@ class Vitals(Struct):
     decisions: list[DecisionView]
     operations: list[Operation] = []
     upgrade: str = ""
+    cross_slot: CrossSlot | None = None
 
 
 class NodeView(Struct):
@@ -185,3 +187,5 @@ class Overview(Struct):
     why_together: str = ""
     is_standby: bool = False
     upgrade: str = ""
+    cross_slot: CrossSlot | None = None
+    """The commands that span slots, or None while a node runs a release that doesn't count them."""

@@ -25,6 +25,7 @@ from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import current_task, pause_if_due
+from redraft.server.diagnostics.cross_slot import CrossSlotMeter
 from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Caller, Job
 from redraft.server.scripts.delegated_calls import ScriptCosts
@@ -101,8 +102,10 @@ class ScriptHost(Host[Job]):
         long_scripts: LongScripts,
         workspace: Workspace,
         denial: Denial,
+        cross_slot: CrossSlotMeter,
     ) -> None:
         super().__init__(workspace, denial)
+        self._cross_slot = cross_slot
         self._node = long_scripts.node
         self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
@@ -117,6 +120,21 @@ class ScriptHost(Host[Job]):
 
     def run(self, job: Job, now_ms: float) -> Outcome:
         """Run a script call or a transaction, and return the outcome that holds if the workspace commits."""
+        if not (weight := self._cross_slot.draw(1)) or not (isinstance(job, Call) or job.calls):
+            return self._run(job, now_ms)
+        workspace = self._workspace
+        uses, writes = dict(workspace.usage.uses), workspace.count_writes()
+        outcome = self._run(job, now_ms)
+        keys = job.keys + [key for key, count in workspace.usage.uses.items() if count != uses.get(key)]
+        name, queued = (job.name, ()) if isinstance(job, Call) else (b"multi", job.commands)
+        is_write = workspace.count_writes() > writes or any(
+            isinstance(each, ClientCommand) and each.row.kind is CommandKind.WRITE for each in queued
+        )
+        commands = weight * (1 + len(queued))
+        workspace.deferred.append(partial(self._cross_slot.add, name, keys, commands, is_write=is_write))
+        return outcome
+
+    def _run(self, job: Job, now_ms: float) -> Outcome:
         self._is_delegated = job.delegation is not None
         if isinstance(job, Call):
             return Executed([self._counted(job.failure or self.run_call(job, now_ms))])

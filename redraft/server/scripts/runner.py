@@ -17,6 +17,7 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
 from redraft.server.diagnostics.audit_log import AuditLog
+from redraft.server.diagnostics.cross_slot import CrossSlotMeter
 from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, received_jobs, to_send
@@ -45,6 +46,7 @@ class ScriptRunner:
     def __init__(
         self,
         coordinator: Coordinator,
+        cross_slot: CrossSlotMeter,
         busy_changed: Callable[[], None] = lambda: None,
         audit: AuditLog | None = None,
     ) -> None:
@@ -55,6 +57,7 @@ class ScriptRunner:
         self.long_scripts = LongScripts(node, busy_changed)
         self.costs = ScriptCosts()
         self._coordinator = coordinator
+        self._cross_slot = cross_slot
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
@@ -112,7 +115,7 @@ class ScriptRunner:
         for job in jobs if self.audit.pending else ():
             # Discard the audit entries of an earlier attempt, which had no effect.
             self.audit.pending.pop(job.caller, None)
-        host = ScriptHost(self.interpreters, self.long_scripts, workspace, denial)
+        host = ScriptHost(self.interpreters, self.long_scripts, workspace, denial, self._cross_slot)
         host.script.must_be_short = any(map(_DELEGATION, jobs))
         if not (workspace.reads.views and workspace.reads.is_at_leader):
             host.costs = self.costs

@@ -416,7 +416,9 @@ class Services:
         self.logins = Logins(node)
         self.role_in_force = node.role, node.drains_writes
         self.pause = ClientPause(clients, self._update_restrictions)
-        self.scripts = ScriptRunner(coordinator, self._update_restrictions, clients.audit)
+        self.scripts = ScriptRunner(
+            coordinator, self.stats.traffic.cross_slot, self._update_restrictions, clients.audit
+        )
         coordinator.run_scripts = partial(self.scripts.receive, self._count_receivers)
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = unwired

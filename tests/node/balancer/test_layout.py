@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 import random
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import groupby, pairwise
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.cluster_state import ClusterState
@@ -70,7 +70,9 @@ class Model:
         self.silent: set[int] = set()
         self.silent_ms = 10_000.0
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
-        self.keeps_spread = False
+        self.keeps_spread = self.has_older_nodes = False
+        self.hot_slot: Callable[[int], tuple[int, int, int] | None] = lambda _node: None
+        self._decided_ms = 0.0
         self.now_ms = 1.7e12
         self.log: list[Decision] = []
         self._changed_ms: dict[int, float] = {}
@@ -88,7 +90,17 @@ class Model:
         for node, used in cpu.items():
             sent, is_full = self.clients.get(node, Traffic()), self.stored > 0.9 * self.maxmemory
             nodes[node] = NodeFacts(
-                node, 0, min(1, used), is_full, sent, sent, self.stored, 0.0, min(1, used)
+                node,
+                0,
+                min(1, used),
+                is_full,
+                sent,
+                sent,
+                self.stored,
+                0.0,
+                min(1, used),
+                hot_slot=self.hot_slot(node),
+                latest=sent,
             )
         nodes |= {node: NodeFacts(node, self.silent_ms) for node in self.silent}
         return ClusterFacts(
@@ -102,6 +114,8 @@ class Model:
             True,
             maxmemory=self.maxmemory,
             keeps_spread=self.keeps_spread,
+            steady_ms=self.now_ms - self._decided_ms,
+            has_older_nodes=self.has_older_nodes,
         )
 
     def plan(self) -> Plan:
@@ -120,6 +134,7 @@ class Model:
             decisions = self.plan().decisions
             for decision in decisions:
                 self.do(decision.action)
+                self._decided_ms = self.now_ms
             if decisions and decisions[0].kind in LAYOUT:
                 assert self.masters()[: len(masters)] == masters, "cluster clients see other masters"
             self.log += decisions
@@ -223,7 +238,8 @@ def test_shared_leader_stays_until_cluster_clients_saturate_it() -> None:
     model.may_gather = False
     model.run(15, at(2))
     assert not model.run(15, dict.fromkeys((1, 2, 3), Traffic(900, cluster=900)))
-    assert len(model.run(15, everywhere(cluster=1.0))) == 1
+    made = model.run(15, everywhere(cluster=1.0))
+    assert [each.reason.rpartition(": ")[2] for each in made] == ["use more leaders", "keep it"]
     assert model.leaders() == [1, 2, 3]
     model.run(70, step_s=10)
     assert model.topology.gathering.leader is UNSET
@@ -256,15 +272,15 @@ def test_node_that_must_not_lead_is_not_the_shared_leader() -> None:
             assert model.leaders()[0] in (1, 2)
 
 
-def test_many_nodes_share_a_leader_only_while_one_has_the_clients() -> None:
+def test_many_nodes_share_leaders_until_cluster_clients_come_to_all() -> None:
     """A group whose replicas move keeps its own leader, so repairs have as many senders as ever."""
     model = Model(nodes=5, groups=5)
     model.stored = GIB
     model.run(2, at(3))
-    assert model.leaders() == [3, 3, 3, 4, 5]
+    assert model.leaders() == [3, 3, 3, 1, 1]
     model.do(Place(1, (1, 3, 4)))
-    assert model.leaders() == [1, 3, 3, 4, 5]
-    model.run(30, everywhere(), step_s=5)
+    assert model.leaders() == [1, 3, 3, 1, 1]
+    model.run(30, dict.fromkeys((1, 2, 3), Traffic(900, cluster=900)), step_s=5)
     assert model.leaders() == [1, 2, 3, 4, 5]
 
 
@@ -442,7 +458,10 @@ def test_loads_that_take_turns_are_followed_more_and_more_slowly(other: Clients)
 def random_load(rng: random.Random, model: Model) -> None:
     cluster = rng.choice((0, 0, 0, 0.1, 0.3, 0.5, 1))
     rates = {each.node_id: rng.choice((0, 10, 1000, 2000, 3000, 30_000)) for each in model.topology.nodes}
-    model.clients = {node: Traffic(rate, cluster=rate * cluster) for node, rate in rates.items()}
+    spans = (1 - cluster) * rng.choice((0, 0, 0.1, 0.3, 1))
+    model.clients = {
+        node: Traffic(rate, cluster=rate * cluster, cross_writes=rate * spans) for node, rate in rates.items()
+    }
     model.cpu_per_command = rng.choice((0, 1e-5, 1e-4, 1e-3))
     model.stored = rng.choice((1, 1, 1, 250, 300, 500, 600)) * MIB
 
@@ -470,7 +489,7 @@ def test_any_steady_load_comes_to_rest(seed: int, nodes: int) -> None:
 
 
 def scaled(sent: Traffic, factor: float) -> Traffic:
-    return Traffic(sent.commands * factor, cluster=sent.cluster * factor)
+    return Traffic(*(each * factor for each in astuple(sent)))
 
 
 @pytest.mark.parametrize(
@@ -479,6 +498,136 @@ def scaled(sent: Traffic, factor: float) -> Traffic:
 def test_thresholds_without_a_gap_are_refused(given: dict) -> None:
     with pytest.raises(ValueError, match="must leave a gap"):
         Thresholds(**given)
+
+
+# ---- forecasts and trials ----
+
+TAGGED = Traffic(9000, scripts=9000, waited_ms=50_000)
+QUEUE = replace(TAGGED, cross_writes=9000)
+
+
+def six_nodes() -> Model:
+    model = grown(6)
+    model.run(20, {}, step_s=2)
+    return model
+
+
+def is_spread(model: Model) -> bool:
+    return sum(slots > 1 for slots in model.slots()) > 1
+
+
+def serve(model: Model, seconds: int, sent: Traffic, spread: Traffic | None = None, step_s: int = 4) -> str:
+    """Give every node a load, which becomes `spread` while the slots are.  Return the decisions' reasons."""
+    made = []
+    for _ in range(0, seconds, step_s):
+        load = spread if spread and is_spread(model) else sent
+        made += model.run(step_s, {each.node_id: load for each in model.topology.nodes}, step_s)
+        model.topology = decode_topology(encode_topology(model.topology))
+    return "\n".join(each.reason for each in made)
+
+
+def at_speed(sent: Traffic, factor: float) -> Traffic:
+    """Return the load of the same clients on a slower or faster cluster."""
+    return replace(scaled(sent, factor), waited_ms=sent.waited_ms)
+
+
+def described(model: Model) -> str:
+    return describe(ClusterState(model.facts(), model.thresholds))
+
+
+@pytest.mark.parametrize(
+    ("sent", "facts", "why_not"),
+    [
+        (TAGGED, {"hot_slot": lambda node: (node, 9, 9)}, ""),
+        (TAGGED, {"hot_slot": lambda _node: (7, 9, 9)}, "the busiest slot gets 100%"),
+        (QUEUE, {}, "100% of the commands span slots"),
+        (replace(TAGGED, cross_writes=2700), {}, "30% of the commands span slots"),
+        (replace(TAGGED, cross_reads=2700), {}, ""),
+        (TAGGED, {"has_older_nodes": True}, "unknown until the upgrade"),
+        (replace(TAGGED, cluster=9000), {"has_older_nodes": True}, ""),
+    ],
+)
+def test_saturated_cluster_is_spread_only_if_that_should_help(
+    sent: Traffic, facts: dict, why_not: str
+) -> None:
+    model = six_nodes()
+    vars(model).update(facts)
+    serve(model, 16, sent)
+    assert is_spread(model) == (not why_not)
+    assert why_not in described(model)
+    assert (b"trial" in encode_topology(model.topology)) == (not why_not and not model.has_older_nodes)
+
+
+@pytest.mark.parametrize(("speed", "is_undone"), [(0.3, False), (2, True)])
+def test_busy_cluster_tries_gathering_when_its_writes_begin_to_span_slots(
+    speed: float, is_undone: bool
+) -> None:
+    model = six_nodes()
+    assert "keep it" in serve(model, 40, TAGGED)
+    assert serve(model, 120, QUEUE, at_speed(QUEUE, speed)).count("gather the slots") == 1
+    assert is_spread(model) == is_undone
+
+
+@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
+@pytest.mark.parametrize("sent", [TAGGED, replace(TAGGED, cluster=9000)])
+def test_spreading_that_is_slower_is_undone_and_tried_ever_more_rarely(sent: Traffic) -> None:
+    model, slower = six_nodes(), at_speed(sent, 0.5)
+    for wait_s in (600, 1200, 2400):
+        assert "from 54000 to 27000 commands/s: gather the slots" in serve(model, 100, sent, slower)
+        assert not serve(model, wait_s - 100, sent, slower, step_s=100)
+        assert not is_spread(model)
+        assert "is not tried again" in described(model)
+        model.now_ms = model.topology.gathering.trial.since_ms + 1000 * wait_s
+
+
+@pytest.mark.parametrize("change", ["load", "nodes", "no faster"])
+def test_failed_trial_is_repeated_soon_if_its_lesson_no_longer_applies(change: str) -> None:
+    model, slower = six_nodes(), at_speed(TAGGED, 0.5)
+    serve(model, 60, TAGGED, slower)
+    assert not is_spread(model)
+    if change == "nodes":
+        grow(model, 7)
+    serve(model, 60, {"load": replace(TAGGED, cluster=9000), "nodes": TAGGED, "no faster": slower}[change])
+    assert is_spread(model)
+
+
+@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
+@pytest.mark.parametrize("fewer", [scaled(TAGGED, 0.7), at_speed(scaled(TAGGED, 0.4), 0.7)])
+def test_trial_waits_for_clients_that_have_left(fewer: Traffic) -> None:
+    model = six_nodes()
+    serve(model, 40, TAGGED, fewer)
+    assert "on trial" in described(model)
+    assert "gather the slots" in serve(model, 4, at_speed(TAGGED, 0.0001))
+
+
+def test_spreading_by_an_operator_is_not_undone() -> None:
+    model = six_nodes()
+    serve(model, 8, TAGGED)
+    model.keeps_spread, model.may_gather, model.may_follow = True, False, False
+    for sent in (TAGGED, QUEUE):
+        assert "gather" not in serve(model, 60, at_speed(sent, 0.1))
+
+
+@pytest.mark.parametrize("founders", [3, 6])
+def test_data_gets_only_the_groups_and_leaders_that_it_needs(founders: int) -> None:
+    model = gathered() if founders == 3 else Model(6, 6)
+    if founders == 6:
+        model.topology = with_gathered_slots(model.topology)
+    model.stored = 1.5 * GIB
+    grow(model, 6)
+
+    def leaders() -> list[int]:
+        return [node for node, slots in zip(model.leaders(), model.slots(), strict=True) if slots > 1]
+
+    serve(model, 300, QUEUE, step_s=10)
+    hosts = {node for each in model.topology.groups if slot_count(each.slots) > 1 for node in each.voters}
+    assert (len(hosts), len(leaders()), len(set(leaders()))) == (6, 4, 2)
+    drained = model.topology.gathering.leaders[1]
+    model.do(Drain(drained, draining=True))
+    serve(model, 4, QUEUE)
+    assert drained not in leaders()
+    serve(model, 200, TAGGED, step_s=10)
+    assert len(set(leaders())) >= 4
 
 
 # ---- spreading at an operator's request ----

@@ -45,6 +45,20 @@ def test_overview_adds_up_the_load_of_all_nodes(site):
     assert "secret" not in repr(view)
 
 
+def test_commands_that_span_slots_are_shown_and_their_prefix_only_to_those_who_may_list_keys(site):
+    client = site.client(2)
+    client.call("MSET", b"job\x1b\xff:1", 1, b"job\x1b\xff:2", 2)
+    client.call("GET", "a")
+    site.run(1500)
+    sentence = "50% of commands span slots (writes 50%, reads 0%), most often MSET"
+    assert sentence + r' on "job\x1b\xff:*".' in drawn(site.overview())
+    assert site.metrics(2)["redraft_cross_slot_ratio", "write"] == 0.5
+    assert "cross_slot_write_share:0.5000" in client.call("INFO", "stats")
+    for rules in (["~*", "-scan"], ["resetkeys", "~other:*", "+scan"]):
+        client.call("ACL", "SETUSER", "default", *rules)
+        assert sentence + "." in drawn(site.overview(2))
+
+
 def test_overview_latency_leaves_out_wait_and_survives_a_reset(site):
     client = site.client()
     client.call("WAIT", 5, 500)

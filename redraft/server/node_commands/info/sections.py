@@ -119,6 +119,7 @@ def _clients(connection: Requester) -> Fields:
 def _stats(connection: Requester) -> Fields:
     front = connection.front
     operations, kib_in, kib_out = front.counters.rates
+    spans = front.stats.traffic.cross_slot.recent()
     return {
         "total_connections_received": front.counters.accepted,
         "total_commands_processed": front.stats.commands,
@@ -126,6 +127,9 @@ def _stats(connection: Requester) -> Fields:
         "script_conflicts": front.scripts.conflicts,
         "jobs_run_at_leader": front.coordinator.steps.delegated_jobs,
         "jobs_returned_by_leader": front.coordinator.steps.returned_jobs,
+        "cross_slot_write_share": f"{spans.share(spans.writes):.4f}",
+        "cross_slot_read_share": f"{spans.share(spans.reads):.4f}",
+        "cross_slot_command": spans.command,
         "total_net_input_bytes": front.counters.bytes_in,
         "total_net_output_bytes": front.counters.bytes_out,
         "instantaneous_input_kbps": f"{kib_in:.2f}",

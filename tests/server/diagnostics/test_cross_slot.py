@@ -1,0 +1,66 @@
+"""The share of commands that span slots, on a cluster with a single group."""
+
+import pytest
+
+from redraft.node.balancer.load_reports import Traffic
+from redraft.server.diagnostics.cross_slot import SAMPLES, CrossSlot, CrossSlotMeter
+from tests.support.server.served_cluster import ServedCluster
+
+JOB = "redis.call('set','job:'..redis.call('incr',KEYS[1]),1)"
+MANY = " ".join(f"k{number}" for number in range(100))
+
+
+@pytest.fixture
+def site():
+    with ServedCluster(groups=1) as served:
+        served.cluster.nodes[1].controller.take_traffic = Traffic
+        yield served
+
+
+@pytest.mark.parametrize("is_fast", [True, False])
+def test_requests_count_by_the_slots_of_their_keys(site, is_fast):
+    client, meter = site.client(1), site.fronts[1].stats.traffic.cross_slot
+    client.call("SELECT", 3)
+    if not is_fast:
+        client.call("CLIENT", "TRACKING", "ON", "OPTIN")
+    for lines, expected in {
+        "SET a 1; DEL a; MSET {a}1 1 {a}2 2": CrossSlot(3),
+        "MSET u:a 1 u:b 2": CrossSlot(1, 1, 0, "mset", "u:"),
+        f"MGET {MANY}": CrossSlot(1, 0, 1, "mget", "k"),
+        f"MSET a {'x' * 2_000_000} b 1": CrossSlot(1, 1, 0, "mset", "a"),
+        "ZUNION 2 z1 z2": CrossSlot(1, 0, 1, "zunion", "z"),
+        "MULTI; INCR n; INCR n; EXEC": CrossSlot(3),
+        "MULTI; GET k1; INCR k2; EXEC": CrossSlot(3, 3, 0, "multi", "k"),
+        "MULTI; GET k1; GET k2; EXEC": CrossSlot(3, 0, 3, "multi", "k"),
+        f"EVAL {JOB} 1 job:id": CrossSlot(1, 1, 0, "eval", "job:"),
+        "EVAL redis.call('mget','k1','k2') 0": CrossSlot(1, 0, 1, "eval", "k"),
+        "MULTI; EVAL redis.call('get','k1') 0; INCR k2; EXEC": CrossSlot(3, 3, 0, "multi", "k"),
+    }.items():
+        site.fronts[1].stats.traffic.take()
+        for line in lines.split(";"):
+            client.call(*line.split())
+        assert meter.take() == expected, lines[:80]
+
+
+def test_scripts_of_one_batch_count_apart(site):
+    client = site.client(1)
+    for key in ("k1", "k2", "k1"):
+        client.post("EVAL", "return redis.call('incr',ARGV[1])", 0, key)
+    client.post("EVAL", "return redis.call('mget','k1','k2')", 0)
+    assert [client.next() for _ in range(4)][-1] == ["2", "1"]
+    assert site.fronts[1].stats.traffic.cross_slot.take() == CrossSlot(4, 0, 1, "eval", "k")
+
+
+def test_few_samples_estimate_a_periodic_load():
+    meter = CrossSlotMeter()
+    for _ in range(6):
+        samples = 0
+        for number in range(8000):
+            if weight := meter.draw(1):
+                samples += 1
+                meter.add(b"del", [b"a", b"a" if number % 4 else b"b"], weight, is_write=True)
+        meter.take()
+    recent = meter.recent()
+    assert samples < 2 * SAMPLES
+    assert recent.commands == pytest.approx(8000, rel=0.3)
+    assert recent.share(recent.writes) == pytest.approx(0.25, abs=0.12)
