@@ -68,6 +68,7 @@ nav:
       - using/tested-clients.md
       - using/transactions.md
       - using/queues.md
+      - using/growth.md
       - using/errors.md
       - using/scripting.md
       - using/caching.md

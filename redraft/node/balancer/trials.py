@@ -28,7 +28,7 @@ DOUBTFUL_PART: Final = 1 / 16
 
 
 def begin_trial(cluster: ClusterState, *, spreads: bool) -> Trial | UnsetType:
-    """Record the load before a change.  Only the latest rates count, because that load may have just begun."""
+    """Record the load before a change.  Only the latest rates count, since it may have just begun."""
     demand = demand_of(cluster, lasting=True)
     sent = [each.latest for each in cluster.facts.nodes.values() if each.latest]
     commands, waiting = sum(each.commands for each in sent), sum(each.waited_ms for each in sent) / 1000
