@@ -48,20 +48,25 @@ def speed(workloads: Path, programs: Path, output: Path) -> None:
 @click.argument("output", type=click.Path(path_type=Path))
 def growth(runs: tuple[Path, ...], output: Path) -> None:
     """Draw the throughput over time, from files of `growth`."""
-    figure = Figure(figsize=(7.5, 0.6 + 1.9 * len(runs)), layout="constrained")
-    for run, axes in zip(runs, figure.subplots(len(runs), squeeze=False)[:, 0], strict=True):
-        document = json.loads(run.read_text())
-        samples = document["samples"]
-        axes.plot([each["s"] for each in samples], [each["rps"] for each in samples], color=COLOURS[0])
+    documents = [json.loads(run.read_text()) for run in runs]
+    panels = [(each, name) for each in documents for name in each["samples"][0]["rates"]]
+    figure = Figure(figsize=(7.5, 0.6 + 1.9 * len(panels)), layout="constrained")
+    for (document, name), axes in zip(panels, figure.subplots(len(panels), squeeze=False)[:, 0], strict=True):
+        samples, unit = (
+            document["samples"],
+            "jobs" if document["parameters"]["load"] == "queues" else "commands",
+        )
+        rates = [each["rates"][name] for each in samples]
+        axes.plot([each["s"] for each in samples], rates, color=COLOURS[0])
         for machines, step in groupby(samples, lambda each: each["machines"]):
             since_s = next(step)["s"]
             axes.axvline(since_s, color="grey", linestyle="--", linewidth=1)
             axes.text(
                 since_s, 0.98, f" {machines} nodes", transform=axes.get_xaxis_transform(), va="top", size=8
             )
-        axes.set_ylim(0, 1.15 * max(each["rps"] for each in samples))
-        axes.set_title(document["parameters"]["load"], loc="left", size=9)
-        axes.set_ylabel("commands per second", size=9)
+        axes.set_ylim(0, 1.15 * max(rates))
+        axes.set_title(name, loc="left", size=9)
+        axes.set_ylabel(f"{unit} per second", size=9)
         axes.tick_params(labelsize=8)
         axes.spines[["top", "right"]].set_visible(False)
     axes.set_xlabel("seconds", size=9)

@@ -9,6 +9,7 @@ Needs valkey-server, `pip install '.[benchmarks]'`, and for BullMQ `npm install 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
 import tempfile
@@ -41,6 +42,7 @@ from tests.support.polling import readable
 
 WINDOW: Final = 100
 POLL_S: Final = 0.1
+COMPLAINT: Final = re.compile(r"^.*(?:error|exception|traceback).*$", re.IGNORECASE | re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -170,6 +172,11 @@ class Running:
         """Raise `DiedError` if a producer or a worker has exited."""
         for process in self._processes:
             process.check()
+
+    def complaints(self) -> list[str]:
+        """Return the log lines about errors, which most workers survive."""
+        logs = ((each.name, each.output(1 << 24)) for each in self._processes)
+        return [f"{name}: {line}" for name, text in logs for line in COMPLAINT.findall(text)]
 
     def _failure(self, what: str) -> LoadError:
         logs = "".join(f"\n{process.name}:\n{process.tail()}" for process in self._processes)

@@ -28,10 +28,16 @@ class SlowCluster(DefaultCluster):
     """redraft with the default settings.  Each process gets a quota of its own."""
 
     def __init__(
-        self, parent: Path, quotas: CpuQuotas, machines: int, processes: int, checkout: Path | None
+        self,
+        parent: Path,
+        quotas: CpuQuotas,
+        machines: int,
+        processes: int,
+        checkout: Path | None,
+        *flags: str,
     ) -> None:
         flag = processes if processes > 1 else None
-        super().__init__(parent, LOOPBACK, checkout=checkout, nodes=machines, processes=flag)
+        super().__init__(parent, LOOPBACK, flags=flags, checkout=checkout, nodes=machines, processes=flag)
         self._quotas = quotas
 
     @property
@@ -56,7 +62,7 @@ class SlowCluster(DefaultCluster):
 
     def start_joining(self) -> Machine:
         """Start a machine that joins the cluster by itself.  It has its quota from the start."""
-        flags, number = ("--join", f"{HOST}:{self.port()}"), len(self.machines)
+        flags, number = ("--join", f"{HOST}:{self.port()}", *self._flags), len(self.machines)
         machine = Machine(self.directory, free_client_port(1), *flags, number=number, settings=self._settings)
         machine.start(None)
         self.machines.append(machine)
