@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from redraft.base.limits import TICK_MS
 from redraft.raft import election
 from redraft.raft.messages import (
     AppendEntries,
@@ -47,6 +48,11 @@ def _write_within(stage: Stage, limit_ms: float) -> None:
     Checker.AVAILABILITY.require(taken_ms <= limit_ms, f"a holder has delayed a write by {taken_ms:.0f} ms")
 
 
+def _write_after_lease(stage: Stage) -> None:
+    """Write within the length of a lease, whose end the leader notices at its next tick."""
+    _write_within(stage, stage.cluster.config.election_timeout_ms + TICK_MS)
+
+
 def _in_turn(stage: Stage, number: int, action: Callable[[], object]) -> None:
     """Give a node's Raft core an input."""
     process, replica = stage.process(number), stage.replica(number)
@@ -66,7 +72,7 @@ def holder_is_cut_off(stage: Stage) -> None:
     """A client reads from a holder that has missed a write."""
     _get_lease(stage)
     stage.isolate(HOLDER)
-    _write_within(stage, stage.cluster.config.election_timeout_ms)
+    _write_after_lease(stage)
     stage.read(HOLDER)
 
 
@@ -76,7 +82,7 @@ def holder_is_paused(stage: Stage) -> None:
     _get_lease(stage)
     stage.isolate(HOLDER)
     stage.pause(HOLDER)
-    _write_within(stage, stage.cluster.config.election_timeout_ms)
+    _write_after_lease(stage)
     stage.read(HOLDER)
     stage.process(HOLDER).resume()
     stage.wait(10)
@@ -197,7 +203,7 @@ def holder_gets_no_entries(stage: Stage) -> None:
     """A holder keeps asking for leases, but entries twice fail to reach it.  It delays one write."""
     _get_lease(stage)
     stage.hold(TO_HOLDER)
-    _write_within(stage, stage.cluster.config.election_timeout_ms)
+    _write_after_lease(stage)
     stage.release()
     stage.read(HOLDER)
     stage.wait(200)
