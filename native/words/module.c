@@ -148,6 +148,7 @@ static PyMethodDef functions[] = {
     {"key_slot", key_slot, METH_O, NULL},
     {"slots_of_keys", slots_of_keys, METH_O, NULL},
     {"divide", divide, METH_VARARGS, NULL},
+    {"divide_writes", divide_writes, METH_VARARGS, NULL},
     {"merge", merge, METH_VARARGS, NULL},
     {0},
 };

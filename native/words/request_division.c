@@ -3,7 +3,8 @@
 
 enum { INDIVISIBLE, FIRST, SUM, BY_KEY };
 enum { NAME_BYTES_MAX = 32, FOLDED_WORDS = 5 };
-enum { SHARE_SLOTS, SHARE_KEYS, SHARE_REQUESTS };
+enum { SHARE_SLOTS, SHARE_KEYS, SHARE_REQUESTS, SHARE_KEY_OWNERS, SHARE_REQUEST_OWNERS };
+enum { OWN_GROUPS, EARLIER_GROUPS };
 
 /* ---- dividing: false means that the requests can't be divided, or that an exception was raised ---- */
 
@@ -19,13 +20,15 @@ typedef struct {
     PyObject *rules, *slot_map, *shares, *recipe, *shapes;
     buffer words, parts, request; /* Scratch space for one command. */
     bool is_in_transaction;
+    /* Only divide_writes sets these: the current write's number and needs, and the needs of each key's last user. */
+    PyObject *write, *needs, *last_user;
 } division;
 
 typedef struct {
     int arity, first, last, step, way;
 } rule;
 
-static bool add_requests(division *d, slice rest);
+static bool add_requests(division *d, slice *rest, int64_t limit);
 
 static bool find_rule(division *d, slice name, int64_t count, rule *r) {
     char lower[NAME_BYTES_MAX];
@@ -48,14 +51,25 @@ static part *part_of(division *d, PyObject *groups, PyObject *group) {
     if (PyErr_Occurred()) return NULL;
     PyObject *share = PyDict_GetItem(d->shares, group);
     if (!share) {
-        if (PyDict_SetItem(d->shares, group, share = allocated(Py_BuildValue("[][][]")))) allocated(NULL);
+        share = allocated(Py_BuildValue(d->write ? "[][][][][]" : "[][][]"));
+        if (PyDict_SetItem(d->shares, group, share)) allocated(NULL);
         Py_DECREF(share);
     }
     if (d->parts.size == (size_t)Py_SIZE(groups) * sizeof(part)) *(part *)extend(&d->parts, sizeof(part)) = (part){0};
     part *p = (part *)d->parts.data + Py_SIZE(groups);
     *p = (part){id, share, 0, *emptied(&p->bulks)};
     append_object(groups, Py_NewRef(group));
+    if (d->write && PySet_Add(PyTuple_GetItem(d->needs, OWN_GROUPS), group)) allocated(NULL);
     return p;
+}
+
+/* Give a key to the current write, which then follows the key's last user. */
+static void own_key(division *d, const part *p, PyObject *key) {
+    PyObject *earlier = PyDict_GetItem(d->last_user, key), *awaited = PyTuple_GetItem(d->needs, EARLIER_GROUPS);
+    for (int i = OWN_GROUPS; earlier && earlier != d->needs && i <= EARLIER_GROUPS; i++)
+        Py_DECREF(allocated(PyNumber_InPlaceOr(awaited, PyTuple_GetItem(earlier, i))));
+    if (PyDict_SetItem(d->last_user, key, d->needs)) allocated(NULL);
+    append_object(PyTuple_GetItem(p->share, SHARE_KEY_OWNERS), Py_NewRef(d->write));
 }
 
 /* Record a key under its group, and append `count` words, starting with the key, to that group's request. */
@@ -66,7 +80,9 @@ static bool add_key(division *d, const slice *key, int count, PyObject *groups, 
     Py_XDECREF(group);
     if (!p) return false;
     append_object(PyTuple_GetItem(p->share, SHARE_SLOTS), allocated(PyLong_FromLong(slot)));
-    append_object(PyTuple_GetItem(p->share, SHARE_KEYS), new_bytes(*key));
+    PyObject *name = new_bytes(*key);
+    if (d->write) own_key(d, p, name);
+    append_object(PyTuple_GetItem(p->share, SHARE_KEYS), name);
     append_object(order, allocated(PyLong_FromSsize_t(p - (part *)d->parts.data)));
     for (int i = 0; i < count; i++) append_bulk(&p->bulks, key[i]);
     p->count += count;
@@ -92,6 +108,7 @@ static bool add_command(division *d, slice request, const slice *words, int64_t 
     for (Py_ssize_t i = 0; ok && i < Py_SIZE(groups); i++) {
         const part *p = (part *)d->parts.data + i;
         append_object(PyTuple_GetItem(p->share, SHARE_REQUESTS), new_bytes(is_whole ? request : request_of(d, words[0], p)));
+        if (d->write) append_object(PyTuple_GetItem(p->share, SHARE_REQUEST_OWNERS), Py_NewRef(d->write));
     }
     append_object(d->recipe, is_whole ? Py_NewRef(PyList_GetItem(groups, 0))
                                       : allocated(Py_BuildValue("iOO", r.way, groups, order)));
@@ -103,27 +120,36 @@ static bool add_command(division *d, slice request, const slice *words, int64_t 
 static bool add_transaction(division *d, slice requests) {
     Py_ssize_t before = Py_SIZE(d->recipe);
     d->is_in_transaction = true;
-    if (!add_requests(d, requests) || Py_SIZE(d->recipe) == before) return false;
+    if (!add_requests(d, &requests, INT64_MAX) || Py_SIZE(d->recipe) == before) return false;
     d->is_in_transaction = false;
     append_object(d->recipe, allocated(PyLong_FromSsize_t(before - Py_SIZE(d->recipe))));
     return true;
 }
 
-static bool add_requests(division *d, slice rest) {
-    for (int64_t count; rest.size;) {
-        slice request = rest;
-        if (!take_line(&rest, '*', &count)) return false;
+/* Consume up to `limit` requests. */
+static bool add_requests(division *d, slice *rest, int64_t limit) {
+    for (int64_t count; rest->size && limit > 0;) {
+        slice request = *rest;
+        if (!take_line(rest, '*', &count)) return false;
         if (count <= 0) continue;
+        limit--;
         emptied(&d->words);
         for (int64_t i = 0; i < count; i++) {
-            if (!take_bulk(&rest, (slice *)extend(&d->words, sizeof(slice)))) return false;
+            if (!take_bulk(rest, (slice *)extend(&d->words, sizeof(slice)))) return false;
         }
-        request.size -= rest.size;
+        request.size -= rest->size;
         const slice *words = (slice *)d->words.data;
         bool is_folded = count == FOLDED_WORDS && IS_WORD(words[0], "exec") && !d->is_in_transaction;
         if (!(is_folded ? add_transaction(d, words[4]) : add_command(d, request, words, count))) return false;
     }
     return true;
+}
+
+static void free_scratch(division *d) {
+    for (size_t i = 0; i < d->parts.size / sizeof(part); i++) PyMem_Free(((part *)d->parts.data)[i].bulks.data);
+    PyMem_Free(d->words.data);
+    PyMem_Free(d->parts.data);
+    PyMem_Free(d->request.data);
 }
 
 PyObject *divide(PyObject *Py_UNUSED(module), PyObject *args) {
@@ -134,12 +160,33 @@ PyObject *divide(PyObject *Py_UNUSED(module), PyObject *args) {
         return NULL;
     PyObject *result = allocated(
         Py_BuildValue("NNN", d.shares = PyDict_New(), d.recipe = PyList_New(0), d.shapes = PySet_New(NULL)));
-    if (!add_requests(&d, requests)) Py_CLEAR(result);
-    for (size_t i = 0; i < d.parts.size / sizeof(part); i++) PyMem_Free(((part *)d.parts.data)[i].bulks.data);
-    PyMem_Free(d.words.data);
-    PyMem_Free(d.parts.data);
-    PyMem_Free(d.request.data);
+    if (!add_requests(&d, &requests, INT64_MAX)) Py_CLEAR(result);
+    free_scratch(&d);
     return result || PyErr_Occurred() ? result : Py_NewRef(Py_None);
+}
+
+PyObject *divide_writes(PyObject *Py_UNUSED(module), PyObject *args) {
+    division d = {0};
+    PyObject *data, *counts, *all_needs;
+    slice requests;
+    if (!PyArg_ParseTuple(args, "OO!OO!", &data, &PyDict_Type, &d.rules, &d.slot_map, &PyList_Type, &counts) ||
+        !view_bytes(data, &requests))
+        return NULL;
+    PyObject *result = allocated(
+        Py_BuildValue("NNN", d.shares = PyDict_New(), d.recipe = PyList_New(0), all_needs = PyList_New(0)));
+    d.shapes = allocated(PySet_New(NULL));
+    d.last_user = allocated(PyDict_New());
+    for (Py_ssize_t i = 0; result && i < Py_SIZE(counts); i++) {
+        int64_t count = PyLong_AsLongLong(PyList_GetItem(counts, i));
+        d.write = allocated(PyLong_FromSsize_t(i));
+        append_object(all_needs, d.needs = allocated(Py_BuildValue("NN", PySet_New(NULL), PySet_New(NULL))));
+        if (count <= 0 || !requests.size || !add_requests(&d, &requests, count)) Py_CLEAR(result);
+        Py_DECREF(d.write);
+    }
+    Py_DECREF(d.shapes);
+    Py_DECREF(d.last_user);
+    free_scratch(&d);
+    return result || PyErr_Occurred() ? result : PyErr_Format(PyExc_ValueError, "the writes can't be divided");
 }
 
 /* ---- merging: NULL or false means that the replies don't fit the recipe, or that an exception was raised ---- */

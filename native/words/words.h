@@ -31,6 +31,7 @@ PyObject *decode_strings(PyObject *module, PyObject *args);
 
 /* request_division.c */
 PyObject *divide(PyObject *module, PyObject *args);
+PyObject *divide_writes(PyObject *module, PyObject *args);
 PyObject *merge(PyObject *module, PyObject *args);
 
 #endif

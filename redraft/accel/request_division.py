@@ -15,6 +15,7 @@ An empty reply from a group means that the request was not executed.  Any reply 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.native import NATIVE
@@ -31,6 +32,10 @@ Following = Mapping[int, Iterator[bytes]]
 Recipe = list[int | tuple[int, list[int], list[int]] | Callable[[Following], bytes]]
 Division = tuple[dict[int, tuple[list[int], list[bytes], list[bytes]]], Recipe, set[tuple[bytes, int]]]
 """The result of `divide`: (slots, keys, requests) by group, the merge steps, and (name, word count) pairs."""
+Needs = tuple[set[int], set[int]]
+"""A write's groups, and those of the earlier writes that share a key with it, also through other writes."""
+OwnedShare = tuple[list[int], list[bytes], list[bytes], list[int], list[int]]
+"""A group's slots, keys and requests, and the number of the write that has each key and each request."""
 
 
 def divide_python(data: bytes, rules: Rules, slot_map: Sequence[int], /) -> Division | None:
@@ -70,6 +75,34 @@ def divide_python(data: bytes, rules: Rules, slot_map: Sequence[int], /) -> Divi
     return division if add_all(data) else None
 
 
+def divide_writes_python(
+    data: bytes, rules: Rules, slot_map: Sequence[int], counts: list[int], /
+) -> tuple[dict[int, OwnedShare], Recipe, list[Needs]]:
+    """Divide requests that `divide` accepts into numbered writes, given each write's number of requests."""
+    shares: dict[int, OwnedShare] = {}
+    recipe: Recipe = []
+    needs: list[Needs] = []
+    last_user: dict[bytes, int] = {}
+    requests = (encode_request(words) for _number, words, _keys in words_and_keys(data))
+    for write, count in enumerate(counts):
+        division = divide_python(b"".join(islice(requests, count)), rules, slot_map)
+        assert division is not None
+        recipe += division[1]
+        needs.append((set(division[0]), set()))
+        for group, (slots, keys, own) in division[0].items():
+            share = shares.setdefault(group, ([], [], [], [], []))
+            share[0].extend(slots)
+            share[1].extend(keys)
+            share[2].extend(own)
+            share[3].extend([write] * len(keys))
+            share[4].extend([write] * len(own))
+            for key in keys:
+                if (earlier := last_user.get(key, write)) != write:
+                    needs[write][1].update(*needs[earlier])
+                last_user[key] = write
+    return shares, recipe, needs
+
+
 def merge_python(recipe: Recipe, following: Following, /) -> list[bytes]:
     """Consume the groups' replies and build one reply for each original request."""
     replies: list[bytes] = []
@@ -106,6 +139,6 @@ def _items(reply: bytes) -> Iterator[bytes]:
 
 
 if TYPE_CHECKING or NATIVE is None:
-    divide, merge = divide_python, merge_python
+    divide, divide_writes, merge = divide_python, divide_writes_python, merge_python
 else:
-    from redraft.accel._words import divide, merge  # noqa: F401 - exported
+    from redraft.accel._words import divide, divide_writes, merge  # noqa: F401 - exported

@@ -318,3 +318,5 @@ COUNTED_MIGRATIONS: Final[Replay] = RELEASE_0_7
 """The target of a migration accepts the slots only if it has as many keys in them as the source."""
 TIME_REPORTS: Final[Peers] = RELEASE_0_7
 """A node tells its peers its estimate of the cluster time."""
+MIXED_WRITES: Final[Peers] = RELEASE_0_7
+"""The writes of one transaction over several groups may each have an outcome of their own."""

@@ -13,6 +13,8 @@ The group treats it as one connection.  If any of its commands needs more than a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import compress
+from operator import not_
 from typing import Any, Protocol
 
 from redraft.accel.scan import LOOSE, scan_buffer_args
@@ -120,19 +122,29 @@ class Request:
         """Split a bundle into one request per connection, in order, to be answered in its place."""
         return [self]
 
-    def partition(
-        self, is_apart: Callable[[bytes], bool], _may_bundle: bool = False, /
-    ) -> tuple[list[Request], list[Request]]:
-        """Split the request in two lists: the connections that don't match `is_apart`, and those that do.
+    @property
+    def counts(self) -> list[int]:
+        """The number of each connection's commands."""
+        return [self.count]
 
-        `is_apart` receives each connection's commands.  The returned requests are answered in place of this
-        request.  The last argument allows those that match to share a request too.
+    def data_by_connection(self) -> list[bytes]:
+        """Return each connection's commands."""
+        return [self.data]
+
+    def partition(
+        self, is_apart: Callable[[bytes], bool], may_bundle: bool = False, /
+    ) -> tuple[list[Request], list[Request]]:
+        """Split the request like `split_by`.  `is_apart` receives each connection's commands."""
+        return self.split_by(list(map(is_apart, self.data_by_connection())), may_bundle)
+
+    def split_by(self, is_apart: list[bool], _may_bundle: bool, /) -> tuple[list[Request], list[Request]]:
+        """Split the request in two lists: the connections that are not apart, and those that are.
+
+        The returned requests are answered in place of this request.  The last argument allows those that are
+        apart to share a request too.
         """
-        others: list[Request] = []
-        apart: list[Request] = []
-        for request in self.split():
-            (apart if is_apart(request.data) else others).append(request)
-        return others, apart
+        requests = self.split()
+        return list(compress(requests, map(not_, is_apart))), list(compress(requests, is_apart))
 
     def leave_out(self, count: int) -> None:
         """Drop the first `count` commands, which have been answered.  At least one command must remain."""

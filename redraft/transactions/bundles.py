@@ -6,8 +6,7 @@ command: one native call divides them by group, and another merges the replies
 (`redraft.accel.request_division`).  If the attempt fails without any effect, the request *falls apart*:
 
 - A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
-  This happens after a locked, changed or migrating key or a group's error, and before the first attempt if
-  its groups can't all share a batch (`coordinator`).
+  This happens after a group's error, or before it waits for locks.  A conflict only splits it in two.
 - A client's request becomes individual commands, which are sent in order like commands that a group has
   refused (`redraft.server.execution.redirects`).  This happens only if the request has failed or can't be
   batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
@@ -49,6 +48,14 @@ class BundleTransaction(Transaction):
         self._request, self.writes, self.size = request, request.write, len(request.data)
         self.clients, self.count = request.connections, request.count
 
+    @property
+    def data(self) -> bytes:
+        return self._request.data
+
+    @property
+    def counts(self) -> list[int]:
+        return self._request.counts
+
     def make_plan(self) -> Plan | None:
         """Divide the request among groups by `slot_map`, or return None if it must be split up instead.
 
@@ -83,26 +90,27 @@ class BundleTransaction(Transaction):
         """Split the bundle into one transaction per client, to be answered in the bundle's place."""
         if self.clients == 1:
             return [self]
-        return list(map(self._continue_with, self._request.partition(bool)[1]))
+        parts = list(map(self._continue_with, self._request.partition(bool)[1]))
+        for part in parts if self.plan is not None else ():
+            part.slot_map, part.is_early = self.slot_map, self.is_early
+            part.plan = part.make_plan()
+            assert part.plan is not None
+            part.branches = part.plan.by_group
+        return parts
 
-    def divide(self, replies: list[bytes]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
-        assert len(replies) == self.clients
-        if all(replies) or not any(replies):
-            return super().divide(replies)
-        each = iter(replies)
-        answered, unanswered = self._request.partition(lambda _data: not next(each), True)
-        return list(map(self._continue_with, answered)), list(map(self._continue_with, unanswered))
+    def split(self, is_apart: list[bool]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
+        assert len(is_apart) == self.clients
+        if all(is_apart) or not any(is_apart):
+            return super().split(is_apart)
+        others, apart = self._request.split_by(is_apart, True)
+        return list(map(self._continue_with, others)), list(map(self._continue_with, apart))
 
     def _continue_with(self, request: Request) -> Transaction:
         part = BundleTransaction(self._node, self.start, request)
         part._since_ms, part.conflicts = self._since_ms, self.conflicts
         part.optimistic_tries, part.is_batched = self.optimistic_tries, self.is_batched
         part.stays_divided, part.may_mix = self.stays_divided, self.may_mix
-        if self.plan is not None:
-            part.slot_map, part.is_early = self.slot_map, self.is_early
-            part.plan = part.make_plan()
-            assert part.plan is not None
-            part.branches = part.plan.by_group
+        part.chance_conflicts = self.chance_conflicts
         return part
 
     def fall_apart(self) -> None:

@@ -23,11 +23,11 @@ exception ends the attempt.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from itertools import count
+from itertools import chain, count, filterfalse
 from typing import Final, NoReturn
 
 from redraft.base.rare_states import reached
@@ -66,6 +66,7 @@ from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.step_results import (
     LOST,
     NOT_FORWARDED,
+    UNFINISHED,
     Result,
     StepAnswer,
     decode_steps,
@@ -106,14 +107,23 @@ class Steps:
         self.contended = ContendedKeys(node.scheduler)
         self.delegated_jobs = self.returned_jobs = 0
         """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
+        self.has_one_quorum = False
+        """Whether there are few groups, all with the same voters, which thus lose their quorums together."""
         self.lined_up = 0
         """The number of batches that wait to begin an attempt."""
         self.numbers = count(1)
         self.active: set[TransactionId] = set()
         """The ids of this node's transaction attempts that may hold locks."""
+        self.overdue: list[int] = []
+        """The group of each unanswered step for which a mixed transaction has stopped waiting."""
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
         self._forgotten_ms = 0.0
+
+    def first_silent(self, groups: Collection[int]) -> int:
+        """Return one of these groups that has no leader or is overdue with an answer, or 0."""
+        silent = chain(filterfalse(self.node.has_leader, groups), filter(groups.__contains__, self.overdue))
+        return next(silent, 0)
 
     def send(
         self,
@@ -319,8 +329,22 @@ class Commit:
         self._latch.delays_peers = self.goes_first
         self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
         leased_mode = WRITES if frees_reads and self._node.semantics >= EARLY_UNLOCK else LOCKED
+        steps = self._prepare_steps(mode, leased_mode, latest_ms)
+        votes = self._ask_in_order(steps) if in_order else self._ask(steps)
+        if self._keeper is not None:
+            self._keeper.cancel()
+        if other_than(votes, Result.YES):
+            self._settle(votes)
+        assert len(votes) == len(branches), "every group must have voted"
+        self._decide(left_out_by([vote.reply for vote in votes.values()]))
+        return set(map(int, self._left_out))
+
+    def _prepare_steps(
+        self, mode: bytes, leased_mode: bytes, latest_ms: Mapping[int, int] | None
+    ) -> dict[int, list[bytes]]:
+        branches, leased = self._branches, self._leased
         groups = b",".join([b"%d" % group for group in branches])
-        steps = {
+        return {
             group: [
                 b"PREPARE",
                 self._word,
@@ -331,20 +355,16 @@ class Commit:
             ]
             for group, own in branches.items()
         }
-        votes = self._ask_in_order(steps) if in_order else self._ask(steps)
-        if self._keeper is not None:
-            self._keeper.cancel()
-        if other_than(votes, Result.YES):
-            self._settle(votes)
-        assert len(votes) == len(branches), "every group must have voted"
+
+    def _decide(self, left_out: list[bytes]) -> None:
+        """Note that all groups have voted yes."""
         self._enter(CommitPhase.DECIDED)
-        self._left_out = left_out_by([vote.reply for vote in votes.values()])
+        self._left_out = left_out
         self._latch.is_uncontended = self.may_answer_early and not (
             self.goes_first
             or self._node.change_feed.is_recording
-            or self._steps.lock_waits.are_contended(branches)
+            or self._steps.lock_waits.are_contended(self._branches)
         )
-        return set(map(int, self._left_out))
 
     def _settle(self, votes: dict[int, StepAnswer]) -> None:
         """Ask groups for votes whose replies were lost.  Abort and raise unless all votes turn out yes."""
@@ -433,7 +453,7 @@ class Commit:
         self._latch.end()
         answers = decode_steps(sent.result())
         self._latch.release()
-        while pending := groups_with(answers, Result.UNKNOWN, Result.NOT_EXECUTED, Result.NOT_UPGRADED):
+        while pending := groups_with(answers, *UNFINISHED):
             reached("a coordinator repeats COMMIT")
             self._wait_for_groups(pauses=True)
             answers |= self._steps.ask_all(pending, *step)

@@ -19,12 +19,12 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.base.wiring import unwired
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, DELEGATION, SHARED_LOOKUPS
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, DELEGATION, MIXED_WRITES, SHARED_LOOKUPS
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions import lookups, reads, writes
+from redraft.transactions import lookups, mixed_writes, reads, writes
 from redraft.transactions.batches import Batches, Execute, Item, RunningBatch
 from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Steps
@@ -82,7 +82,6 @@ class Coordinator:
         self._writes = self.new_batches(partial(writes.execute, self.steps))
         self._on_workspace = self.new_batches(self._run_on_workspace)
         self._kind = TransactionKind()
-        self._has_one_quorum = False
         node.transactions = self
 
     # ---- client requests ----
@@ -131,9 +130,7 @@ class Coordinator:
 
     def submit(self, request: Request) -> None:
         """Execute a bundle or pipeline of cross-group commands, which must be all reads or all writes."""
-        bundle = BundleTransaction(self.node, self.start, request)
-        for each in [bundle] if self._has_one_quorum or not request.write else bundle.by_client():
-            self.start(each)
+        self.start(BundleTransaction(self.node, self.start, request))
 
     # ---- attempts ----
 
@@ -166,12 +163,20 @@ class Coordinator:
 
     def _start_divided(self, write: Transaction) -> None:
         assert write.slot_map is self.node.group_of_slot
-        queue = writes.queue_of(self.steps, write, self.quorums_of(write.branches))
+        steps, is_upgraded = self.steps, self.node.semantics >= MIXED_WRITES
+        write.is_mixed = is_upgraded and not (write.waits_for_locks or write.absent or write.has_priority)
+        queue = writes.queue_of(steps, write, self.quorums_of(write.branches))
         is_batched = queue is not None and write.is_batched
         if not is_batched and isinstance(write, BundleTransaction) and write.count > 1:
             write.fall_apart()
-        elif writes.is_contended(self.steps, write):
-            self._start_contended(write)
+        elif writes.is_contended(steps, write):
+            if len(parts := writes.by_session_group(steps, write)) > 1:
+                for part in parts:
+                    self.start(part)
+            elif not mixed_writes.is_held(steps, write):
+                self._start_contended(write)
+        elif isinstance(write, BundleTransaction) and not self._stays_whole(write):
+            write.fall_apart()
         elif is_batched:
             self._writes.add(queue, [write], write.clients, write.size)
         else:
@@ -264,7 +269,7 @@ class Coordinator:
         Jobs on a contended key should commit together even if their other groups differ.  That is allowed for
         those that leave a stuck batch, and then run in another way.
         """
-        if self._has_one_quorum:
+        if self.steps.has_one_quorum:
             return None
         group_of = self.node.group_of_slot.__getitem__
         groups = frozenset(map(group_of, slots_of_keys(job.keys)))
@@ -320,14 +325,14 @@ class Coordinator:
         all groups have the same voters they lose their quorums together, and the key is None for every
         command.
         """
-        return None if self._has_one_quorum else frozenset(groups)
+        return None if self.steps.has_one_quorum else frozenset(groups)
 
     def _may_mix(self, read: Transaction) -> bool:
-        return read.may_mix and read.is_batched and not self._has_one_quorum
+        return read.may_mix and read.is_batched and not self.steps.has_one_quorum
 
-    def _stays_whole(self, read: Transaction) -> bool:
+    def _stays_whole(self, bundle: Transaction) -> bool:
         """Return False for a bundle whose clients must not wait for each other's groups."""
-        return read.clients == 1 or read.is_mixed or self._has_one_quorum
+        return bundle.clients == 1 or bundle.is_mixed or self.steps.has_one_quorum
 
     # ---- the node ----
 
@@ -335,7 +340,7 @@ class Coordinator:
         """Recover abandoned transactions, and recheck whether commands on any groups may share a batch."""
         self.recovery.search()
         groups = self.node.groups
-        self._has_one_quorum = (
+        self.steps.has_one_quorum = (
             len(groups) <= SHARED_QUEUE_GROUPS_MAX and len({frozenset(group.voters) for group in groups}) == 1
         )
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from itertools import chain, islice, repeat
+from operator import not_
 from typing import Final, cast
 
 from redraft.base.wiring import unwired
@@ -105,7 +106,10 @@ class Lookups:
                     else:
                         _retry(client, found)
             else:
-                answered, unanswered = lookup.divide(replies)
+                answered, unanswered = lookup.split(list(map(not_, replies)))
+                for part in (*answered, *unanswered):
+                    part.slot_map = lookup.slot_map
+                    part.plan = part.plan or part.make_plan()
                 rest = filter(None, replies)
                 for part in answered:
                     self._deliver(part, list(islice(rest, part.count)), found)

@@ -18,7 +18,18 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from redraft.accel.request_division import BY_KEY, FIRST, INDIVISIBLE, SUM, Following, Recipe, divide, merge
+from redraft.accel.request_division import (
+    BY_KEY,
+    FIRST,
+    INDIVISIBLE,
+    SUM,
+    Following,
+    Needs,
+    Recipe,
+    divide,
+    divide_writes,
+    merge,
+)
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.command import Command, CommandKind, Merge
@@ -26,6 +37,7 @@ from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
 from redraft.replica.state.request_slots import has_patterns, reads_other_slots
+from redraft.replica.state.tallies import owners_of
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.slots import SLOTS, encode_ranges
 from redraft.transactions.split_commands import for_slots, merge_replies
@@ -97,6 +109,18 @@ def plan_requests(data: bytes, proto: int, slot_map: Sequence[int]) -> Plan | No
     for branch in branches.values() if proto == 3 else ():
         branch.resp3 = tuple(range(len(branch.requests)))
     return Plan(branches, recipe, shapes, proto)
+
+
+def plan_writes(data: bytes, proto: int, slot_map: Sequence[int], counts: list[int]) -> Plan:
+    """Plan a mixed transaction, given each write's number of requests.  `plan_requests` must accept them."""
+    shares, recipe, needs = divide_writes(data, RULES, slot_map, counts)
+    plan = Plan({}, recipe, (), proto)
+    plan.needs = needs
+    for group, (slots, keys, requests, key_owners, request_owners) in shares.items():
+        resp3 = tuple(range(len(requests))) if proto == 3 else ()
+        owners = owners_of(key_owners, request_owners, needs)
+        plan.by_group[group] = Branch(slots, keys, requests, resp3, owners=owners)
+    return plan
 
 
 def make_plan(commands: Sequence[ClientCommand], slot_map: Sequence[int]) -> Plan | None:
@@ -181,7 +205,10 @@ _OWNED: Final = _OwnedRanges()
 class Plan:
     """The division of some commands into one branch per group, with a recipe for merging the replies."""
 
-    __slots__ = ("by_group", "names", "proto", "recipe", "shapes")
+    __slots__ = ("by_group", "names", "needs", "proto", "recipe", "shapes")
+
+    needs: list[Needs]
+    """The groups that decide each write.  Only `plan_writes` sets this."""
 
     def __init__(
         self,

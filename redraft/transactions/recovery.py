@@ -3,7 +3,8 @@
 Recovery asks all groups for their votes, which turns a missing vote into a no, and sends COMMIT or ABORT
 accordingly.  Several nodes may do this concurrently, even while the coordinator is still working, and all
 reach the same result.  A lock lease without a vote is simply ended.  Whichever message is lost, no key
-therefore stays locked as long as all groups have a quorum.
+therefore stays locked as long as all groups have a quorum.  In a mixed transaction, recovery ends the writes
+that the known votes decide, so a group without a quorum delays no others (`redraft.replica.state.tallies`).
 
 Recovery needs no free disk space, because its steps may use the log's reserve.
 """
@@ -19,7 +20,14 @@ from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import NO, left_out_by
 from redraft.storage.keyspace.group_votes import NOBODY, Claim, Phase, TransactionId, Vote
 from redraft.transactions.commit import Steps
-from redraft.transactions.step_results import Result, StepAnswer, groups_with, other_than
+from redraft.transactions.step_results import (
+    Result,
+    StepAnswer,
+    decode_steps,
+    groups_with,
+    other_than,
+    tally_of,
+)
 
 ABANDONED_MS: Final = 1000.0
 """How long a transaction whose coordinator is silent or has restarted may stall before it is recovered."""
@@ -116,6 +124,8 @@ class Recovery:
         if vote.phase is Phase.LOCKED:  # ASK ends the lease, unless the group has voted in the meantime.
             reached("recovery ends a lock lease")
             steps.ask_all([group], b"ASK", word)
+        elif vote.is_mixed:
+            self._finish_writes(word, vote)
         elif groups_with(votes := self._votes(word, vote.groups), Result.NO):
             reached("recovery aborts a transaction")
             steps.ask_all(vote.groups, b"ABORT", word)
@@ -133,7 +143,26 @@ class Recovery:
                 steps.forget(vote.groups, word)
         self.active.remove(transaction_id)
 
+    def _finish_writes(self, word: bytes, vote: Vote) -> None:
+        """Send COMMIT with the votes that arrive promptly, and again with the late ones."""
+        reached("recovery decides a mixed transaction")
+        steps, told = self._steps, None
+        asked = steps.send_all(dict.fromkeys(vote.groups, (b"ASK", word)))
+        while True:
+            answers = self._with_gone(decode_steps(asked.answers_within(self._node.overload.late_ms)))
+            votes = {group: answers[group] for group in groups_with(answers, Result.YES, Result.NO)}
+            if (tally := tally_of(vote.groups, votes)) != told:
+                told, voters = tally, tally.voters(vote.groups)
+                sent = steps.send_all(dict.fromkeys(voters, (b"COMMIT", word, *tally.encode())))
+            if len(answers) == len(vote.groups):
+                break
+        pending = other_than(decode_steps(sent.result()), Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
+        if vote.phase is Phase.COMMITTED and not (pending or tally.unknown):
+            steps.forget(voters, word)
+
     def _votes(self, word: bytes, groups: list[int]) -> dict[int, StepAnswer]:
-        votes = self._steps.ask_all(groups, b"ASK", word)
+        return self._with_gone(self._steps.ask_all(groups, b"ASK", word))
+
+    def _with_gone(self, votes: dict[int, StepAnswer]) -> dict[int, StepAnswer]:
         gone = filter(self._node.is_gone, groups_with(votes, Result.REFUSED))
         return votes | dict.fromkeys(gone, StepAnswer(Result.NO, NO))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from typing import Final
 
@@ -12,7 +12,8 @@ from redraft.base.resp import error
 from redraft.commands.errors import REPLIES_TOO_LARGE
 from redraft.commands.reply import REFUSED
 from redraft.node.runtime.questions import Answer, Status
-from redraft.replica.state.group_transactions import CHANGED, NO, RESERVED, UNMET, YES, is_yes
+from redraft.replica.state.group_transactions import CHANGED, NO, RESERVED, UNMET, YES, is_yes, left_out_by
+from redraft.storage.keyspace.group_votes import Tally
 
 NOT_FORWARDED: Final = error(REPLIES_TOO_LARGE)
 
@@ -44,6 +45,8 @@ class Result(Enum):
 
 LOST: Final = (Result.UNKNOWN, Result.NOT_FORWARDED)
 """The results that hide the group's reply.  The group may have locked the keys or voted yes."""
+UNFINISHED: Final = (Result.UNKNOWN, Result.NOT_EXECUTED, Result.NOT_UPGRADED)
+"""The results after which COMMIT must be repeated."""
 
 _RESULTS: Final = {
     YES: Result.YES,
@@ -85,3 +88,11 @@ def groups_with(answers: Mapping[int, StepAnswer], *results: Result) -> list[int
 
 def other_than(answers: Mapping[int, StepAnswer], *results: Result) -> dict[int, StepAnswer]:
     return {group: answer for group, answer in answers.items() if answer.result not in results}
+
+
+def tally_of(groups: Iterable[int], votes: Mapping[int, StepAnswer]) -> Tally:
+    """Count the final `votes` of a transaction's `groups`.  Any answer but a yes is a refusal."""
+    left_out = left_out_by([vote.reply for vote in votes.values() if vote.result is Result.YES])
+    return Tally(
+        sorted(map(int, left_out)), sorted(other_than(votes, Result.YES)), sorted(groups - votes.keys())
+    )

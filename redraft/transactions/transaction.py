@@ -23,7 +23,14 @@ from redraft.replica.request import Client
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.delegation import Delegation
-from redraft.transactions.outcomes import Failed, Refused, Then, WatchedKeyChanged, outcome_of_error
+from redraft.transactions.outcomes import (
+    Failed,
+    Refused,
+    Then,
+    WatchedKeyChanged,
+    lacks_room,
+    outcome_of_error,
+)
 from redraft.transactions.plan import ClientCommand, Plan, WatchedKey, make_plan
 from redraft.transactions.scripting.interpreter import AbortError
 
@@ -129,6 +136,7 @@ class Transaction(Retries):
     __slots__ = (
         "absent",
         "branches",
+        "chance_conflicts",
         "client",
         "commands",
         "counted",
@@ -183,10 +191,12 @@ class Transaction(Retries):
         self.plan: Plan | None = None
         self.is_early = False
         """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
+        self.chance_conflicts = 0
+        """The conflicts in mixed transactions that don't count as `conflicts`."""
         self.is_batched = True
         """Whether the next attempt may share a batch with other clients' transactions."""
         self.is_mixed = False
-        """Whether this attempt may share a batch with reads whose groups have other voters."""
+        """Whether this attempt may share a batch with others whose groups have other voters."""
         self.may_mix = True
         """Whether any attempt may do so.  It may not once a group has kept such a batch waiting."""
         self.is_stuck: bool | None = None
@@ -210,6 +220,16 @@ class Transaction(Retries):
         self.counted: frozenset[int] = frozenset()
         """The groups that have already counted this read's keyspace hits and misses in an earlier attempt."""
 
+    @property
+    def data(self) -> bytes:
+        """The encoded requests."""
+        return b"".join([each.request for each in self.commands])
+
+    @property
+    def counts(self) -> list[int]:
+        """The number of each client's requests in `data`."""
+        return [len(self.commands)]
+
     def make_plan(self) -> Plan | None:
         """Divide the commands among groups by `slot_map`, or return None if they can't be divided."""
         return make_plan(self.commands, self.slot_map)
@@ -225,12 +245,19 @@ class Transaction(Retries):
         """
         return [self]
 
-    def divide(self, replies: list[bytes]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
-        """Return the clients that have all their replies, and the others, in as few transactions as possible.
+    def split(self, is_apart: list[bool]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
+        """Return the clients that are not apart, and those that are, in as few transactions as possible.
 
-        Each client of a bundle must have one request.  An empty reply stands for none.
+        New transactions have no plan yet.
         """
-        return ([self], []) if all(replies) else ([], [self])
+        return ([], [self]) if is_apart[0] else ([self], [])
+
+    def fail(self, reply: bytes, *, is_alone: bool) -> None:
+        """Answer with a group's error, unless another write of the batch may have exceeded the limit."""
+        if lacks_room(reply) and not is_alone:
+            self.start_alone()
+        else:
+            self.then(outcome_of_error(reply))
 
     def start_alone(self) -> None:
         """Retry outside any batch, because another client may have caused the last attempt to fail."""

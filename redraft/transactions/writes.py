@@ -33,7 +33,7 @@ from redraft.node.requests.latches import Latch
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
-from redraft.transactions import delegation
+from redraft.transactions import delegation, mixed_writes
 from redraft.transactions.batches import Done, RunningBatch
 from redraft.transactions.commit import Commit, Replies, Steps
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
@@ -42,8 +42,6 @@ from redraft.transactions.outcomes import (
     Failed,
     Outcome,
     WatchedKeyChanged,
-    lacks_room,
-    outcome_of_error,
 )
 from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, ClientCommand, Plan, WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
@@ -127,7 +125,7 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
         return None
     if write.waits_for_locks:
         return quorums, is_awaited, write.has_priority, write.is_stuck
-    return quorums, is_awaited
+    return (plan.proto if write.is_mixed else quorums), is_awaited
 
 
 def is_contended(steps: Steps, write: Transaction) -> bool:
@@ -142,7 +140,7 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
         return False
     keys = dict.fromkeys(chain.from_iterable(map(_KEYS, write.branches.values())))
     is_complex = write.watched or len(keys) > REMOTE_KEYS_MAX * write.count
-    if len(keys) > CONTENDED_KEYS_MAX or (
+    if len(keys) > CONTENDED_KEYS_MAX * (1 if steps.has_one_quorum else write.clients) or (
         is_complex and len(set(map(steps.node.leader_of, write.branches))) > 1
     ):
         return False
@@ -150,6 +148,14 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
         steps.contended.add(keys)
         return True
     return bool(steps.contended.among(keys))
+
+
+def by_session_group(steps: Steps, write: Transaction) -> list[Transaction]:
+    """Split a contended bundle if only some of its clients use the contended keys of its session group."""
+    for group in sorted(write.branches) if write.clients > 1 and not steps.has_one_quorum else ():
+        if keys := steps.contended.among(write.branches[group].keys):
+            return list(chain(*write.split(mixed_writes.users_of(write, group, keys))))
+    return [write]
 
 
 def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
@@ -175,7 +181,9 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     if running is not None:
         if late := running.take_waiting():
             latch.take(_keys_of(late))
-        _write(latch, steps, batch + late, running)
+        batch = batch + late
+        is_alone = steps.has_one_quorum and len(batch) == first.clients == 1
+        (mixed_writes.execute if first.is_mixed and not is_alone else _write)(latch, steps, batch, running)
     elif _has_changed(node, first.watched):
         first.then(WatchedKeyChanged())
     else:
@@ -277,11 +285,8 @@ def _not_committed(write: Transaction, failure: AbortError | ConflictError, *, i
         write.retry(failure)
     elif isinstance(failure, ConflictError):
         write.then(WatchedKeyChanged())
-    # Another write in the batch may be the one that exceeded the limit.
-    elif lacks_room(failure.reply) and not is_alone:
-        write.start_alone()
     else:
-        write.then(outcome_of_error(failure.reply))
+        write.fail(failure.reply, is_alone=is_alone)
 
 
 def _answer(committed: list[Transaction], replies: Replies) -> None:

@@ -6,7 +6,14 @@ import random
 
 import pytest
 
-from redraft.accel.request_division import divide, divide_python, merge, merge_python
+from redraft.accel.request_division import (
+    divide,
+    divide_python,
+    divide_writes,
+    divide_writes_python,
+    merge,
+    merge_python,
+)
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands.reply import OK, array, bulk
@@ -42,6 +49,9 @@ def test_division_equals_its_twin() -> None:
         assert division == divide_python(b"".join(requests), RULES, SLOT_MAP)
         if division is not None:
             shares, recipe, _shapes = division
+            counts = [first := rng.randint(1, len(requests))] + [1] * (len(requests) - first)
+            arguments = b"".join(requests), RULES, SLOT_MAP, counts
+            assert divide_writes(*arguments) == divide_writes_python(*arguments)
             replies = {
                 group: [random_reply(rng, each) for each in share[2]] for group, share in shares.items()
             }

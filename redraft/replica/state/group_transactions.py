@@ -17,7 +17,9 @@ executes the branches as of the time of the vote, and keeps the replies until FO
 
 In mode ALL, a group refuses unless it can lock all branches.  In mode SOME, it leaves out the branches that
 it can't lock and lists their positions, which is a no vote for those branches.  COMMIT executes the branches
-that no group left out.
+that no group left out.  Since release 0.7, a *mixed* transaction has one branch with many writes instead.
+They are left out one by one, also for a watched key, and COMMIT needn't wait for all votes
+(`redraft.replica.state.tallies`).
 
 Since release 0.4, COMMIT also uses the settings, clock offset and semantics version of the vote, so its
 replies can be predicted (`redraft.replica.state.prediction`).  PREPARE may also carry a time before
@@ -59,8 +61,8 @@ All groups reach the same outcome because of these rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from itertools import chain, groupby
+from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import chain, compress, groupby
 from operator import attrgetter, itemgetter
 from typing import Final
 
@@ -81,13 +83,14 @@ from redraft.commands.gates import PREDICTED_REPLIES, RESERVED_VOTES, SHARED_LOC
 from redraft.commands.generic.database_commands import check_size
 from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
-from redraft.replica.state import receipts
+from redraft.replica.state import receipts, tallies
 from redraft.replica.state.shared_locks import SharedLocks
 from redraft.storage.keyspace.group_votes import (
     Branch,
     GroupVotes,
     Locks,
     Phase,
+    Tally,
     TransactionId,
     Vote,
     locks_of,
@@ -201,7 +204,7 @@ def execute_step(
     if step == b"PREPARE":
         return _vote(ctx, transaction_id, words, is_denied, admit)
     if step == b"COMMIT":
-        return _commit(ctx, transaction_id, set(map(int, words[4:])), execute)
+        return _commit(ctx, transaction_id, Tally.decode(words[4:]), execute)
     if step == b"LOCK":
         return _lock(ctx, transaction_id, _decode_branches(words[4]), execute)
     if step == b"CLAIM":
@@ -280,6 +283,13 @@ def _prepare(
     elif vote is not None or mode in {LOCKED, WRITES}:
         reached("PREPARE comes after a no")
         return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
+    elif branches and branches[0].owners is not None:
+        left_out = _left_out(ctx, transaction_id, branches[0])
+        (rest,) = tallies.without(branches, left_out)
+        slots, keys, clock_ms = rest.slots, rest.keys, ctx.now_ms
+        if not slots:
+            return REFUSED
+        admit(ctx, rest.requests)
     else:
         (slots, keys), clock_ms = locks_of(branches), ctx.now_ms
         taken = branches
@@ -310,6 +320,30 @@ def _prepare(
     return _yes(vote)
 
 
+def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch) -> list[int]:
+    """Return the writes of a mixed branch that can't lock their keys now, or that use a changed key."""
+    keyspace, owners, slots, keys = ctx.keyspace, branch.owners, branch.slots, branch.keys
+    assert owners is not None
+    left_out = set(compress(owners.keys, map(keyspace.foreign.__contains__, slots)))
+    contested = keyspace.transactions.contested(slots, keys)
+    if keyspace.reserved is not None:
+        contested |= set(filter(keyspace.reserved.__contains__, keys))
+    if contested:
+        shared = SharedLocks(keyspace)
+        for write in sorted(set(compress(owners.keys, map(contested.__contains__, keys))) - left_out):
+            own = tallies.branch_of(branch, write)
+            if _refusal(ctx, transaction_id, [own], (own.slots, own.keys), shared):
+                left_out.add(write)
+    if branch.watched:
+        # The check removes expired keys, so it must skip those that others have locked.
+        free = set(tallies.without([branch], left_out)[0].keys)
+        watched = [each for each in branch.watched if each[0] in free]
+        if transaction.has_changed(ctx, watched):
+            changed = {each[0] for each in watched if transaction.has_changed(ctx, [each])}
+            left_out.update(compress(owners.keys, map(changed.__contains__, keys)))
+    return sorted(left_out)
+
+
 def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], execute: Execute) -> bytes:
     """Execute a transaction's reads and lock its keys under a lease, without voting."""
     if transaction_id in ctx.keyspace.transactions.votes:
@@ -323,25 +357,55 @@ def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], e
     return reply
 
 
-def _commit(ctx: Context, transaction_id: TransactionId, left_out: set[int], execute: Execute) -> bytes:
+def _commit(ctx: Context, transaction_id: TransactionId, tally: Tally, execute: Execute) -> bytes:
     """Execute a prepared transaction's branches.  A repeated COMMIT returns the stored replies."""
     transactions = ctx.keyspace.transactions
     vote = transactions.votes.get(transaction_id)
     if vote is None or vote.phase in {Phase.REFUSED, Phase.LOCKED}:
         return UNKNOWN
-    if vote.phase is Phase.COMMITTED:
+    if vote.phase is Phase.COMMITTED or vote.tally == tally:
         return vote.reply
     # Unlock before executing, because SCAN and SORT check for locks themselves.
     carried = _end(ctx, transaction_id)
-    reply = _execute_branches(ctx, runs_of(vote.branches, left_out), vote, execute)
+    ended = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out)
+    if vote.is_mixed:
+        ended = _commit_writes(ctx, vote, tally, ended, execute)
+    else:
+        ended.reply = _execute_branches(ctx, runs_of(vote.branches, tally.left_out), vote, execute)
     if carried:
         receipts.close(transactions, carried)
-    committed = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, reply=reply)
-    transactions.set(transaction_id, committed)
+    if ended.phase is Phase.PREPARED:
+        _keep_locked(ctx, transaction_id, ended)
+    else:
+        transactions.set(transaction_id, ended)
     transactions.commits += 1
     for watcher in ctx.keyspace.changes.watchers if ctx.keyspace.changes is not None else ():
         watcher.on_transaction(vote)
-    return reply
+    return ended.reply
+
+
+def _commit_writes(ctx: Context, vote: Vote, tally: Tally, ended: Vote, execute: Execute) -> Vote:
+    """Execute the newly committed writes of a mixed branch.  Return `ended`, or a vote for the other writes.
+
+    The reply has an item for each of the branch's requests, which is empty unless that has been executed.
+    """
+    owners, earlier = vote.branches[0].owners, vote.tally
+    assert owners is not None
+    tally = tally.merged(earlier) if earlier else tally
+    aborted, undecided = tallies.decide_own(owners, tally)
+    skipped = aborted | undecided
+    if earlier:
+        skipped |= set(owners.keys) - tallies.decide_own(owners, earlier)[1]
+    reply = _execute_branches(ctx, runs_of(vote.branches, skipped), vote, execute)
+    if not skipped.isdisjoint(owners.requests):
+        replies = decode_replies(reply)
+        tallies.fill_gaps(replies, owners, skipped, decode_replies(vote.reply) if earlier else ())
+        reply = bulk(msgspec.msgpack.encode(replies))
+    if undecided:
+        reached("a group keeps some writes of a mixed transaction locked")
+        (rest,) = tallies.without(vote.branches, set(owners.keys) - undecided)
+        ended = replace(vote, slots=rest.slots, keys=rest.keys)
+    return replace(ended, reply=reply, tally=tally)
 
 
 def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
@@ -462,15 +526,17 @@ def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) ->
     return bulk(encoded)
 
 
-def runs_of(branches: Sequence[Branch], left_out: Container[int] = ()) -> Runs:
+def runs_of(branches: Sequence[Branch], left_out: Collection[int] = ()) -> Runs:
     """Return the requests of the branches not in `left_out`, grouped into runs by RESP version."""
     requests: list[bytes] = []
     resp3: set[int] = set()
-    for branch in [each for at, each in enumerate(branches) if at not in left_out] if left_out else branches:
+    for branch in tallies.without(branches, left_out) if left_out else branches:
         if branch.resp3:
             resp3.update(len(requests) + at for at in branch.resp3)
         requests += branch.requests
     if not resp3:
         return [(2, requests)] if requests else []
+    if len(resp3) == len(requests):
+        return [(3, requests)]
     marked = [(3 if at in resp3 else 2, request) for at, request in enumerate(requests)]
     return [(proto, [request for _, request in run]) for proto, run in groupby(marked, itemgetter(0))]

@@ -14,7 +14,7 @@ so expensive that executing them twice would take longer than another round of r
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from redraft.accel.native import NATIVE
@@ -23,7 +23,7 @@ from redraft.base.limits import KIB
 from redraft.base.long_reply import all_whole
 from redraft.base.resp import error
 from redraft.commands.errors import REPLY_TOO_LARGE
-from redraft.replica.state import write_sets
+from redraft.replica.state import tallies, write_sets
 from redraft.replica.state.execute import execute_served
 from redraft.replica.state.group_transactions import runs_of
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
@@ -49,9 +49,9 @@ def is_worth_predicting(branches: Sequence[Branch]) -> bool:
     return sum(map(len, requests)) <= PREDICTED_BYTES_MAX and write_sets.NAME not in b"".join(requests)
 
 
-def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[bytes] | None:
+def predict(keyspace: Keyspace, vote: Vote, left_out: Collection[int]) -> list[bytes] | None:
     """Return the replies that COMMIT will give, or None if they are uncertain.  May raise NotCachedError."""
-    if vote.terms is None:
+    if vote.terms is None or vote.tally is not None:
         return None
     overlay = (OverlayEngine if NATIVE is None else NativeOverlay)(StoredKeys(keyspace.engine))
     stage, replies = overlay_context(keyspace, overlay), []
@@ -66,4 +66,9 @@ def predict(keyspace: Keyspace, vote: Vote, left_out: Container[int]) -> list[by
     # COMMIT has a larger budget, so a prediction that hit a limit may be wrong.  JSON.GET derives its own
     # limit from the budget, and fails without setting `budget.refusal`.
     has_met_limit = budget.refusal or stage.reply_bytes_left < 0 or error(REPLY_TOO_LARGE) in replies
-    return None if has_met_limit or stage.has_used_random or stage.bugs else all_whole(replies)
+    if has_met_limit or stage.has_used_random or stage.bugs:
+        return None
+    predicted = all_whole(replies)
+    if left_out and (owners := vote.branches[0].owners) is not None:
+        tallies.fill_gaps(predicted, owners, left_out)
+    return predicted

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.commands.table.all_commands import COMMANDS
+from redraft.replica.state import tallies
 from redraft.storage.engine.value_record import due_of
 from redraft.storage.keyspace.group_votes import Branch, Phase, Vote
 
@@ -97,4 +98,4 @@ class SharedLocks:
 def _written_by(vote: Vote) -> _Members | None:
     if vote.phase is not Phase.PREPARED:
         return None
-    return _members_of(branch for at, branch in enumerate(vote.branches) if at not in vote.left_out)
+    return _members_of(tallies.without(vote.branches, vote.left_out))

@@ -48,7 +48,8 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, compress, pairwise, starmap
+from operator import itemgetter, not_
 from select import EPOLLIN
 from types import SimpleNamespace
 from typing import cast
@@ -89,6 +90,8 @@ from redraft.server.scripts.calls import Call, Job
 from redraft.server.sessions.session import Services, Session
 from redraft.transactions.folded_transactions import split_requests, with_keys_named
 from redraft.transactions.outcomes import Outcome
+
+_NUMBER, _COUNT, _SIZE = map(itemgetter, (0, 2, 3))
 
 
 class FastPath:
@@ -419,31 +422,35 @@ class Bundle(Request):
 
     def shares(self) -> Iterator[tuple[int, bytes]]:
         """Yield each client's id and its encoded commands."""
-        begin = 0
-        for number, _fd, _count, size in MEMBER.iter_unpack(self.members):
-            yield number, self.data[begin : begin + size]
-            begin += size
+        return zip(map(_NUMBER, MEMBER.iter_unpack(self.members)), self.data_by_connection(), strict=True)
 
-    def partition(
-        self, is_apart: Callable[[bytes], bool], may_bundle: bool = False, /
-    ) -> tuple[list[Request], list[Request]]:
+    @property
+    def counts(self) -> list[int]:
+        return list(map(_COUNT, MEMBER.iter_unpack(self.members)))
+
+    def data_by_connection(self) -> list[bytes]:
+        ends = accumulate(map(_SIZE, MEMBER.iter_unpack(self.members)), initial=0)
+        return list(map(self.data.__getitem__, starmap(slice, pairwise(ends))))
+
+    def split_by(self, is_apart: list[bool], may_bundle: bool, /) -> tuple[list[Request], list[Request]]:
         """Divide the clients among new bundles, so that all clients stay attached.
 
         If local commands wait for the replies, the clients are detached instead.
         """
         if self.afterwards:
-            return super().partition(is_apart)
-        others: list[tuple[tuple[int, ...], bytes]] = []
-        apart: list[tuple[tuple[int, ...], bytes]] = []
-        for member, (_, data) in zip(MEMBER.iter_unpack(self.members), self.shares(), strict=True):
-            (apart if is_apart(data) else others).append((member, data))
+            return super().split_by(is_apart, may_bundle)
+        shares = list(zip(MEMBER.iter_unpack(self.members), self.data_by_connection(), strict=True))
+        others, apart = list(compress(shares, map(not_, is_apart))), list(compress(shares, is_apart))
         parts = [apart] if may_bundle and apart else [[each] for each in apart]
         return [self._part(others)] if others else [], [self._part(each) for each in parts]
 
     def _part(self, shares: list[tuple[tuple[int, ...], bytes]]) -> Bundle:
-        data = b"".join([data for _, data in shares])
-        members = b"".join([MEMBER.pack(*member) for member, _ in shares])
-        count = sum([member[2] for member, _ in shares])
+        fields, commands = zip(*shares, strict=True)
+        data, members, count = (
+            b"".join(commands),
+            b"".join(starmap(MEMBER.pack, fields)),
+            sum(map(_COUNT, fields)),
+        )
         bundled: Bundled = self.group, data, count, self.proto, self.write, members, self.has_transactions, []
         part = Bundle(self._fast_path, bundled)
         part.began_ms, part.submitted_ms = self.began_ms, self.submitted_ms

@@ -5,9 +5,11 @@ This state is replicated, and only log entries change it (`redraft.replica.state
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from enum import IntEnum
 from functools import cached_property, lru_cache
+from itertools import compress, filterfalse
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
@@ -41,6 +43,50 @@ LOCKING: Final = (Phase.PREPARED, Phase.LOCKED)
 """The phases in which a transaction holds locks."""
 
 
+class Owners(msgspec.Struct, array_like=True, gc=False):
+    """The writes that share a branch of a mixed transaction (`redraft.replica.state.tallies`)."""
+
+    keys: list[int]
+    """The number of the write that each of the branch's keys and slots belongs to, in ascending order."""
+    requests: list[int]
+    needs: bytes
+    """The groups that decide each write.  They stay encoded, as they are rarely needed."""
+
+
+class Tally(msgspec.Struct, array_like=True, gc=False):
+    """What is known of a transaction's votes.  The groups that it doesn't name have voted yes."""
+
+    left_out: list[int] = []
+    """The writes that any yes vote has left out."""
+    refused: list[int] = []
+    """The groups that will never vote yes."""
+    unknown: list[int] = []
+
+    def voters(self, groups: Iterable[int]) -> list[int]:
+        """Return those of the transaction's groups that have voted yes."""
+        return list(filterfalse({*self.refused, *self.unknown}.__contains__, groups))
+
+    def merged(self, other: Tally) -> Tally:
+        """Return what both tallies know together."""
+        unknown = sorted(set(self.unknown).intersection(other.unknown))
+        return Tally(
+            sorted({*self.left_out, *other.left_out}), sorted({*self.refused, *other.refused}), unknown
+        )
+
+    def encode(self) -> list[bytes]:
+        """Return the arguments of COMMIT for a mixed transaction."""
+        if self.left_out or self.refused or self.unknown:
+            return [msgspec.msgpack.encode(self)]
+        return []
+
+    @staticmethod
+    def decode(words: Sequence[bytes]) -> Tally:
+        """Parse the arguments of COMMIT, which may also just list the writes that were left out."""
+        if words and not words[0].isdigit():
+            return msgspec.msgpack.decode(words[0], type=Tally)
+        return Tally(list(map(int, words)))
+
+
 class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """One group's part of a client's transaction.  The term comes from XA."""
 
@@ -58,6 +104,8 @@ class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """The keys that must not exist for the transaction to commit."""
     ranges: bytes = b""
     """More slots of a branch with `whole_slots`, as encoded ranges.  They need the gate `LOCKED_RANGES`."""
+    owners: Owners | None = None
+    """Set in the only branch of a mixed transaction, whose replies must all be in one version of RESP."""
 
     def without_ranges(self) -> Branch:
         """Return the same branch with all its slots listed."""
@@ -107,13 +155,20 @@ class Vote(msgspec.Struct, array_like=True, dict=True):
     groups: list[int] = []
     branches: list[Branch] = []
     left_out: list[int] = []
-    """The positions of the branches for which the vote is no; their keys are not locked."""
+    """The branches, or the writes of a mixed branch, for which the vote is no; their keys are not locked."""
     clock_ms: int = 0
     """The time of the vote.  The commands execute as of this time, so nothing expires before COMMIT."""
     reply: bytes = b""
     """The group's saved reply to COMMIT."""
     terms: tuple[int, int, EntrySettings] | None = None
     """The semantics version, clock offset and settings that COMMIT uses.  Yes votes have them since 0.4."""
+    tally: Tally | None = None
+    """What the COMMITs of a mixed transaction have said.  While writes are undecided, it stays PREPARED."""
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether each of the transaction's writes has an outcome of its own."""
+        return self.tally is not None or (bool(self.branches) and self.branches[0].owners is not None)
 
     @property
     def locks(self) -> Locks:
@@ -221,6 +276,17 @@ class GroupVotes:
         if keys is None:
             return bool(self.locked) and not self.locked.isdisjoint(slots)
         return not (self._locked_keys.isdisjoint(keys) and self._locked_whole.isdisjoint(slots))
+
+    def contested(self, slots: Iterable[int], keys: Collection[bytes]) -> AbstractSet[bytes]:
+        """Return a set with all of `keys` that are locked or claimed, given the slot of each."""
+        found, whole = self._locked_keys.intersection(keys), SlotSet()
+        whole.update(self._locked_whole)
+        for claim in self.claims.values():
+            if claim.keys is None:
+                whole.update(claim.slots)
+            else:
+                found.update(claim.keys)
+        return found.union(compress(keys, map(whole.__contains__, slots))) if whole else found
 
     def holders(self, slots: Collection[int], keys: Collection[bytes] | None) -> list[Vote]:
         """Return the yes votes that lock any of `keys`, or any key of `slots` if `keys` is None."""
@@ -366,9 +432,11 @@ class GroupVotes:
 
 def _stored_fields(vote: Vote) -> tuple[object, ...]:
     """Return a vote without its unused new fields, so that its digest is the same in older releases."""
-    branches: list[Any] = [each if each.ranges else astuple(each)[:-1] for each in vote.branches]
+    branches: list[Any] = [
+        each if each.owners else astuple(each)[: -1 if each.ranges else -2] for each in vote.branches
+    ]
     fields = astuple(msgspec.structs.replace(vote, branches=branches))
-    return fields if vote.terms else fields[:-1]
+    return fields if vote.tally else fields[: -1 if vote.terms else -2]
 
 
 _Stored = tuple[list[tuple[tuple[int, int, int], Vote]], list[tuple[tuple[int, int, int], Claim]], int]

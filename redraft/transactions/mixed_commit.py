@@ -1,0 +1,229 @@
+"""The coordinator's side of a mixed transaction, in which each write has an outcome of its own.
+
+`redraft.replica.state.tallies` has the rules.  The coordinator sends PREPARE to all groups, and then COMMIT
+to those that have voted yes.  It doesn't wait long for any group: it ends the writes that it can, and sends
+COMMIT again when it has learned more votes.  After the request timeout it leaves the rest to recovery.
+
+This module doesn't know what the writes do, or what becomes of those that fail.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import compress
+from operator import not_
+from typing import Final, NamedTuple
+
+from redraft.accel.request_division import Needs
+from redraft.base.rare_states import reached
+from redraft.base.resp import error
+from redraft.commands.errors import NO_QUORUM
+from redraft.commands.reply import OK
+from redraft.node.requests.latches import Latch
+from redraft.node.runtime.questions import Answer
+from redraft.node.runtime.scheduler import Event, wait
+from redraft.replica.state import tallies
+from redraft.replica.state.group_transactions import SOME, decode_replies
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.storage.keyspace.group_votes import Branch, Tally
+from redraft.transactions.commit import Commit, CommitPhase, Replies, Steps
+from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.step_results import (
+    LOST,
+    NOT_FORWARDED,
+    UNFINISHED,
+    Result,
+    StepAnswer,
+    groups_with,
+    result_of,
+    tally_of,
+)
+from redraft.transactions.transaction import LockedError, Retries
+
+_VOTES: Final = (Result.YES, Result.NO, Result.REFUSED)
+"""The results of ASK that settle a vote.  REFUSED means that the group no longer exists."""
+
+
+class Verdict(NamedTuple):
+    """The outcome of some writes."""
+
+    writes: set[int]
+    outcome: Replies | ConflictError | AbortError
+    """Each group's reply to each of its requests, of which only those of `writes` count, or the failure.
+
+    After a ConflictError, the writes have had no effect and never will.
+    """
+
+
+class MixedCommit(Commit):
+    """One attempt to commit many writes.  Its only entry point is `verdicts`."""
+
+    def __init__(
+        self, steps: Steps, latch: Latch, branches: Mapping[int, Branch], needs: Sequence[Needs]
+    ) -> None:
+        """Each branch must have `owners`, and `needs` must have an item for each write."""
+        super().__init__(steps, Retries(steps.node), latch)
+        self._branches = {group: [branch] for group, branch in branches.items()}
+        self._owners = {group: branch.owners for group, branch in branches.items() if branch.owners}
+        assert len(self._owners) == len(branches)
+        self._needs = needs
+        self._open = set(range(len(needs)))
+        """The writes that have no verdict yet."""
+        self._votes: dict[int, StepAnswer] = {}
+        self._lost: set[int] = set()
+        """The groups whose replies to PREPARE were lost, so that PREPARE may still be on its way."""
+        self._commits: dict[int, tuple[Tally, StepAnswer]] = {}
+        """Maps each group to the last COMMIT that it has executed, and its answer."""
+        self._awaited: set[int] = set()
+        self._late: set[int] = set()
+        """The groups that have a step in flight, but aren't awaited any longer."""
+        self._news = Event[None]()
+
+    def verdicts(
+        self, done: Callable[[int], None], *, reply_ok: bool, latest_ms: Mapping[int, int] | None = None
+    ) -> Iterator[Verdict]:
+        """Commit the writes, and yield one verdict on each.  The caller must take all without waiting.
+
+        `reply_ok` says that every request will reply OK.  `done` is called at least once, when the next batch
+        may start, with the number of writes that are about to be answered.  `latest_ms` is as for `vote`.
+        """
+        self._enter(CommitPhase.VOTING)
+        self._steps.active.add(self._id)
+        for group, step in self._prepare_steps(SOME, SOME, latest_ms).items():
+            self._send(group, step, None)
+        self._wait()
+        tally = tally_of(self._branches, self._votes)
+        yield from self._aborted(tally)
+        if self._open and not (tally.refused or tally.unknown):
+            yield from self._early(tally, done, reply_ok=reply_ok)
+        self._send_steps(tally)
+        self._latch.end()
+        self._wait()
+        self._latch.release()
+        while True:
+            if tally.unknown:
+                yield from self._aborted(tally := tally_of(self._branches, self._votes))
+            yield from self._executed(tally, done)
+            if self._has_ended(tally):
+                break
+            reached("a mixed transaction waits for a late group")
+            wait(self._news, 0)
+            self._send_steps(tally)
+            self._wait()
+        self._steps.active.remove(self._id)
+        yield from self._verdict(self._open, AbortError(error(NO_QUORUM)))
+
+    # ---- steps ----
+
+    def _send(self, group: int, step: Sequence[bytes], tally: Tally | None) -> None:
+        self._awaited.add(group)
+        self._steps.send(group, step, partial(self._take, group, tally))
+
+    def _send_steps(self, tally: Tally) -> None:
+        """Ask for lost votes, and send COMMIT to the groups that lack this tally."""
+        commit = [b"COMMIT", self._word, *tally.encode()]
+        for group in self._behind(tally):
+            if group not in self._late:
+                self._send(group, commit, tally)
+        for group in tally.unknown:
+            if group not in self._late and group not in self._votes:
+                self._send(group, (b"ASK", self._word), None)
+
+    def _behind(self, tally: Tally) -> list[int]:
+        """Return the groups whose yes is in a tally, but which have not executed its COMMIT."""
+        return [
+            group
+            for group in tally.voters(self._branches)
+            if group not in self._commits or self._commits[group][0] != tally
+        ]
+
+    def _take(self, group: int, tally: Tally | None, answer: Answer) -> None:
+        """Note the answer to the COMMIT with `tally`, or else to PREPARE or ASK."""
+        result = result_of(answer)
+        if tally is not None:
+            if result not in UNFINISHED:
+                self._commits[group] = tally, StepAnswer(result, answer.reply)
+        elif result in _VOTES if group in self._lost else result not in LOST:
+            self._votes[group] = StepAnswer(result, answer.reply)
+        else:
+            self._lost.add(group)
+        if group in self._late:
+            self._late.remove(group)
+            self._steps.overdue.remove(group)
+        self._awaited.discard(group)
+        if not self._awaited:
+            self._news.notify()
+
+    def _wait(self) -> None:
+        """Wait for the answers for as long as some keep coming, and note the other groups as late."""
+        missing = 0
+        while len(self._awaited) not in (0, missing):
+            missing = len(self._awaited)
+            wait(self._news, self._node.overload.late_ms)
+        self._steps.overdue += sorted(self._awaited)
+        self._late |= self._awaited
+        self._awaited.clear()
+
+    def _has_ended(self, tally: Tally) -> bool:
+        """End the transaction if all groups have done so or the time is up, and return whether it has."""
+        if tally.unknown or self._behind(tally):
+            return self._retries.waited_ms > self._node.config.capped_request_timeout_ms
+        # A no must be kept while PREPARE may still arrive.
+        answered = [group for group in groups_with(self._votes, Result.NO) if group not in self._lost]
+        self._steps.forget([*self._commits, *answered], self._word)
+        return True
+
+    # ---- verdicts ----
+
+    def _verdict(self, writes: Iterable[int], outcome: Replies | ConflictError | AbortError) -> list[Verdict]:
+        own = self._open.intersection(writes)
+        self._open -= own
+        return [Verdict(own, outcome)] if own else []
+
+    def _aborted(self, tally: Tally) -> Iterator[Verdict]:
+        conflicting = set(tally.left_out)
+        for group in tally.refused:
+            vote, writes = self._votes[group], self._owners[group].keys
+            if group in self._lost:  # Recovery may have committed and forgotten the transaction meanwhile.
+                yield from self._verdict(writes, AbortError(error(NO_QUORUM)))
+            elif vote.result is Result.NOT_EXECUTED:
+                yield from self._verdict(writes, AbortError(vote.reply))
+            else:
+                conflicting.update(writes)
+        if conflicting:
+            yield from self._verdict(conflicting, LockedError())
+
+    def _early(self, tally: Tally, done: Callable[[int], None], *, reply_ok: bool) -> Iterator[Verdict]:
+        """Answer before COMMIT if the replies are known.  All groups must have voted yes."""
+        self._decide([b"%d" % write for write in tally.left_out])
+        if reply_ok and self.may_answer_early:
+            replies: Replies | None = {group: [OK] * len(own.requests) for group, own in self._owners.items()}
+        else:
+            replies = self.predict()
+        if replies is not None:
+            # Under contention the next batch waits for COMMIT, which leaves the keys unlocked in between.
+            if self._latch.is_uncontended:
+                done(len(self._open))
+            yield from self._verdict(self._open, replies)
+            if self._latch.keys and self.may_be_delayed:
+                self._node.latches.wait_for_write()
+
+    def _executed(self, tally: Tally, done: Callable[[int], None]) -> Iterator[Verdict]:
+        """Answer the committed writes whose groups have all executed them."""
+        ready = (
+            self._open - tallies.decide(enumerate(self._needs), tally)[1] if tally.unknown else {*self._open}
+        )
+        replies: dict[int, list[bytes]] = {}
+        for group, owners in self._owners.items() if ready else ():
+            answer = self._commits[group][1] if group in self._commits else None
+            if answer is not None and answer.result is Result.REPLIES:
+                own = replies[group] = decode_replies(answer.reply)
+            else:
+                own = replies[group] = [b""] * len(owners.requests)
+                if answer is not None:
+                    reply = NOT_FORWARDED if answer.result is Result.NOT_FORWARDED else error(NO_QUORUM)
+                    yield from self._verdict(ready.intersection(owners.requests), AbortError(reply))
+            ready.difference_update(compress(owners.requests, map(not_, own)))
+        done(len(ready))
+        yield from self._verdict(ready, replies)
