@@ -250,7 +250,7 @@ class Transaction(Retries):
 
         New transactions have no plan yet.
         """
-        return ([], [self]) if is_apart[0] else ([self], [])
+        return ([], [self]) if any(is_apart) else ([self], [])
 
     def fail(self, reply: bytes, *, is_alone: bool) -> None:
         """Answer with a group's error, unless another write of the batch may have exceeded the limit."""
