@@ -11,8 +11,10 @@ Afterwards, the replicas of each group must be equal.  `queue_history` checks th
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 
+from redraft.node.control.migration_driver import CLOCK_WAIT_MS, CLOCK_WAITS_MAX
 from redraft.replica.replica import Replica
 from redraft.simulation.checkers.states import require_equal, used_slots
 from redraft.simulation.world.cluster import Cluster
@@ -28,12 +30,14 @@ from redraft.topology.state import TOPOLOGY_GROUP
 ANSWERED_MS = 5000
 UNLOCKED_MS = 5000
 CONVERGED_MS = 20_000
+"""This excludes each migration's limited wait for a lagging clock, which a slow node may never catch up."""
 
 
 def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: Callable[[], bool]) -> None:
     """Run the cluster until it has fully recovered.  Raise ViolationError if it misses a time limit."""
     events = cluster.events
     began_us = led_since_us = events.now_us
+    clock_waits = Counter[int]()
 
     def is_reached() -> bool:
         nonlocal led_since_us
@@ -53,9 +57,13 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
             if not is_operator_done():
                 unmet = "a command of the operator is not carried out"
             unmet = lock or unmet or next(_under_way(cluster, topology), "")
+        for process in cluster.processes:
+            for number, migration in process.node.migrations._migrations.items():
+                clock_waits[number] = min(max(clock_waits[number], migration._clock_waits), CLOCK_WAITS_MAX)
+        limit_ms = CONVERGED_MS + clock_waits.total() * CLOCK_WAIT_MS
         Checker.CONVERGENCE.require(
-            not unmet or events.now_us - began_us <= CONVERGED_MS * MS,
-            f"{unmet}, {CONVERGED_MS} ms after the end of all faults",
+            not unmet or events.now_us - began_us <= limit_ms * MS,
+            f"{unmet}, {limit_ms:.0f} ms after the end of all faults",
         )
         return not unmet
 
