@@ -6,26 +6,34 @@
 - A group forgets a commit, and a node asks for that, only after all groups have committed.
 - A group withholds a transaction's keys until its end, and serves their slots until it forgets the vote.
 
+A mixed transaction is checked write by write instead (`redraft.simulation.checkers.mixed_outcomes`).
+
 A step counts when the first replica applies it, which is before any node can know its reply.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.commands.context import Context
 from redraft.replica.apply import Applier
 from redraft.replica.state import group_transactions
 from redraft.replica.state.group_transactions import NO, is_yes
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.simulation.checkers.mixed_outcomes import MixedOutcomes
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
-from redraft.storage.keyspace.group_votes import LOCKING, Phase, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import LOCKING, Branch, Phase, Tally, TransactionId, Vote
 from redraft.transactions.commit import Steps
+from redraft.transactions.mixed_commit import MixedCommit, Verdict
 
 
 @dataclass
@@ -42,24 +50,71 @@ class AtomicCommit:
     def __init__(self, applies: FirstApplies) -> None:
         self._applies = applies
         self._transactions = defaultdict[TransactionId, _Transaction](_Transaction)
+        self._mixed: dict[TransactionId, MixedOutcomes] = {}
         self._broken: list[str] = []
         """The violations in the current entry.  A command's handler would turn an exception into a reply."""
         applies.observers.append(self._applied)
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        with wrapped(group_transactions, execute_step=self._execute), wrapped(Steps, forget=self._forget):
+        with (
+            wrapped(group_transactions, execute_step=self._execute),
+            wrapped(Steps, send=self._send, forget=self._forget),
+            wrapped(MixedCommit, verdicts=self._verdicts),
+        ):
             yield
 
+    def prepares(self, group: int, name: TransactionId, branches: Sequence[Branch]) -> None:
+        """Note a PREPARE when it is sent, because it may never reach a log."""
+        if branches and branches[0].owners is not None:
+            self._mixed.setdefault(name, MixedOutcomes()).add(group, branches[0])
+
+    def _send(
+        self,
+        send: Callable[..., None],
+        steps: Steps,
+        group: int,
+        words: Sequence[bytes],
+        *rest: Any,
+        **more: Any,
+    ) -> None:
+        if words[0] == b"PREPARE":
+            branches = msgspec.msgpack.decode(words[-1], type=list[Branch])
+            self.prepares(group, TransactionId.decode(words[1]), branches)
+        send(steps, group, words, *rest, **more)
+
+    def _verdicts(
+        self, verdicts: Callable[..., Iterator[Verdict]], commit: MixedCommit, *rest: Any, **more: Any
+    ) -> Iterator[Verdict]:
+        name = commit._id
+        for verdict in verdicts(commit, *rest, **more):
+            if isinstance(verdict.outcome, ConflictError):
+                self._report(name, self._mixed[name].failed(verdict.writes))
+            elif not isinstance(verdict.outcome, Exception):
+                self._report(name, self._mixed[name].answered(verdict.writes))
+            yield verdict
+
     def _execute(
-        self, execute: Callable[..., bytes], ctx: Context, words: list[bytes], *rest: object
+        self, step: Callable[..., bytes], ctx: Context, words: list[bytes], execute: Any, *rest: object
     ) -> bytes:
+        def record(ctx: Context, data: bytes, runs: object) -> object:
+            executed.append(data)
+            return execute(ctx, data, runs)
+
+        executed: list[bytes] = []
         votes, group = ctx.keyspace.transactions.votes, self._applies.group_of(ctx.keyspace)
         before = {name: vote.phase for name, vote in votes.items()} if group else {}
-        reply = execute(ctx, words, *rest)
+        reply = step(ctx, words, record, *rest)
         if group and words[2] in {b"PREPARE", b"ASK", b"COMMIT"}:
             name = TransactionId.decode(words[3])
-            self._stepped(group, name, words, reply, votes.get(name))
+            if (mixed := self._mixed.get(name)) is None:
+                self._stepped(group, name, words, reply, votes.get(name))
+            elif words[2] == b"COMMIT":
+                self._report(name, mixed.committed(group, Tally.decode(words[4:]), b"".join(executed)))
+            elif is_yes(reply):
+                self._report(name, mixed.voted(group, set(map(int, reply.split()[1:]))))
+            elif words[2] == b"ASK":
+                self._report(name, mixed.voted(group, None))
         for name in sorted(before.keys() - votes.keys()):
             self._removed(group, name, before[name])
         return reply
@@ -70,6 +125,8 @@ class AtomicCommit:
         for name in map(TransactionId.decode, names):
             known = self._transactions[name]
             is_over = known.yes.keys() != known.groups or known.committed == known.groups
+            if name in self._mixed:
+                is_over = self._mixed[name].is_over
             self._require(is_over, name, f"node {steps.node.node_id} wants it forgotten too early")
         forget(steps, groups, *names)
 
@@ -99,7 +156,10 @@ class AtomicCommit:
 
     def _removed(self, group: int, name: TransactionId, phase: Phase) -> None:
         known = self._transactions[name]
-        if group in known.committed and phase is not Phase.REFUSED:
+        if name in self._mixed:
+            is_over = phase is Phase.REFUSED or self._mixed[name].is_over
+            self._require(is_over, name, f"group {group} has forgotten it too early")
+        elif group in known.committed and phase is not Phase.REFUSED:
             self._require(known.committed == known.groups, name, f"group {group} has forgotten it too early")
         elif phase is Phase.PREPARED:
             known.dropped.add(group)
@@ -112,7 +172,11 @@ class AtomicCommit:
 
     def _require(self, condition: bool, name: TransactionId, what: str) -> None:
         if not condition:
-            self._broken.append(f"{name}: {what}: {self._transactions[name]}")
+            self._report(name, [what])
+
+    def _report(self, name: TransactionId, violations: Iterable[str]) -> None:
+        for what in violations:
+            self._broken.append(f"{name}: {what}: {self._mixed.get(name) or self._transactions[name]}")
 
     def _applied(self, group: int, applier: Applier) -> None:
         if self._broken:
@@ -121,9 +185,13 @@ class AtomicCommit:
         for name, vote in keyspace.transactions.votes.items():
             if not keyspace.foreign.isdisjoint(vote.slot_set):
                 raise ViolationError(Checker.LOCK_RULES, f"group {group} has given up slots of {name}")
+            taken = [branch for at, branch in enumerate(vote.branches) if at not in vote.left_out]
+            if name in self._mixed and vote.phase is not Phase.REFUSED:
+                taken, due = [], self._mixed[name].locked_keys(group)
+                if set(vote.keys or ()) != due or bool(due) != (vote.phase is Phase.PREPARED):
+                    raise ViolationError(Checker.LOCK_RULES, f"{name} locks {vote.keys} instead of {due}")
             if vote.phase not in LOCKING:
                 continue
-            taken = [branch for at, branch in enumerate(vote.branches) if at not in vote.left_out]
             for key in [*(vote.keys or ()), *(key for branch in taken for key in branch.keys)]:
                 slot = key_slot(key)
                 is_locked = slot in (keyspace.guarded or ()) and keyspace.transactions.locks((slot,), (key,))

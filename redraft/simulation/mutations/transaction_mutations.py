@@ -25,7 +25,7 @@ from redraft.server.node_commands import backup
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace import group_votes
-from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Locks, Phase, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Locks, Phase, Tally, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
 from redraft.transactions import attempt, reads
@@ -230,11 +230,10 @@ def left_transactions_stay() -> Iterator[None]:
 def left_out_part_executed() -> Iterator[None]:
     commit = group_transactions._commit
 
-    def commit_own(
-        ctx: Context, transaction_id: TransactionId, _left_out: set[int], execute: Execute
-    ) -> bytes:
+    def commit_own(ctx: Context, transaction_id: TransactionId, tally: Tally, execute: Execute) -> bytes:
         vote = ctx.keyspace.transactions.votes.get(transaction_id)
-        return commit(ctx, transaction_id, set(vote.left_out if vote is not None else ()), execute)
+        own = msgspec.structs.replace(tally, left_out=vote.left_out if vote is not None else [])
+        return commit(ctx, transaction_id, own, execute)
 
     with replaced(group_transactions, _commit=commit_own):
         yield
