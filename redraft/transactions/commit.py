@@ -77,6 +77,8 @@ from redraft.transactions.transaction import LockedError, ReservedError, Retries
 
 FORGET_MS: Final = 100.0
 """The interval at which a coordinator tells groups to forget its finished transactions."""
+FORGET_WAVES: Final = 4
+"""An overloaded node adds this many waves to the interval, and waits as long again for a PREPARE to join."""
 VOTE_APPLIED_MS_MAX: Final = 1.0
 """How long the coordinator waits for its own replicas to apply the votes, in order to predict replies.
 
@@ -118,7 +120,7 @@ class Steps:
         """The group of each unanswered step for which a mixed transaction has stopped waiting."""
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
-        self._forgotten_ms = 0.0
+        self._forget_ms, self._forget_timer = 0.0, 0
 
     def first_silent(self, groups: Collection[int]) -> int:
         """Return one of these groups that has no leader or is overdue with an answer, or 0."""
@@ -134,6 +136,8 @@ class Steps:
         goes_first: bool = False,
     ) -> None:
         """Send a group a protocol step, given as its name and arguments, and pass the answer to `then`."""
+        if words[0] == b"PREPARE" and self._to_forget and self._forget_ms <= self.node.now_ms():
+            self._send_forget()  # This saves the entries that FORGET would need by itself.
         data = encode_request([b"REDRAFT", NAME, *words])
         if words[0] in _ENDING_STEPS:
             then = partial(self._unless_full, group, data, then)
@@ -167,11 +171,17 @@ class Steps:
         node = self.node
         for group in groups:
             if not self._to_forget:
-                node.scheduler.call_later(self._send_forget, self._forgotten_ms + FORGET_MS - node.now_ms())
+                delay_ms = max(0, self._forget_ms - node.now_ms()) + self._slack_ms()
+                self._forget_timer = node.scheduler.call_later(self._send_forget, delay_ms)
             self._to_forget.setdefault(group, []).extend(transactions)
 
+    def _slack_ms(self) -> float:
+        """Return how much longer FORGET waits at an overloaded node.  A migration may be waiting for it."""
+        return 0 if self.node.migrations else FORGET_WAVES * self.node.overload.wave_ms
+
     def _send_forget(self) -> None:
-        self._forgotten_ms = self.node.now_ms()
+        self.node.scheduler.cancel_timer(self._forget_timer)
+        self._forget_ms = self.node.now_ms() + FORGET_MS + self._slack_ms()
         to_forget, self._to_forget = self._to_forget, {}
         for group, transactions in to_forget.items():
             self.send(group, [b"FORGET", *transactions], partial(self._forgotten, group, transactions))

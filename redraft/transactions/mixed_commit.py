@@ -41,6 +41,8 @@ from redraft.transactions.step_results import (
 )
 from redraft.transactions.transaction import LockedError, Retries
 
+COMMIT_WAVE_SHARE: Final = 0.25
+"""The part of a wave for which an overloaded node keeps COMMIT back, to send it with the next PREPARE."""
 _VOTES: Final = (Result.YES, Result.NO, Result.REFUSED)
 """The results of ASK that settle a vote.  REFUSED means that the group no longer exists."""
 
@@ -90,6 +92,7 @@ class MixedCommit(Commit):
         """
         self._enter(CommitPhase.VOTING)
         self._steps.active.add(self._id)
+        self._node.latches.send_commits(with_write=True)
         for group, step in self._prepare_steps(SOME, SOME, latest_ms).items():
             self._send(group, step, None)
         self._wait()
@@ -203,10 +206,14 @@ class MixedCommit(Commit):
             replies = self.predict()
         if replies is not None:
             # Under contention the next batch waits for COMMIT, which leaves the keys unlocked in between.
-            if self._latch.is_uncontended:
+            # At an overloaded node, the latch makes it wait only if it has one of the same keys.
+            wave_ms = self._node.overload.wave_ms
+            if self._latch.is_uncontended or wave_ms:
                 done(len(self._open))
             yield from self._verdict(self._open, replies)
-            if self._latch.keys and self.may_be_delayed:
+            if wave_ms:
+                self._node.latches.wait_for_write(COMMIT_WAVE_SHARE * wave_ms)
+            elif self._latch.keys and self.may_be_delayed:
                 self._node.latches.wait_for_write()
 
     def _executed(self, tally: Tally, done: Callable[[int], None]) -> Iterator[Verdict]:

@@ -30,6 +30,7 @@ from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
@@ -176,6 +177,9 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     """
     node, first = steps.node, batch[0]
     assert len(batch) == 1 if running is None else not first.watched, "a write that watches keys runs alone"
+    if running is not None and node.overload.wave_ms:
+        _await_wave(node)
+        batch = batch + running.take_waiting()
     latch = Latch(node.latches, node.scheduler)
     latch.acquire(_keys_of(batch), follows_commit=not first.watched)
     if running is not None:
@@ -189,6 +193,15 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     else:
         _write(latch, steps, batch, lambda _answered: None)
     latch.release()
+
+
+def _await_wave(node: NodeApi) -> None:
+    """Let the clients of the last batch join this one, or the two sets would alternate forever."""
+    if node.overload.return_ms > node.now_ms():
+        returned = Event[None]()
+        node.timers.start(returned.notify, node.overload.return_ms)
+        wait(returned)
+    node.overload.submit_wave()
 
 
 def _keys_of(batch: list[Transaction]) -> list[bytes]:

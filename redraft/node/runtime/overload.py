@@ -9,6 +9,7 @@ The wait shrinks as the load does, so it settles where the node just keeps up.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from operator import sub
 from typing import Final
 
@@ -32,7 +33,17 @@ SMOOTHING: Final = 0.25
 class Overload:
     """A node's recent load, and what follows from it."""
 
-    __slots__ = ("_busy", "_clock", "_running", "_totals", "slowdown", "wave_ms", "waves")
+    __slots__ = (
+        "_busy",
+        "_clock",
+        "_running",
+        "_totals",
+        "return_ms",
+        "slowdown",
+        "submit_wave",
+        "wave_ms",
+        "waves",
+    )
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -45,6 +56,10 @@ class Overload:
         """The longest that a wave may wait.  It is 0 while the node keeps up, or hosts every group."""
         self.waves = 0
         """The number of waves that were submitted after a wait."""
+        self.return_ms = 0.0
+        """The time by which the clients that were answered since the last wave should have sent again."""
+        self.submit_wave: Callable[[], None] = lambda: None
+        """Submits the commands that wait for the next wave."""
 
     @property
     def is_starved(self) -> bool:

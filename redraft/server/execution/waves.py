@@ -28,7 +28,7 @@ class Waves:
     """Counts the fast path's clients, and calls `submit` when a delayed wave is due."""
 
     __slots__ = (
-        "_bytes", "_deadline_ms", "_node", "_overload", "_return_ms", "_returning", "_submit", "_unanswered",
+        "_bytes", "_deadline_ms", "_node", "_overload", "_returning", "_submit", "_unanswered",
         "arrived",
     )  # fmt: skip
 
@@ -39,8 +39,9 @@ class Waves:
         self._unanswered = 0
         """An estimate of the clients of earlier waves that still wait. """
         self._returning = 0
-        """The number of clients that were answered, and are expected to send again before `_return_ms`."""
-        self._deadline_ms = self._return_ms = 0.0
+        """The number of clients that were answered, and are expected to send again soon."""
+        self._deadline_ms = 0.0
+        node.overload.submit_wave = self.flush
 
     def delays(self, clients: int, size: int) -> bool:
         """Count clients that have sent `size` bytes.  Return False if the caller must submit the wave now."""
@@ -60,7 +61,7 @@ class Waves:
             self._node.timers.cancel(self._end_wait)
             self._overload.waves += 1
         self._unanswered = self.arrived + (self._unanswered if wave_ms and self._unanswered > 0 else 0)
-        self.arrived = self._returning = self._bytes = 0
+        self.arrived = self._returning = self._bytes = self._overload.return_ms = 0
         return False
 
     def answered(self, clients: int) -> None:
@@ -68,7 +69,7 @@ class Waves:
         self._unanswered -= clients
         if wave_ms := self._overload.wave_ms:
             self._returning = max(0, self._returning) + clients
-            self._return_ms = self._node.now_ms() + RETURN_SHARE * wave_ms
+            self._overload.return_ms = self._node.now_ms() + RETURN_SHARE * wave_ms
         if self.arrived and self._unanswered < CLIENTS_MIN:
             self._wait_until(self._due_ms())
 
@@ -83,7 +84,7 @@ class Waves:
         if self._unanswered >= CLIENTS_MIN and self.arrived < ARRIVED_PER_MISSING * self._unanswered:
             return self._deadline_ms
         if CLIENTS_MIN - self._returning <= self.arrived < ARRIVED_PER_MISSING * self._returning:
-            return min(self._deadline_ms, self._return_ms)
+            return min(self._deadline_ms, self._overload.return_ms)
         return 0.0
 
     def _wait_until(self, due_ms: float) -> None:
@@ -93,6 +94,6 @@ class Waves:
     def _end_wait(self) -> None:
         """Submit the wave, and no longer wait for the clients of earlier ones."""
         self._unanswered = self.arrived
-        self.arrived = self._returning = self._bytes = 0
+        self.arrived = self._returning = self._bytes = self._overload.return_ms = 0
         self._overload.waves += 1
         self._submit()
