@@ -175,7 +175,7 @@ class Running:
 
     def complaints(self) -> list[str]:
         """Return the log lines about errors, which most workers survive."""
-        logs = ((each.name, each.output(1 << 24)) for each in self._processes)
+        logs = ((each.name, each.output()) for each in self._processes)
         return [f"{name}: {line}" for name, text in logs for line in COMPLAINT.findall(text)]
 
     def _failure(self, what: str) -> LoadError:

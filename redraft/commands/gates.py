@@ -320,3 +320,5 @@ TIME_REPORTS: Final[Peers] = RELEASE_0_7
 """A node tells its peers its estimate of the cluster time."""
 LAYOUT_TRIALS: Final[Peers] = RELEASE_0_7
 """Every node reports its commands that span slots, and the layout can have a trial and several leaders."""
+MIXED_WRITES: Final[Peers] = RELEASE_0_7
+"""The writes of one transaction over several groups may each have an outcome of their own."""
