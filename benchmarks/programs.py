@@ -42,7 +42,7 @@ from tests.support.polling import readable
 
 WINDOW: Final = 100
 POLL_S: Final = 0.1
-COMPLAINT: Final = re.compile(r"^.*(?:error|exception|traceback).*$", re.IGNORECASE | re.MULTILINE)
+COMPLAINT: Final = re.compile(r"^.*(?:(?<!_)error|exception|traceback).*$", re.IGNORECASE | re.MULTILINE)
 
 
 @dataclass(frozen=True)
