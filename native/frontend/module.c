@@ -128,7 +128,7 @@ static bool initialize(Multiplexer *self, PyObject *args) {
     PyObject *commands;
     if (!PyArg_ParseTuple(args, "O!nnnnnn|p", &PyList_Type, &commands, &self->read_bytes, &self->pipeline_commands_max,
                           &self->kept_bytes_max, &self->reply_bytes_max, &self->bundle_bytes,
-                          &self->bundle_commands, &self->one_group))
+                          &self->bundle_commands, &self->is_ordered))
         return false;
     self->row_count = PyList_Size(commands);
     if (!allocate(self)) {

@@ -112,7 +112,7 @@ typedef struct {
     Row *rows;
     Py_ssize_t row_count;
     Py_ssize_t read_bytes, pipeline_commands_max, kept_bytes_max, reply_bytes_max, bundle_bytes, bundle_commands;
-    int one_group;    /* Whether a pipeline that spans several groups is left to Python. */
+    int is_ordered;   /* Whether a pipeline that spans several groups is joined, or else left to Python. */
     Client **clients; /* The attached clients, indexed by file descriptor. */
     int64_t clients_end;
     Bundles local, others;

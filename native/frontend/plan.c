@@ -26,7 +26,8 @@ typedef struct {
     Turn *turn;
     Plan *plan;
     int group; /* The group of the latest step that is not local, or 0. */
-    bool has_several_groups, in_transaction;
+    int group_changes;
+    bool in_transaction;
     bool needs_joining, forbids_joining, has_reads, has_writes;
     struct {
         size_t begin;
@@ -183,7 +184,7 @@ static int add_step(Planner *planner, Step step) {
     step.size = plan->data.size - step.offset;
     plan->steps[plan->count++] = step;
     if (step.group == LOCAL) return 1;
-    planner->has_several_groups |= planner->group && planner->group != step.group;
+    planner->group_changes += planner->group && planner->group != step.group;
     planner->group = step.group;
     return 1;
 }
@@ -324,5 +325,6 @@ int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_
         plan->afterwards = plan->afterwards_end = 0;
     }
     if (planner.needs_joining) return join_steps(&planner);
-    return !(planner.has_several_groups && (self->one_group || has_afterwards(plan)));
+    if (self->is_ordered && planner.group_changes > 1 && !has_afterwards(plan)) return join_steps(&planner);
+    return !(planner.group_changes && (self->is_ordered || has_afterwards(plan)));
 }

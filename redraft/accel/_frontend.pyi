@@ -13,14 +13,14 @@ class Multiplexer:
         reply_bytes_max: int,
         bundle_bytes: int,
         bundle_commands: int,
-        one_group: bool = False,
+        is_ordered: bool = False,
         /,
     ) -> None:
         """Create a multiplexer with its own copy of the scanner's command table.
 
         A pipeline is the input from one read of up to `read_bytes`.  It is accepted only if an unfinished
         transaction and other leftover input fit in `kept_bytes_max`.  A bundle accepts no more clients once
-        it reaches `bundle_bytes` or `bundle_commands`.  `one_group` declines pipelines that span several
+        it reaches `bundle_bytes` or `bundle_commands`.  `is_ordered` joins or declines pipelines over several
         groups.
         """
 

@@ -1,4 +1,4 @@
-"""Executes the short divided writes of many clients as one mixed transaction, whichever groups they need.
+"""Executes the divided writes of many clients as one mixed transaction, whichever groups they need.
 
 Each client has one write: its command, MULTI block or pipeline.  One native call divides the whole batch, and
 another merges the replies.  A bundle is split only by outcome, so no Python code runs per client.
@@ -91,16 +91,22 @@ def _may_begin(steps: Steps, write: Transaction) -> bool:
 
 def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> None:
     """Make one attempt, and answer or retry each client.  The writes' keys must be latched."""
-    if not (batch := [each for each in batch if _may_begin(steps, each)]):
+    batch = [each for each in batch if _may_begin(steps, each)]
+    if not batch:
         done(0)
         return
+    if batch[0].watched:
+        batch = _independent(batch)
     plan, counts = _plan_of(batch)
+    for each in batch:
+        for key, group, since in each.watched:
+            plan.by_group[group].watched += ((key, since),)
     unanswered, commit = _Unanswered(batch), MixedCommit(steps, latch, plan.by_group, plan.needs)
     for writes, outcome in commit.verdicts(done, reply_ok=all(each.is_early for each in batch)):
         parts = unanswered.take(writes)
         if isinstance(outcome, AbortError):
             for client in [client for part in parts for client in part.by_client()]:
-                client.fail(outcome.reply, is_alone=len(counts) == client.count == 1)
+                client.fail(outcome.reply, is_alone=False)
         elif isinstance(outcome, Exception):
             for part in parts:
                 _retry(part, is_by_chance=len(writes) < CHANCE_SHARE * len(counts))
@@ -113,8 +119,22 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) ->
                 part.then(Executed(list(islice(own, sum(part.counts)))))
 
 
+def _independent(batch: list[Transaction]) -> list[Transaction]:
+    """Restart the writes that share a key with an earlier one, whose change their WATCH would miss."""
+    kept, used = [], set[bytes]()
+    for each in batch:
+        if used.isdisjoint(keys := each.keys):
+            kept.append(each)
+            used.update(keys)
+        else:
+            each.start_alone()
+    return kept
+
+
 def _retry(write: Transaction, *, is_by_chance: bool) -> None:
-    if is_by_chance and write.chance_conflicts < CHANCE_CONFLICTS_MAX:
+    if write.watched:  # Only a vote of its own tells a changed key from a locked one.
+        write.start_alone()
+    elif is_by_chance and write.chance_conflicts < CHANCE_CONFLICTS_MAX:
         write.chance_conflicts += 1
         write.start(write)
     else:

@@ -1,11 +1,11 @@
 """Executes writes that are divided among groups, each of which executes its own branch of the commands.
 
-Short writes from many clients share one transaction if they watch no keys.  Each client or bundle has its own
-branch in such a batch.  One locked key must not fail the whole batch, so groups leave out the branches whose
-keys are locked, and those clients individually join the next batch.  A write that has used up its optimistic
-attempts goes to its keys' leader.  If that fails too, it joins a batch that waits for its locks.  After
+Writes from many clients share one transaction, in which each has its own outcome
+(`redraft.transactions.mixed_writes`).  A write that has used up its optimistic attempts goes to its keys'
+leader.  If that fails too, it joins a batch that waits for its locks, and commits as a whole.  After
 LOCK_WAIT_MS_MAX, that batch separates the writes whose own keys are locked from the rest, so that a long-held
-lock delays only the writes that need it.
+lock delays only the writes that need it.  Beside release 0.6, no batch is mixed: each client or bundle has a
+branch of its own, which the groups leave out if its keys are locked.
 
 A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
 client is blocked therefore never shares a batch with a write that could push it.
@@ -44,7 +44,7 @@ from redraft.transactions.outcomes import (
     Outcome,
     WatchedKeyChanged,
 )
-from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, ClientCommand, Plan, WatchedKey
+from redraft.transactions.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand, Plan, WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import LockedError, Transaction
 
@@ -60,7 +60,9 @@ _EDITING: Final = frozenset(
     row.name for row in COMMANDS if row.edits_at or row.group in {"bitmap", "hyperloglog"}
 )
 """The names of the commands whose write sets are much larger than their requests."""
-_SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS
+_TRIMS: Final = {b"ltrim", b"xtrim", b"zremrangebylex", b"zremrangebyrank", b"zremrangebyscore"}
+_SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | _TRIMS
+"""The names of the commands that are short on a busy key, from which a trim has little to remove."""
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""
 REMOTE_KEYS_MAX: Final = 4
@@ -119,14 +121,21 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
         return write.absent, frozenset(write.branches), write.has_priority
     node, plan = steps.node, write.plan
     assert plan is not None
-    if write.watched or not (plan.proto and plan.names <= SHORT_WRITES):
+    if not (plan.proto and plan.names <= (MIXABLE if write.is_mixed else SHORT_WRITES)):
+        return None
+    if write.watched and (steps.has_one_quorum or not (write.is_mixed and _uses_watched_keys(write, plan))):
         return None
     is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
     if is_awaited and _may_see_awaited_element(node, plan):
         return None
     if write.waits_for_locks:
         return quorums, is_awaited, write.has_priority, write.is_stuck
-    return (plan.proto if write.is_mixed else quorums), is_awaited
+    return (plan.proto if write.is_mixed else quorums), is_awaited, bool(write.watched)
+
+
+def _uses_watched_keys(write: Transaction, plan: Plan) -> bool:
+    used = set(chain.from_iterable(map(_KEYS, plan.by_group.values())))
+    return all(each.key in used for each in write.watched)
 
 
 def is_contended(steps: Steps, write: Transaction) -> bool:
@@ -176,7 +185,7 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     A `running` batch also picks up the writes that arrive during that wait.
     """
     node, first = steps.node, batch[0]
-    assert len(batch) == 1 if running is None else not first.watched, "a write that watches keys runs alone"
+    assert len(batch) == 1 or first.is_mixed or not first.watched, "a changed key would fail all writes"
     if running is not None and node.overload.wave_ms:
         _await_wave(node)
         batch = batch + running.take_waiting()
@@ -186,7 +195,7 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
         if late := running.take_waiting():
             latch.take(_keys_of(late))
         batch = batch + late
-        is_alone = steps.has_one_quorum and len(batch) == first.clients == 1
+        is_alone = steps.has_one_quorum and len(batch) == first.count == 1
         (mixed_writes.execute if first.is_mixed and not is_alone else _write)(latch, steps, batch, running)
     elif _has_changed(node, first.watched):
         first.then(WatchedKeyChanged())

@@ -76,21 +76,21 @@ class Multiplexer:
         reply_bytes_max: int,
         bundle_bytes: int,
         bundle_commands: int,
-        one_group: bool = False,
+        is_ordered: bool = False,
         /,
     ) -> None:
         """`_commands` is the table that the scanner is configured with; C needs a copy.
 
         A pipeline is what one read of `read_bytes` has.  It is taken if at most `kept_bytes_max` are left
         over, of a transaction and of what follows.  A bundle takes no more clients once it has `bundle_bytes`
-        or `bundle_commands`.  With `one_group`, a pipeline for several groups is not taken.
+        or `bundle_commands`.  With `is_ordered`, a pipeline for several groups is not taken.
         """
         self._read_bytes = read_bytes
         self._kept_bytes_max = kept_bytes_max
         self._reply_bytes_max = reply_bytes_max
         self._bundle_bytes = bundle_bytes
         self._bundle_commands = bundle_commands
-        self._one_group = one_group
+        self._one_group = is_ordered
         self._scanner = Scanner(read_bytes, read_bytes, pipeline_commands_max)
         self._clients: dict[int, _Client] = {}
         self._bundles: list[_Bundle] = []
@@ -174,7 +174,7 @@ class Multiplexer:
         if turn.is_left is not None and turn.is_left(data[:consumed]):
             return None
         plan = Planner(profile, turn.roles, turn.is_over_memory).plan(
-            scanner, data, one_group=self._one_group
+            scanner, data, is_ordered=self._one_group
         )
         if plan is None or len(plan.unfinished) + len(data) - plan.end > self._kept_bytes_max:
             return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import groupby
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -59,8 +60,8 @@ class Planner:
         self._needs_joining = self._forbids_joining = False
         self._writes: set[bool] = set()
 
-    def plan(self, scanner: Scanner, data: bytes, *, one_group: bool) -> Plan | None:
-        """Plan the commands that a scan has found in `data`; with `one_group`, none for several groups."""
+    def plan(self, scanner: Scanner, data: bytes, *, is_ordered: bool) -> Plan | None:
+        """Plan the commands that a scan has found in `data`; with `is_ordered`, in at most one group."""
         found, plan, begin = scanner.commands(), self._plan, 0
         for at in range(0, len(found), 6):
             end, command, kind, slot, argc, group = found[at : at + 6]
@@ -95,9 +96,10 @@ class Planner:
                 break
         if self._transaction is not None:
             plan.unfinished, plan.afterwards = data[self._transaction.begin : begin], b""
-        if self._needs_joining:
+        runs = list(groupby(step.group for step in plan.steps if step.group < LOCAL))
+        if self._needs_joining or (is_ordered and len(runs) > 2 and not plan.afterwards):
             return self._joined()
-        return None if len(self._groups) > 1 and (one_group or plan.afterwards) else plan
+        return None if len(self._groups) > 1 and (is_ordered or plan.afterwards) else plan
 
     def _joined(self) -> Plan | None:
         plan = self._plan

@@ -34,9 +34,9 @@ class InPieces(bytes):
     """Not exactly bytes, so that it is treated like a LongReply."""
 
 
-def with_small_limits(kind: type[Multiplexer], one_group: bool = False) -> Multiplexer:
+def with_small_limits(kind: type[Multiplexer], is_ordered: bool = False) -> Multiplexer:
     configure(scan_table())
-    return kind(scan_table(), 200, 8, 100, 20_000, 100, 4, one_group)
+    return kind(scan_table(), 200, 8, 100, 20_000, 100, 4, is_ordered)
 
 
 def random_command(rng: random.Random) -> list[bytes]:
@@ -105,7 +105,7 @@ def transcript(
     kind: type[Multiplexer], seed: int, pairs: list[tuple[socket.socket, socket.socket]]
 ) -> list[object]:
     """Return all that a multiplexer returns and sends in a random run."""
-    rng, subject = random.Random(seed), with_small_limits(kind, one_group=seed % 4 == 0)
+    rng, subject = random.Random(seed), with_small_limits(kind, is_ordered=seed % 4 == 0)
     attached: set[int] = set()
     bundles: list[Bundled] = []
     unsent: dict[int, list[bytes]] = {ours.fileno(): [] for ours, _ in pairs}

@@ -1,4 +1,4 @@
-"""Reads of groups with different voters share batches, and one group's failure spares the others' clients.
+"""Commands on groups with different voters share batches, and one group's failure spares the others' clients.
 
 The keys "b", "c" and "a" are in the groups 1, 2 and 3.  The node leads group 1, and does not host group 3.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.commands import transaction
 from redraft.replica.state import group_reads
 from redraft.transactions import coordinator
 from tests.rules import checks, transaction_rules
@@ -30,7 +31,7 @@ def send_together(site, *lines):
     clients = [site.client() for _ in lines]
     site.node.submitted.clear()
     for client, line in zip(clients, lines, strict=True):
-        client.sock.sendall(request(*line.split()))
+        client.sock.sendall(b"".join(request(*each.split()) for each in line.split(";")))
     site.cycle()
     return clients
 
@@ -112,11 +113,65 @@ def test_readers_do_not_wait_for_a_group_without_a_leader(site):
     assert send_together(site, "MGET a b", "MGET b c")[1].reply() == NULLS
 
 
-def test_writes_on_different_groups_never_mix(site):
-    """If a group lost its quorum during the vote, the keys of the whole batch would stay locked."""
-    site.node.overload.wave_ms = 1
-    fail_group(site, 0)
-    stuck, spared = send_together(site, "MSET a 1 b 1", "MSET {b}2 2 c 2")
+def last_reply(client, count):
+    return [client.reply() for _ in range(count)][-1]
+
+
+def test_writes_of_different_groups_need_one_vote_per_group(site):
+    one, two, three = send_together(
+        site, "MSET a 1 b 1", "DEL b c", "MULTI; INCR a; GET c; LTRIM {b}2 0 1; EXEC"
+    )
+    assert (one.reply(), two.reply()) == (OK, b":1\r\n")
+    assert last_reply(three, 5).endswith(b"$-1\r\n+OK\r\n")
+    assert sorted(asked(site, b"PREPARE")) == [1, 2, 3]
+
+
+@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
+@pytest.mark.parametrize(("step", "locked"), [(b"PREPARE", [[b"b"]]), (b"COMMIT", [])])
+def test_silent_group_holds_up_only_its_own_writers(site, step, locked):
+    """Later writers that need the group take no locks, and are told that nothing was executed."""
+    fail_group(site, step)
+    stuck, spared = send_together(site, "DEL a b", "DEL {b}2 c")
+    for _ in range(2):
+        site.tick(site.node.overload.late_ms)
+    assert spared.reply() == b":0\r\n"
+    held, spared = send_together(site, "MSET {a}3 1 {b}3 1", "MSET {b}2 2 c 2")
     assert spared.reply() == OK
     site.tick()
-    assert (locks(site, 1), locks(site, 2), stuck.read()) == ([[b"b"]], [], b"")
+    assert (locks(site, 1), locks(site, 2), stuck.read(), held.read()) == (locked, [], b"", b"")
+    site.tick(site.node.config.request_timeout_ms + 1)
+    assert (stuck.reply().split()[0], held.reply().split()[0]) == (b"-TIMEOUT", b"-CLUSTERDOWN")
+
+
+def test_conflicting_writers_try_again_together_and_the_others_are_answered(site):
+    fail_group(site, 0)
+    send_together(site, "DEL a b")
+    for _ in range(2):
+        site.tick(site.node.overload.late_ms)
+    clients = send_together(site, "DEL b {c}1", "DEL {b}2 {c}2", "DEL b {c}3", "DEL {b}4 {c}4")
+    assert [each.reply() for each in clients[1::2]] == [b":0\r\n"] * 2
+    site.tick()
+    retry = [data for group, data, *_ in site.node.submitted if group == 2 and b"PREPARE" in data][1]
+    assert [key in retry for key in (b"{c}1", b"{c}2", b"{c}3", b"{c}4")] == [True, False, True, False]
+
+
+def test_watchers_share_a_batch_but_see_each_others_changes(site):
+    keys = ["b", "b", "{b}changed", "{b}own"]
+    clients = [site.client() for _ in keys]
+    for at, (client, key) in enumerate(zip(clients, keys, strict=True)):
+        for line in (f"WATCH {key}", "MULTI", f"INCR {key}", f"INCR {{a}}{at}"):
+            client.ask(*line.split())
+    site.client().ask("SET", "{b}changed", "5")
+    for client in clients:
+        client.sock.sendall(request("EXEC"))
+    replies = [each.reply() for each in clients]
+    assert sorted(replies[:2]) == replies[2:] == [b"*-1\r\n", b"*2\r\n:1\r\n:1\r\n"]
+    assert any(b"{b}changed" in data and b"{b}own" in data for _group, data, *_ in site.node.submitted)
+
+
+def test_large_replies_do_not_cost_other_clients_theirs(site, monkeypatch):
+    monkeypatch.setattr(transaction, "TRANSACTION_REPLIES_BYTES_MAX", 5000)
+    for at in range(4):
+        site.client().ask("SET", f"{{b}}{at}", "x" * 3000)
+    clients = send_together(site, *(f"MULTI; INCR {{a}}{at}; GET {{b}}{at}; EXEC" for at in range(4)))
+    assert {last_reply(each, 4) for each in clients} == {b"*2\r\n:1\r\n$3000\r\n" + b"x" * 3000 + b"\r\n"}

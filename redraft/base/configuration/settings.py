@@ -743,9 +743,8 @@ class Settings(SecuritySettings):
         False,
         YES_OR_NO,
         CLIENTS,
-        """Execute the commands of a pipeline in order even if their keys are in different groups. A command
-        for a different group then waits for all earlier replies, which makes such pipelines about ten times
-        slower.""",
+        """Execute the commands of a pipeline in order even if their keys are in different groups. Such
+        pipelines then run as transactions, which makes them several times slower.""",
     )
     client_output_buffer_limit: int = setting(
         0,

@@ -32,6 +32,7 @@ from redraft.base.apply_format import (
     SLOTS_STEPS,
     Format,
 )
+from redraft.base.resp import CommandError
 from redraft.commands import costs, semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind
@@ -40,9 +41,11 @@ from redraft.commands.costs import Edit, Estimate
 from redraft.commands.gates import EDIT_FORECASTS, REVISED_COSTS
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.commands.transaction import Execute
+from redraft.commands.transaction import Execute, replies_bytes_max
 from redraft.replica.state.rehearsal import client_commands, joined_runs, rehearse
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
+from redraft.storage.keyspace.budget import too_much_memory
+from redraft.storage.keyspace.group_votes import Branch
 from redraft.storage.keyspace.keyspace import Keyspace
 
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
@@ -53,6 +56,10 @@ _ON_KEYS_AND_PLAIN: Final = frozenset(
     number for number in _COSTS.keys() - _NOT_PLAIN if COMMANDS[number & (LOOSE - 1)].key_specs
 )
 _WITH_OFFSET: Final = frozenset(number for number, cost in _COSTS.items() if cost.has_offset)
+_BUILDING: Final = frozenset(number for number, cost in _COSTS.items() if cost.builds)
+_READS: Final = frozenset(
+    number for number in _COSTS if COMMANDS[number & (LOOSE - 1)].kind is CommandKind.READ
+)
 _OFFSET_WORDS: Final[Format] = 4
 
 _Repeated = tuple[Command, list[bytes], int]
@@ -74,6 +81,20 @@ def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
         fits = all(starmap(_Forecast(ctx).add, _worst_commands(requests, numbers, ctx.semantics)))
     if not fits:
         rehearse(ctx, requests, execute)
+
+
+def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None:
+    """Raise CommandError if the reads of a mixed transaction could lose their replies to other clients'."""
+    commands = scan_args(data := b"".join(branch.requests))[0]
+    if _READS.isdisjoint(commands[::3]):
+        return
+    stored = sum(map(memory_bytes, filter(None, map(ctx.keyspace.engine.get, branch.slots, branch.keys))))
+    # Any argument may ask for a whole value, which any earlier request may have extended.
+    bound = (stored + len(data) * len(branch.requests)) * max(commands[2::3])
+    limit = replies_bytes_max(ctx) // 2
+    is_small = bound <= limit and _BUILDING.isdisjoint(commands[::3])
+    if not is_small and rehearse(ctx, branch.requests, execute) > limit:
+        raise CommandError(too_much_memory(limit))
 
 
 def _is_light(numbers: list[int]) -> bool:

@@ -62,6 +62,7 @@ from redraft.replica.state.slot_guard import ScannedRequest, execute_guarded, re
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.budget import UNLIMITED
+from redraft.storage.keyspace.group_votes import Branch
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.storage.keyspace.recent_writes import Precision
 
@@ -310,9 +311,11 @@ def _as_transaction(
         ctx.allows_long_reads = allows_long_reads
 
 
-def _admit(ctx: Context, requests: Sequence[bytes]) -> None:
+def _admit(ctx: Context, requests: Sequence[bytes], shared: Branch | None = None) -> None:
     if ctx.write and ctx.semantics >= REQUEST_BUDGET:
         admission.admit(ctx, requests, execute_served)
+        if shared is not None:
+            admission.check_shared_replies(ctx, shared, execute_served)
 
 
 def _uploaded(ctx: Context, words: list[bytes]) -> Reply:

@@ -123,8 +123,11 @@ Runs = list[tuple[int, list[bytes]]]
 """Consecutive requests, grouped as (RESP version of the replies, requests)."""
 IsDenied = Callable[[Denial, bytes], bool]
 """A function that returns whether encoded requests may add data that a denial covers."""
-Admit = Callable[[Context, Sequence[bytes]], None]
-"""A function that raises CommandError if a transaction's requests would together exceed the budget."""
+Admit = Callable[[Context, Sequence[bytes], Branch | None], None]
+"""A function that raises CommandError if a transaction's requests would together exceed the budget.
+
+The last argument is their branch if the transaction is mixed.
+"""
 
 _REQUESTS, _WHOLE_SLOTS = attrgetter("requests"), attrgetter("whole_slots")
 _decode_branches: Final = msgspec.msgpack.Decoder(list[Branch]).decode
@@ -289,7 +292,7 @@ def _prepare(
         slots, keys, clock_ms = rest.slots, rest.keys, ctx.now_ms
         if not slots:
             return REFUSED
-        admit(ctx, rest.requests)
+        admit(ctx, rest.requests, rest)
     else:
         (slots, keys), clock_ms = locks_of(branches), ctx.now_ms
         taken = branches
@@ -311,7 +314,7 @@ def _prepare(
                 return refusal
         if objection := _check(ctx, taken):
             return objection
-        admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))))
+        admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))), None)
     vote = Vote(Phase.PREPARED, stored_slots(slots), keys, groups, branches, left_out, clock_ms)
     if ctx.semantics >= PREDICTED_REPLIES:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings

@@ -121,8 +121,8 @@ def client_commands(requests: Sequence[bytes]) -> Iterator[tuple[Command, list[b
                     yield row, words, request
 
 
-def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
-    """Raise CommandError if a transaction's requests exceed the budget when they are executed."""
+def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> int:
+    """Return the size of a transaction's replies, or raise CommandError if it exceeds the budget."""
     real, source = ctx.keyspace.budget, StoredKeys(ctx.keyspace.engine)
     # Release 0.4 measured an overlay in Python, and its entries must keep their results.
     is_release_0_4 = ctx.semantics < REVISED_COSTS
@@ -163,6 +163,7 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
         stage.keyspace.readers.clear()
         overlay.clear()
         overlay.close()
+    return reply_bytes
 
 
 def _stage(ctx: Context, overlay: OverlayEngine) -> Context:

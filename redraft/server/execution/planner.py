@@ -6,7 +6,8 @@ for each: a group, an immediate reply, or a function that runs the command.
 
 A command that changes the meaning of later commands, or that sends requests of its own, runs alone: after all
 earlier commands have replied, and before any later one starts.  The commands in between form a pipeline.
-With `ordered_pipelines`, a pipeline also ends where the group changes.
+With `ordered_pipelines`, a pipeline also ends where the group changes.  Commands that would need more than
+two such steps run as one transaction instead.
 
 A pipeline's keys count as accessed as soon as it starts, and its reads go into the log with its writes.
 OBJECT IDLETIME and OBJECT FREQ therefore start a new pipeline, which ends before the next command that
@@ -18,6 +19,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
+from itertools import groupby, islice, takewhile
 from operator import attrgetter
 from typing import Final, cast
 
@@ -67,7 +69,7 @@ from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import TOGETHER_MAX, ClientCommand
+from redraft.transactions.plan import MIXABLE, TOGETHER_MAX, ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
 TOGETHER_BYTES_MAX: Final = MIB
@@ -280,6 +282,8 @@ class Planner:
                 continue
             else:
                 way = command.group
+            if is_ordered and isinstance(way, int) and not groups and self._is_scattered():
+                way = self._run_transaction
             if isinstance(way, int):
                 if is_ordered and by_group and way not in by_group:
                     break
@@ -303,6 +307,14 @@ class Planner:
             return partial(connection.send_replies, replies)
         return partial(self._submit, by_group, groups, replies)
 
+    def _is_scattered(self) -> bool:
+        """Return whether the next commands can share a transaction, and change their group at least twice."""
+        connection = self._connection
+        if self._is_unusual or connection.tracking is not None or not connection.writes_several_groups:
+            return False
+        ahead = takewhile(_may_mix, islice(self._commands, TOGETHER_MAX))
+        return len(list(groupby(each.group for each in ahead))) > 2
+
     def _reads_usage(self, command: ScannedCommand) -> bool:
         return self._connection.transaction is None and reads_usage(command.number, command.sent)
 
@@ -313,6 +325,8 @@ class Planner:
             command = self._commands[0]
             if first.number in script_calls.CALLS:
                 is_similar = script_calls.is_call(command.number, command.argc)
+            elif first.group > 0:
+                is_similar = _may_mix(command)
             else:
                 is_similar = command.kind == first.kind and _may_join(command) and _may_join(first)
             if not is_similar:
@@ -360,7 +374,8 @@ class Planner:
             coordinator.execute([command], lambda outcome: connection.send_replies([outcome.reply]))
         else:
             data = b"".join(map(_REQUEST, self._answered))
-            part = Part((JOINED, data, len(self._answered), first.kind == KIND_WRITE), connection.proto)
+            write = KIND_WRITE in [each.kind for each in self._answered]
+            part = Part((JOINED, data, len(self._answered), write), connection.proto)
             Pipeline(
                 [part], [part.replies] * part.count, coordinator.submit, connection.send_replies
             ).resume()
@@ -540,6 +555,10 @@ def _may_join(command: ScannedCommand) -> bool:
     """Return whether a command spans several groups and can be split by key."""
     row = COMMANDS[command.number]
     return command.group == SEVERAL and row.divides_by_key and not (command.argc - 1) % row.keys[2]
+
+
+def _may_mix(command: ScannedCommand) -> bool:
+    return command.group > 0 and command.number in _PLAIN and COMMANDS[command.number].name in MIXABLE
 
 
 def _run_local(connection: Session, handler: Handler, request: bytes) -> None:
