@@ -1,14 +1,18 @@
 """Gathers the commands of many clients into batches, which cost little more than a single command.
 
-Each queue normally has one batch in flight, and commands that arrive in the meantime form the next batch.
-`redraft.node.requests.batch_delay` decides when that batch starts.  Cross-group reads and writes, workspace
-commands and scripts all use these queues.
+Each queue has one batch in flight, and commands that arrive in the meantime form the next, so batches grow
+with the load.  `redraft.node.requests.batch_delay` decides when that batch starts.  Cross-group reads and
+writes, workspace commands and scripts all use these queues.
+
+Batches that overlap compete for locks.  The next one therefore starts early only if its predecessor allows it
+or seems stuck, or if it is full and the predecessor's keys are not contended.
 
 This module doesn't know what the commands are or how a batch is executed.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import Final, Generic, TypeVar
@@ -16,14 +20,14 @@ from typing import Final, Generic, TypeVar
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
 
-BATCH_CLIENTS_MAX: Final = 256
+BATCH_CLIENTS_MAX: Final = 2048
+READ_BATCH_CLIENTS_MAX: Final = 256
+"""Batches of reads are full sooner, because they take no locks, and their replies share one size limit."""
 BATCH_BYTES_MAX: Final = 256 * 1024
-"""The size at which a batch starts immediately, as it also does at BATCH_CLIENTS_MAX clients."""
 BUSY_MS_MAX: Final = 500.0
-"""The longest that a batch waits for its predecessor.
-
-With a much shorter limit, contended keys would produce ever smaller batches.
-"""
+"""A batch seems stuck after this long.  The time is longer at a node that is short of CPU time."""
+CONTENDED_BUSY_MS_MAX: Final = 2000.0
+"""The same limit for one step of a batch on contended keys, and the most that a slow node allows."""
 ROUND_SHARE: Final = 0.25
 
 Item = TypeVar("Item")
@@ -34,19 +38,30 @@ Done = Callable[[int], None]
 class RunningBatch(Generic[Item]):
     """A handle on a batch in flight.  Calling the handle lets the queue start its next batch."""
 
-    __slots__ = ("_clients", "_queue", "undeclared")
+    __slots__ = ("_clients", "_queue", "_size", "is_contended", "undeclared")
 
     def __init__(self, queue: _Queue[Item]) -> None:
         self._queue = queue
-        self._clients = 0
+        self._clients = self._size = 0
+        self.is_contended = False
         self.undeclared = queue.undeclared
 
     def take_waiting(self) -> list[Item]:
-        """Move the commands that are waiting in the queue into this batch, and return them."""
+        """Move waiting commands from the queue into this batch until it is full, and return them."""
         queue = self._queue
-        items, self._clients = queue.items, self._clients + queue.clients
-        queue.items, queue.clients, queue.size = [], 0, 0
+        items: list[Item] = []
+        while queue.items and self._clients < queue.clients_max and self._size < BATCH_BYTES_MAX:
+            own, clients, size = queue.items.popleft()
+            items += own
+            self._clients, self._size = self._clients + clients, self._size + size
+            queue.clients, queue.size = queue.clients - clients, queue.size - size
         return items
+
+    def keep_turn(self) -> None:
+        """Note that the batch has made progress on contended keys, so that a rival would only hinder it."""
+        self.is_contended = True
+        if self._queue.running is self:
+            self._queue.started_ms = self._queue.window.now_ms()
 
     def __call__(self, answered: int) -> None:
         """Allow the queue's next batch to start.  A later call only counts answered clients."""
@@ -72,12 +87,14 @@ Execute = Callable[[list[Item], RunningBatch[Item]], object]
 
 
 class _Queue(Generic[Item]):
-    def __init__(self, window: BatchWindow, execute: Execute[Item]) -> None:
+    def __init__(self, window: BatchWindow, execute: Execute[Item], clients_max: int) -> None:
+        self.clients_max = clients_max
         self._execute = execute
         self.window = window
         self.running: RunningBatch[Item] | None = None
         self.size = self.clients = 0
-        self.items: list[Item] = []
+        self.items: deque[tuple[Sequence[Item], int, int]] = deque()
+        """The waiting commands as they were added, with their numbers of clients and bytes."""
         self.undeclared: list[bytes] = []
         """Contended keys that the last batch used without naming them, as the next one probably will."""
         self.delay = BatchDelay(window, self._start_if_due)
@@ -97,9 +114,10 @@ class _Queue(Generic[Item]):
 class Batches(Generic[Item]):
     """A set of named queues whose batches are all executed by the same function."""
 
-    def __init__(self, node: NodeApi, execute: Execute[Item]) -> None:
+    def __init__(self, node: NodeApi, execute: Execute[Item], *, only_reads: bool = False) -> None:
         """Create the queues.  `execute` will run in a new task for each batch."""
-        self._scheduler = node.scheduler
+        self._scheduler, self._overload = node.scheduler, node.overload
+        self._clients_max = READ_BATCH_CLIENTS_MAX if only_reads else BATCH_CLIENTS_MAX
         self._execute = partial(node.scheduler.spawn, execute, may_write=True)
         self._window = BatchWindow(node.timers, node.now_ms, node.overload, WRITE_CLIENTS_MAX)
         self.queues: dict[Hashable, _Queue[Item]] = {}
@@ -108,14 +126,15 @@ class Batches(Generic[Item]):
         """Add the commands of some clients, of `size` bytes together, to a queue's next batch."""
         queue = self.queues.get(name)
         if queue is None:
-            queue = self.queues[name] = _Queue(self._window, self._execute)
+            queue = self.queues[name] = _Queue(self._window, self._execute, self._clients_max)
             self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
         is_first = not queue.items
-        queue.items += items
+        queue.items.append((items, clients, size))
         queue.clients += clients
         queue.size += size
         queue.delay.arrived(clients)
-        if queue.clients >= BATCH_CLIENTS_MAX or queue.size >= BATCH_BYTES_MAX:
+        is_full = queue.clients >= queue.clients_max or queue.size >= BATCH_BYTES_MAX
+        if is_full and not (queue.running and queue.running.is_contended):
             queue.start()
         elif is_first and queue.running is None:
             queue.delay.retry_soon()
@@ -123,9 +142,12 @@ class Batches(Generic[Item]):
     def _watch(self, name: Hashable) -> None:
         """Start a batch that has waited too long for its predecessor, or remove the queue if it is idle."""
         queue = self.queues[name]
-        left_ms = queue.started_ms + BUSY_MS_MAX - self._scheduler.now_ms()
+        busy_ms = min(BUSY_MS_MAX * self._overload.slowdown, CONTENDED_BUSY_MS_MAX)
+        if queue.running and queue.running.is_contended:
+            busy_ms = CONTENDED_BUSY_MS_MAX
+        left_ms = queue.started_ms + busy_ms - self._scheduler.now_ms()
         if left_ms > 0:
-            self._scheduler.call_later(partial(self._watch, name), left_ms)
+            self._scheduler.call_later(partial(self._watch, name), min(left_ms, BUSY_MS_MAX))
         elif queue.items:
             self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
             queue.start()

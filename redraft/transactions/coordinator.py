@@ -78,7 +78,7 @@ class Coordinator:
         self.count_workspace: CountWorkspace = unwired
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
-        self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute)
+        self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute, only_reads=True)
         self._writes = self.new_batches(partial(writes.execute, self.steps))
         self._on_workspace = self.new_batches(self._run_on_workspace)
         self._kind = TransactionKind()
@@ -312,9 +312,9 @@ class Coordinator:
 
     # ---- batches ----
 
-    def new_batches(self, execute: Execute[Item]) -> Batches[Item]:
+    def new_batches(self, execute: Execute[Item], *, only_reads: bool = False) -> Batches[Item]:
         """Create and register a set of batch queues, whose batches `execute` runs in tasks."""
-        batches = Batches(self.node, execute)
+        batches = Batches(self.node, execute, only_reads=only_reads)
         self.batches.append(batches)
         return batches
 

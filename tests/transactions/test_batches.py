@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
-from redraft.transactions.batches import BATCH_BYTES_MAX, BUSY_MS_MAX, Batches, Done
+from redraft.transactions.batches import (
+    BATCH_BYTES_MAX,
+    BUSY_MS_MAX,
+    CONTENDED_BUSY_MS_MAX,
+    Batches,
+    RunningBatch,
+)
 from tests.support.server.fake_node import FakeNode
 from tests.support.server.served_cluster import ServedCluster
 
@@ -13,7 +19,7 @@ class Queues:
 
     def __init__(self) -> None:
         self.node = FakeNode()
-        self.done: dict[str, Done] = {}
+        self.done: dict[str, RunningBatch] = {}
         self.batches = Batches(self.node, lambda batch, done: self.done.update({"".join(batch): done}))
 
     def turn(self, commands: str = "", *, queue: int = 1, size: int = 1, after_ms: float = 0.0) -> list[str]:
@@ -50,6 +56,17 @@ def test_batch_without_an_answer_holds_up_its_queue_for_a_limited_time() -> None
     queues.turn(after_ms=BUSY_MS_MAX)
     queues.turn(after_ms=BUSY_MS_MAX)
     assert not queues.batches.queues
+
+
+def test_batch_on_contended_keys_has_no_rival_while_it_makes_progress() -> None:
+    queues = Queues()
+    queues.turn("a")
+    for command in "bcde":
+        queues.done["a"].keep_turn()
+        assert queues.turn(command, size=BATCH_BYTES_MAX // 2, after_ms=CONTENDED_BUSY_MS_MAX / 2) == []
+    assert queues.turn(after_ms=CONTENDED_BUSY_MS_MAX) == ["bc"]
+    queues.done["bc"](0)
+    assert queues.turn() == ["de"]
 
 
 def test_write_that_follows_from_a_read_waits_for_no_tick() -> None:

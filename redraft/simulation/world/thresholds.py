@@ -86,7 +86,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     },
     "transaction batches": {
         "base.limits": {"SCRIPT_BATCH_BYTES": 20},
-        "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2},
+        "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2},
         "transactions.plan": {"TOGETHER_MAX": 2},
     },
     "large transactions": {
