@@ -34,11 +34,12 @@ CHANCE_SHARE: Final = 0.8
 
 def _plan_of(batch: Sequence[Transaction]) -> tuple[Plan, list[int]]:
     """Divide writes as one transaction.  Also return the number of each client's requests."""
-    first, counts = batch[0], list(chain.from_iterable([each.counts for each in batch]))
-    assert first.plan is not None
-    return plan_writes(
-        b"".join([each.data for each in batch]), first.plan.proto, first.slot_map, counts
-    ), counts
+    counts, is_resp3 = [], []
+    for each in batch:
+        assert each.plan is not None
+        counts += each.counts
+        is_resp3 += [each.plan.proto == 3] * each.clients
+    return plan_writes(b"".join([each.data for each in batch]), batch[0].slot_map, counts, is_resp3), counts
 
 
 def users_of(write: Transaction, group: int, keys: Iterable[bytes]) -> list[bool]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import groupby, starmap
+from itertools import compress, count, groupby, starmap
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -117,13 +117,13 @@ def plan_requests(data: bytes, proto: int, slot_map: Sequence[int]) -> Plan | No
     return Plan(branches, recipe, shapes, proto)
 
 
-def plan_writes(data: bytes, proto: int, slot_map: Sequence[int], counts: list[int]) -> Plan:
+def plan_writes(data: bytes, slot_map: Sequence[int], counts: list[int], is_resp3: list[bool]) -> Plan:
     """Plan a mixed transaction, given each write's number of requests.  `plan_requests` must accept them."""
     shares, recipe, needs = divide_writes(data, RULES, slot_map, counts)
-    plan = Plan({}, recipe, (), proto)
+    plan = Plan({}, recipe)
     plan.needs = needs
     for group, (slots, keys, requests, key_owners, request_owners) in shares.items():
-        resp3 = tuple(range(len(requests))) if proto == 3 else ()
+        resp3 = tuple(compress(count(), map(is_resp3.__getitem__, request_owners)))
         owners = owners_of(key_owners, request_owners, needs)
         plan.by_group[group] = Branch(slots, keys, requests, resp3, owners=owners)
     return plan

@@ -130,7 +130,7 @@ def queue_of(steps: Steps, write: Transaction, quorums: Hashable) -> Hashable | 
         return None
     if write.waits_for_locks:
         return quorums, is_awaited, write.has_priority, write.is_stuck
-    return (plan.proto if write.is_mixed else quorums), is_awaited, bool(write.watched)
+    return ("mixed" if write.is_mixed else quorums), is_awaited, bool(write.watched)
 
 
 def _uses_watched_keys(write: Transaction, plan: Plan) -> bool:

@@ -155,6 +155,20 @@ def test_conflicting_writers_try_again_together_and_the_others_are_answered(site
     assert [key in retry for key in (b"{c}1", b"{c}2", b"{c}3", b"{c}4")] == [True, False, True, False]
 
 
+def test_writers_keep_their_protocols_when_another_is_left_out(site):
+    fail_group(site, 0)
+    send_together(site, "DEL a b")
+    for _ in range(2):
+        site.tick(site.node.overload.late_ms)
+    clients = [site.client() for _ in range(3)]
+    for client, proto, key in zip(clients, "332", ("b", "{b}1", "{b}2"), strict=True):
+        for line in (f"HELLO {proto}", "MULTI", f"LPOP {key}", f"LPOP {{c}}{key}"):
+            client.ask(*line.split())
+    for client in clients:
+        client.sock.sendall(request("EXEC"))
+    assert [each.reply() for each in clients[1:]] == [b"*2\r\n_\r\n_\r\n", NULLS]
+
+
 def test_watchers_share_a_batch_but_see_each_others_changes(site):
     keys = ["b", "b", "{b}changed", "{b}own"]
     clients = [site.client() for _ in keys]

@@ -62,8 +62,10 @@ def without(branches: Sequence[Branch], writes: Collection[int]) -> Sequence[Bra
     if first.owners is None:
         return [branch for at, branch in enumerate(branches) if not is_out(at)]
     has_key = list(map(not_, map(is_out, first.owners.keys)))
-    requests = list(compress(first.requests, map(not_, map(is_out, first.owners.requests))))
-    resp3 = tuple(range(len(requests))) if first.resp3 else ()
+    has_request = list(map(not_, map(is_out, first.owners.requests)))
+    requests, resp3 = list(compress(first.requests, has_request)), first.resp3
+    if resp3:
+        resp3 = tuple(compress(count(), map(set(resp3).__contains__, compress(count(), has_request))))
     slots, keys = list(compress(first.slots, has_key)), list(compress(first.keys, has_key))
     return [Branch(slots, keys, requests, resp3, watched=first.watched)]
 

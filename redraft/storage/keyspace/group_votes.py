@@ -105,7 +105,7 @@ class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     ranges: bytes = b""
     """More slots of a branch with `whole_slots`, as encoded ranges.  They need the gate `LOCKED_RANGES`."""
     owners: Owners | None = None
-    """Set in the only branch of a mixed transaction, whose replies must all be in one version of RESP."""
+    """Set in the only branch of a mixed transaction."""
 
     def without_ranges(self) -> Branch:
         """Return the same branch with all its slots listed."""

@@ -41,9 +41,9 @@ def test_worker_sees_no_job_before_its_data(is_ordered: bool) -> None:
 @pytest.mark.parametrize(
     ("lines", "batches"),
     [
-        (["INCR b", "INCR b", "INCR c", "INCR b"], [(1, 2), (2, 1), (1, 1)]),
+        (["INCR b", "INCR b", "INCR c"], [(1, 2), (2, 1)]),
         (["GET c", "PING", "GET b"], [(2, 1), (1, 1)]),
-        (["INCR b", "MULTI", "INCR c", "EXEC", "INCR b"], [(1, 1), (2, 1), (1, 1)]),
+        (["INCR b", "MULTI", "INCR c", "EXEC", "GET b"], [(1, 1), (2, 1), (1, 1)]),
     ],
     ids=["writes", "reads", "transaction"],
 )
@@ -62,6 +62,22 @@ def test_later_command_waits_for_an_earlier_one_in_another_group(
             site.node.release()
             site.cycle()
         assert not site.node.waiting
+
+
+@checks(request_rules.ORDERED_PIPELINES)
+@pytest.mark.parametrize("before", ["GET a", "SELECT 1", "CLIENT NO-TOUCH ON"])
+@pytest.mark.parametrize("last", ["INCRBY b 0", "STRLEN b"])
+def test_pipeline_that_keeps_changing_its_group_is_one_transaction(before: str, last: str) -> None:
+    with Site(ordered_pipelines=True) as site:
+        client = site.client()
+        client.ask(*before.split())
+        site.node.held = True
+        client.send(pipeline("INCR b", "INCR c", "INCR a", "INCR c", last))
+        site.cycle()
+        assert [b"PREPARE" in each.data for each in site.node.waiting] == [True] * 3
+        site.node.held = False
+        site.node.release()
+        client.expect(b":1\r\n:1\r\n:1\r\n:2\r\n:1\r\n")
 
 
 def test_pipeline_of_one_group_stays_on_the_fast_path() -> None:
