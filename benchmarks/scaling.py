@@ -33,11 +33,16 @@ ENQUEUE: Final = (
     "local id=redis.call('incr',KEYS[1]) redis.call('lpush',KEYS[2],id) "
     "redis.call('ltrim',KEYS[2],0,99) return id"
 )
+JOB: Final = (
+    "local id=redis.call('incr',KEYS[1]) redis.call('hset',ARGV[1]..id,'data','x') "
+    "redis.call('lpush',KEYS[2],id) return id"
+)
 PEEK: Final = "return {redis.call('get',KEYS[1]),redis.call('lindex',KEYS[2],0)}"
+FIRST: Final = "__rand_1st__"
 QUEUES: Final = 12
 QUEUE_PROGRAMS: Final = ("BullMQ", "Celery")
 SPREADING_S_PER_NODE: Final = 15
-SPREAD, CHOSEN = "spread", "controller"
+SPREAD, CHOSEN, GROWN = "spread", "controller", "grown"
 
 
 @dataclass(frozen=True)
@@ -66,8 +71,15 @@ LOADS: Final = (
     Load("GET", GET.split()),
     Load("MGET of 5", ["MGET", *[KEY] * 5]),
     Load("MULTI of two keys", f"MULTI ; {SET} ; INCR o:__rand_int__ ; EXEC".split()),
-    Load("script on one tag", _on_tag(ENQUEUE, "__rand_1st__"), spreads=True),
-    Load("script that only reads", _on_tag(PEEK, "__rand_1st__")),
+    Load("script on one tag", _on_tag(ENQUEUE, FIRST), spreads=True),
+    Load("script that only reads", _on_tag(PEEK, FIRST)),
+    Load("MSET of 3", ["MSET", *[KEY, "__data__"] * 3]),
+    Load("DEL of 10", ["DEL", *[KEY] * 10]),
+    Load(
+        "MULTI with a job and its queue",
+        f"MULTI ; HSET j:{FIRST} data __data__ ; SADD queues a ; RPUSH queue {FIRST} ; EXEC".split(),
+    ),
+    Load("script with a job and its queue", ["EVAL", JOB, "2", "mail:id", "mail:waiting", "mail:job:"]),
 )
 
 
@@ -85,6 +97,7 @@ class Plan:
     """The options of `main`."""
 
     layout: str
+    groups: int
     share: float
     clients: int
     seconds: int
@@ -98,7 +111,7 @@ class Plan:
 
     @property
     def warmup_s(self) -> int:
-        return self.warmup or (4 if self.layout == SPREAD else 10)
+        return self.warmup or (10 if self.layout == CHOSEN else 4)
 
 
 def _rate_of_load(plan: Plan, load: Load, entrances: Sequence[Route], clients: int) -> float:
@@ -131,11 +144,13 @@ def _rate_of_queues(plan: Plan, program: Program, cluster: SlowCluster) -> float
 
 @contextmanager
 def _cluster(plan: Plan, size: Size) -> Iterator[SlowCluster]:
+    groups = 1 if plan.layout == GROWN and size.machines <= NODES else plan.groups * size.machines
+    flags = ("--groups", str(groups)) if groups else ()
     with (
         CpuQuotas(plan.share, plan.cgroup) as quotas,
-        SlowCluster(plan.parent, quotas, size.machines, size.processes, plan.checkout) as cluster,
+        SlowCluster(plan.parent, quotas, size.machines, size.processes, plan.checkout, *flags) as cluster,
     ):
-        if plan.layout == SPREAD:
+        if plan.layout != CHOSEN and not groups:
             cluster.spread()
         yield cluster
 
@@ -144,7 +159,7 @@ def _rates(plan: Plan, size: Size) -> Iterator[tuple[str, float]]:
     """Start the clusters of one size in turn, and yield the name and the rate of each row."""
     clients = plan.clients * size.machines * (size.processes if plan.share else 1)
     loads = [each for each in LOADS if plan.only in str(each) and not plan.queues]
-    if plan.layout == CHOSEN:  # valkey-benchmark exits when a cluster gets a new primary.
+    if plan.layout != SPREAD:  # The cluster mode of valkey-benchmark needs several fixed primaries.
         loads = [each for each in loads if not each.knows_slots]
     if loads:
         with _cluster(plan, size) as cluster:
@@ -174,10 +189,11 @@ def _numbers(_context: click.Context, _option: click.Parameter, text: str) -> li
 @click.option("--processes", default="1", callback=_numbers, help="The numbers of processes on each.")
 @click.option(
     "--layout",
-    type=click.Choice([SPREAD, CHOSEN]),
+    type=click.Choice([SPREAD, CHOSEN, GROWN]),
     default=SPREAD,
-    help="Spread the slots first, or leave that to the controller and run only plain clients.",
+    help="Spread the slots first, leave that to the controller, or spread them only beyond three nodes.",
 )
+@click.option("--groups", default=0, help="Start with this many groups for each machine, already spread.")
 @click.option("--share", default=0.1, help="Of a core, for each process.  0 means no quota.")
 @click.option("--clients", default=50, help="For each quota, or without quotas for each machine.")
 @click.option("--seconds", default=5, help="The length of each measurement.")
@@ -211,7 +227,7 @@ def main(nodes: list[int], processes: list[int], json_path: Path | None, **optio
         for name, row in rates.items()
         for size, rate in row.items()
     ]
-    parameters = {name: options[name] for name in ("layout", "share", "clients", "seconds")}
+    parameters = {name: options[name] for name in ("layout", "groups", "share", "clients", "seconds")}
     write_json(
         json_path, {"machine": machine.facts(plan.parent), "parameters": parameters, "results": results}
     )

@@ -32,15 +32,17 @@ SENT, INSTALLED = "has the snapshot of entry", "installed the snapshot of entry"
 
 
 class MixedCluster(Cluster):
-    """Three nodes, started with the release that is installed at `installed`."""
+    """Nodes that start with the release that is installed at `installed`."""
 
-    def __init__(self, directory: Path, installed: Path, engine: str = "hash", groups: int = 3) -> None:
+    def __init__(
+        self, directory: Path, installed: Path, engine: str = "hash", groups: int = 3, size: int = 3
+    ) -> None:
         self.installed = installed
         self.compares_digests = True
         self._chance = random.Random(SEED)
         self._filled: dict[str, bytes] = {}
         settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
-        super().__init__(directory, command=partial(_command, groups), settings=settings)
+        super().__init__(directory, size=size, command=partial(_command, groups), settings=settings)
 
     def restart_with(self, node: Node, *, today: bool) -> None:
         """Start a stopped node again on its directory, with today's code or the release's."""

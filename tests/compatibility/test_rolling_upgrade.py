@@ -16,6 +16,7 @@ from tests.support.cluster.digests import wait_for_equal_counts
 from tests.support.cluster.harness import Cluster, Node
 from tests.support.cluster.parameters import SEED, report
 from tests.support.cluster.slot_moves import begin_move, until_no_moves
+from tests.support.cluster.untagged_writes import UntaggedWrites
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import SCRIPTS_MIX, Workload
 
@@ -251,3 +252,20 @@ def test_scan_misses_nothing_through_an_upgrade(code_of: Callable[[str], Path], 
                 cursor, page = client.scan(cursor, count=100)
                 found += page
     assert sorted(found) == sorted(keys)
+
+
+def test_untagged_writes_on_six_nodes_go_on_through_the_upgrade(code_of, tmp_path):
+    """Their batches become mixed transactions at the switch."""
+    release.build(code := code_of("0.6"))
+    with MixedCluster(tmp_path, code, groups=6, size=6) as cluster:
+        with UntaggedWrites(cluster.nodes, "any") as load:
+            for node in cluster.nodes:
+                load.progress(30)
+                node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "1"
+                cluster.switch(node, today=True)
+            split_after_the_switch(cluster, "hash", 1, 7)
+            load.progress(200)
+        report("untagged writes", {"writes": len(load.writes)})
+        assert not load.errors
+        load.check(node)
+        cluster.check_digests()
