@@ -194,7 +194,7 @@ def saturation_alone_spreads() -> Iterator[None]:
     def bottleneck(cluster: Any, demand: Any) -> Any:
         return demand.top_node if len(cluster.main_groups) == 1 and not cluster.changes else 0
 
-    with replaced(layout, bottleneck=bottleneck):
+    with replaced(layout, bottleneck=bottleneck, why_no_gain=lambda *_: ""):
         yield
 
 

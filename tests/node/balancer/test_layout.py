@@ -630,6 +630,14 @@ def test_data_gets_only_the_groups_and_leaders_that_it_needs(founders: int) -> N
     assert len(set(leaders())) >= 4
 
 
+def test_no_group_is_split_for_a_new_node_while_leaders_are_shared() -> None:
+    model = gathered()
+    model.stored = 600 * MIB
+    grow(model, 6)
+    serve(model, 100, scaled(QUEUE, 0.1), step_s=10)
+    assert sum(slots > 1 for slots in model.slots()) == 2
+
+
 # ---- spreading at an operator's request ----
 
 
