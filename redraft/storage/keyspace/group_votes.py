@@ -416,7 +416,8 @@ class GroupVotes:
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
             votes.append((transaction_id, _stored_fields(vote)))
-            size += len(msgspec.msgpack.encode(vote))
+            # Digests need the same parts as in release 0.6, which has no byte for `tally` or `owners`.
+            size += len(msgspec.msgpack.encode(vote)) - 1 - len(vote.branches)
             if size > PART_BYTES:
                 yield msgspec.msgpack.encode((votes, [], self.commits))
                 votes, size = [], 0

@@ -31,7 +31,7 @@ from redraft.replica.state.group_transactions import (
 )
 from redraft.storage.engine.value_record import LIST
 from redraft.storage.keyspace import group_votes
-from redraft.storage.keyspace.group_votes import Branch, GroupVotes, TransactionId
+from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote
 from redraft.topology.slots import SLOTS, encode_ranges
 from redraft.transactions.split_commands import for_slots
 from tests.rules import checks, transaction_rules
@@ -127,6 +127,16 @@ def test_votes_survive_their_encoding(group: Group, monkeypatch: pytest.MonkeyPa
         copy.load(part)
     assert (copy.votes, copy.locked, copy.claims) == (votes.votes, votes.locked, votes.claims)
     assert set(copy.locked) == {key_slot(b"a"), key_slot(b"c")}
+
+
+@pytest.mark.parametrize(("part_bytes", "count"), [(22, 2), (23, 1)])
+def test_votes_have_the_same_parts_as_in_release_0_6(
+    monkeypatch: pytest.MonkeyPatch, part_bytes: int, count: int
+) -> None:
+    """The digests would differ otherwise.  That release counts 23 bytes for this vote."""
+    monkeypatch.setattr(group_votes, "PART_BYTES", part_bytes)
+    (votes := GroupVotes()).set(ONE, Vote(Phase.PREPARED, [1], branches=[Branch([1], [], [])]))
+    assert len(list(votes.parts())) == count
 
 
 def test_no_is_not_kept_for_a_process_that_has_ended(group: Group) -> None:
