@@ -1,0 +1,90 @@
+/*
+ * A job that its origin has delegated, and then recalls (redraft/replica/state/receipts.py).
+ *
+ * Each attempt of the delegate commits the job with a receipt: as one write set in the session group, or as a
+ * transaction with another group.  The attempts overlap, because their steps may be delayed for any time.
+ * commit.pml shows that a transaction has one outcome, so here it ends as its votes say, whoever ends it.
+ *
+ * The environment variable BUG breaks one rule.  The comment on each bug names the check that finds it.
+ */
+
+#define RECEIPT_NOT_STORED (bug == 1) /* is_executed_once */
+#define WRITE_SET_IGNORES_RECALL (bug == 2) /* is_executed_once */
+#define VOTE_IGNORES_RECALL (bug == 3) /* is_executed_once */
+#define VOTE_LEAVES_NUMBER_UNUSED (bug == 4) /* is_executed_once */
+#define ACKNOWLEDGED_IS_UNUSED (bug == 5) /* is_executed_once */
+#define RERUN_WHILE_UNDECIDED (bug == 6) /* is_executed_once */
+#define RESULTS_KEPT_AFTER_ABORT (bug == 7) /* is_answered_truly */
+#define NUMBER_KEPT_AFTER_ABORT (bug == 8) /* is_decided */
+
+#define IS_UNUSED (number == unused || (number == acknowledged && ACKNOWLEDGED_IS_UNUSED))
+
+mtype = { unused, undecided, results, recalled, acknowledged };
+/* What the session group has stored under the job's sequence number. */
+mtype number = unused;
+byte runs, open_votes, bug;
+
+hidden byte is_executed_once, is_answered_truly, is_decided;
+
+inline take_effect() {
+    runs++;
+    is_executed_once = runs == 1;
+    assert(is_executed_once)
+}
+
+inline store(reply) {
+    number = (number == acknowledged -> acknowledged : reply)
+}
+
+proctype Attempt() {
+    if
+    :: skip /* The attempt is lost or refused. */
+    :: atomic {
+            IS_UNUSED || (number == recalled && WRITE_SET_IGNORES_RECALL) ->
+            take_effect();
+            store((RECEIPT_NOT_STORED -> unused : results))
+        }
+    :: atomic {
+            IS_UNUSED || (number == recalled && VOTE_IGNORES_RECALL) ->
+            open_votes++;
+            store((VOTE_LEAVES_NUMBER_UNUSED -> unused : undecided))
+        }
+        if
+        :: atomic { take_effect() } /* The other group votes yes, and may execute COMMIT first. */
+            atomic { open_votes--; store(results) }
+        :: atomic {
+                open_votes--;
+                store((RESULTS_KEPT_AFTER_ABORT -> results : (NUMBER_KEPT_AFTER_ABORT -> undecided : unused)))
+            }
+        fi
+    fi
+}
+
+/* The origin repeats its recall while the reply is lost or undecided. */
+proctype Origin() {
+    mtype answer;
+    do
+    :: atomic {
+            number = (number == unused -> recalled : number);
+            answer = number;
+            is_decided = answer != undecided || open_votes > 0;
+            assert(is_decided)
+        }
+    :: atomic { answer == results -> is_answered_truly = runs > 0; assert(is_answered_truly) }
+        break
+    :: atomic { answer == recalled || (answer == undecided && RERUN_WHILE_UNDECIDED) -> take_effect() }
+        break
+    :: skip -> break /* The recall times out, and the client gets an error. */
+    od;
+    number = acknowledged
+}
+
+init {
+    atomic {
+        c_code { now.bug = getenv("BUG") ? atoi(getenv("BUG")) : 0; };
+        run Origin();
+        run Attempt();
+        run Attempt();
+        run Attempt()
+    }
+}
