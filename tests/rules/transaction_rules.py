@@ -211,3 +211,8 @@ MIXED_BATCH_SPARES_OTHERS = Rule(
     "without an error.",
     without_it="Any group that loses its quorum holds up the reads of every node's batch.",
 )
+MIXED_WRITES_REPLAYED_WHOLE = Rule(
+    "A restore or a replication stream takes a write of a mixed transaction from all its groups at once. It "
+    "waits only for the votes that a `COMMIT` has counted.",
+    without_it="A standby shows half of an `MSET`, or waits forever for a group that has refused.",
+)

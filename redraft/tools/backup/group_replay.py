@@ -34,7 +34,7 @@ from redraft.storage.engine.value_record import (
     shifted,
 )
 from redraft.storage.keyspace.budget import RequestBudget
-from redraft.storage.keyspace.group_votes import Phase
+from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.storage.snapshot.format import Item
 from redraft.tools.backup.log_footprint import LogFootprint
 from redraft.tools.backup.stored_keys import collection_commands, encode_small_keys
@@ -143,6 +143,18 @@ class GroupReplay:
         votes = self.keyspace.transactions.votes.values()
         locked = (vote.clock_ms for vote in votes if vote.phase in {Phase.LOCKED, Phase.PREPARED})
         return min([self.applier.clock_ms, *locked]) - self.applier.clock_offset_ms
+
+    @property
+    def early_commits(self) -> dict[TransactionId, Vote]:
+        """The mixed transactions that the group has ended without knowing all votes.
+
+        They hold no locks here, so other groups may vote on them even after a backup's consistent cut.
+        """
+        return {
+            name: vote
+            for name, vote in self.keyspace.transactions.votes.items()
+            if vote.phase is Phase.COMMITTED and vote.tally is not None and vote.tally.unknown
+        }
 
     def step(self) -> bool:
         """Apply the next log entry.  Return False if there is none."""

@@ -5,6 +5,8 @@ These rules hold regardless of clock skew:
 - Each group's order is preserved, except that a transaction may overtake commands that can't touch its keys.
 - A transaction over several groups is one unit, placed at its last vote.  At that point all its keys are
   locked, no group has executed it, and no client has received a reply.
+- In a mixed transaction, some groups may vote late or never.  A COMMIT therefore waits only for the votes in
+  its tally.  The writes that this tally commits are then one unit, unless they have been emitted before.
 - A slot's writes in the source group of a migration or split precede its writes in the target group.
 
 Otherwise entries are ordered by timestamp.  No rule waits for an event that happened later, so the merge
@@ -24,9 +26,10 @@ import msgspec
 from redraft.base.errors import RedraftError
 from redraft.base.limits import MIB
 from redraft.raft.entry import EntryKind
-from redraft.storage.keyspace.group_votes import Phase, TransactionId
+from redraft.storage.keyspace.group_votes import Phase, Tally, TransactionId, Vote
 from redraft.tools.backup.group_replay import GroupReplay
-from redraft.tools.backup.propagation import Committed, Effect, Handover, Propagation
+from redraft.tools.backup.mixed_effects import MixedEffects
+from redraft.tools.backup.propagation import Committed, Effect, Handover, Propagation, Tallied
 from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
 
@@ -36,6 +39,7 @@ EARLY_BYTES_MAX: Final = MIB
 """The most bytes of a group's commands that are prepared while a standby executes earlier ones."""
 WORD_BYTES: Final = 48
 """The estimated memory overhead of one command argument, in bytes."""
+_UNANIMOUS: Final = Tally()
 
 
 class StreamError(RedraftError):
@@ -50,6 +54,17 @@ class _JointCommit:
     parts: dict[int, list[Effect]] = field(default_factory=dict)
     is_over: bool = False
     """Whether the transaction has been emitted or was aborted."""
+    mixed: MixedEffects | None = None
+    """A mixed transaction has this instead of `parts`."""
+
+    def pass_vote(self, group: int) -> None:
+        self.votes += 1
+        if self.mixed is not None:
+            self.mixed.passed.add(group)
+
+    def has_effects(self, group: int, tally: Tally) -> bool:
+        """Return whether a group's log has been read as far as all that a tally commits."""
+        return self.mixed.covers(group, tally) if self.mixed else group in self.parts or self.is_over
 
 
 class _Step(NamedTuple):
@@ -57,6 +72,7 @@ class _Step(NamedTuple):
 
     transaction: _JointCommit
     is_vote: bool
+    tally: Tally | None = None
 
 
 class _Item(NamedTuple):
@@ -69,7 +85,7 @@ class _Item(NamedTuple):
 
 
 class _SavedItem(NamedTuple):
-    """An `_Item` whose event is one of the last three fields.  A step names its transaction by number."""
+    """An `_Item` whose event is `effects`, `handover` or `step`, which names its transaction by number."""
 
     unix_ms: int
     entry: int
@@ -78,6 +94,7 @@ class _SavedItem(NamedTuple):
     effects: list[Effect]
     handover: Handover | None
     step: tuple[int, bool] | None
+    tally: Tally | None = None
 
     @classmethod
     def of(cls, item: _Item, number_of: Callable[[_JointCommit], int]) -> _SavedItem:
@@ -85,10 +102,12 @@ class _SavedItem(NamedTuple):
         effects = event if isinstance(event, list) else []
         handover = event if isinstance(event, Handover) else None
         step = (number_of(event.transaction), event.is_vote) if isinstance(event, _Step) else None
-        return cls(unix_ms, entry, size, floor_ms, effects, handover, step)
+        tally = event.tally if isinstance(event, _Step) else None
+        return cls(unix_ms, entry, size, floor_ms, effects, handover, step, tally)
 
     def item(self, commits: list[_JointCommit]) -> _Item:
-        event = _Step(commits[self.step[0]], self.step[1]) if self.step else self.handover or self.effects
+        step = _Step(commits[self.step[0]], self.step[1], self.tally) if self.step else None
+        event = step or self.handover or self.effects
         return _Item(self.unix_ms, self.entry, self.size, event, self.floor_ms)
 
 
@@ -191,6 +210,11 @@ class MergedLogs:
         self._groups[group] = _Group(replay, standby_semantics=self._standby_semantics)
         self.taken[group] = 0
         self._note(group, 0)
+        for name, vote in replay.early_commits.items():
+            transaction = self._joint(name, vote)
+            assert transaction.mixed is not None
+            transaction.pass_vote(group)
+            transaction.mixed.end(group)
 
     def remove(self, group: int) -> bool:
         """Remove a dropped group if all its writes have been emitted.  Return whether it was removed."""
@@ -244,7 +268,7 @@ class MergedLogs:
         """Pass the earliest item of some groups.  Return its group and commands, or None if all must wait."""
         heads = [(head.unix_ms, group, head) for group in groups if (head := self._head(group))]
         found = min((each for each in heads if self._may_pass(each[2])), default=None)
-        if found is None or (parts := self._pass(found[2])) is None:
+        if found is None or (parts := self._pass(found[1], found[2])) is None:
             return None
         return found[1], parts
 
@@ -257,8 +281,12 @@ class MergedLogs:
 
     def _may_pass(self, item: _Item) -> bool:
         match item.event:
-            case _Step(transaction, is_vote=False) if not transaction.is_over:
+            case _Step(transaction, is_vote=False, tally=tally) if not transaction.is_over:
                 awaited = transaction.groups
+                if tally is not None and (mixed := transaction.mixed) is not None:
+                    awaited = [group for group in tally.voters(awaited) if group not in mixed.passed]
+                    if not awaited:
+                        return True
             case Handover(migration, attempt, is_target=True) if self._frozen.get(migration) != attempt:
                 awaited = [self._sources[migration]] if migration in self._sources else []
             case _:
@@ -275,30 +303,32 @@ class MergedLogs:
         if group < topology.next_group_id and all(each.group_id != group for each in topology.groups):
             raise StreamError(f"Group {group} was merged away before its log was read.")
 
-    def _pass(self, item: _Item) -> list[list[Effect]] | None:
+    def _pass(self, group: int, item: _Item) -> list[list[Effect]] | None:
         """Process a queued item and return each group's commands for it, or None if more log is needed."""
         match item.event:
             case Handover(migration, is_target=True):
                 del self._frozen[migration]
             case Handover(migration, attempt):
                 self._frozen[migration] = attempt
-            case _Step(transaction) if not transaction.is_over:
-                if transaction.votes + 1 == len(transaction.groups):
-                    return self._outcome(transaction)
-                transaction.votes += 1
+            case _Step(transaction, tally=tally) if not transaction.is_over:
+                if tally is not None or transaction.votes + 1 == len(transaction.groups):
+                    return self._outcome(transaction, tally or _UNANIMOUS)
+                transaction.pass_vote(group)
             case list(effects):
                 return [effects]
         return []
 
-    def _outcome(self, transaction: _JointCommit) -> list[list[Effect]] | None:
-        for group in transaction.groups:
-            while group not in transaction.parts and not transaction.is_over:
+    def _outcome(self, transaction: _JointCommit, tally: Tally) -> list[list[Effect]] | None:
+        for group in tally.voters(transaction.groups):
+            while not transaction.has_effects(group, tally):
                 if self._groups[group].size > AHEAD_BYTES_MAX:
                     raise StreamError(f"Too many writes of group {group} wait for a transaction to end.")
                 if not self._step(group):
                     self._expect_entries(group)
                     return None
-        transaction.is_over = True
+        transaction.is_over = not tally.unknown
+        if transaction.mixed is not None:
+            return transaction.mixed.take(tally)
         parts, transaction.parts = transaction.parts, {}
         return [parts[group] for group in sorted(parts)]
 
@@ -341,18 +371,41 @@ class MergedLogs:
                 if len(transaction.parts) == len(transaction.groups):
                     del self._transactions[event.transaction]
                 add(_Step(transaction, is_vote=False), event.effects)
+            elif isinstance(event, Tallied):
+                if event.transaction in group.prepared:
+                    add(
+                        _Step(group.prepared[event.transaction], is_vote=False, tally=event.tally),
+                        event.effects,
+                    )
+                self._note_tally(number, event)
             else:
                 add(event, event if isinstance(event, list) else ())
         prepared = {each: vote for each, vote in votes.items() if vote.phase is Phase.PREPARED}
         for aborted in group.prepared.keys() - prepared.keys():
+            if group.prepared[aborted].mixed is not None:
+                raise StreamError(f"Group {number} has dropped a transaction after the loss of its quorum.")
             group.prepared.pop(aborted).is_over = True
             self._transactions.pop(aborted, None)
         for each, vote in prepared.items():
             if each not in group.prepared:
-                transaction = self._transactions.setdefault(each, _JointCommit(vote.groups))
-                group.prepared[each] = transaction
+                transaction = group.prepared[each] = self._joint(each, vote)
                 add(_Step(transaction, is_vote=True))
         group.floor_ms = group.replay.floor_ms
+
+    def _joint(self, name: TransactionId, vote: Vote) -> _JointCommit:
+        if name not in self._transactions:
+            self._transactions[name] = _JointCommit(
+                vote.groups, mixed=MixedEffects() if vote.is_mixed else None
+            )
+        return self._transactions[name]
+
+    def _note_tally(self, group: int, event: Tallied) -> None:
+        if event.has_ended:
+            self._groups[group].prepared.pop(event.transaction, None)
+        if (transaction := self._transactions.get(event.transaction)) and transaction.mixed is not None:
+            transaction.mixed.add(group, event)
+            if transaction.mixed.is_complete(transaction.groups):
+                del self._transactions[event.transaction]
 
 
 def size_of(effects: Iterable[Effect]) -> int:

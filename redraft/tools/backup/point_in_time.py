@@ -8,6 +8,8 @@ middle of work that spans groups, so the replay then moves to a consistent state
 - A transaction is committed once all its groups have voted yes.  If one group has executed it, the others
   advance until they have voted.  Every transaction with all its votes is then executed in the remaining
   groups, as recovery on a leader would do.  Other transactions have changed nothing.
+- In a mixed transaction, this holds write by write (`redraft.replica.state.tallies`).  Only the groups that
+  an applied COMMIT counts as voters advance.  A missing vote is unknown unless a COMMIT shows its refusal.
 
 These steps apply only entries written before one that is already applied, or within the groups' clock skew.
 """
@@ -19,12 +21,14 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from redraft.replica.state.group_transactions import encode_step
 from redraft.storage.archive.archived_log import mixed_at
 from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.locations import Location
 from redraft.storage.archive.reader import Archive
-from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import Phase, Tally, TransactionId, Vote
 from redraft.tools.backup.manifest import BackupError, show_time
 from redraft.tools.backup.state import BackupState
 from redraft.topology.records import MigrationRecord
@@ -64,6 +68,11 @@ class Replay:
         """Maps each partly executed transaction to the votes of the groups that have executed it."""
         for group, replay in state.groups.items():
             replay.follow(self._logs[group].entries())
+            for transaction_id, vote in replay.early_commits.items():
+                assert vote.tally is not None
+                # The tally's voters must not be awaited, because they may have forgotten their votes.
+                tally = replace(vote.tally, unknown=vote.groups)
+                self._half_done.setdefault(transaction_id, {})[group] = replace(vote, tally=tally)
 
     def advance(self, to_ms: int | None, on_progress: Callable[[int], None] = lambda _unix_ms: None) -> None:
         """Replay up to a Unix time, or to the archive's end if None.  Raises BackupError at a gap."""
@@ -167,10 +176,11 @@ class Replay:
             self._state.split_off(replay, *split).follow(log.entries())
         for transaction_id in prepared:
             vote = replay.keyspace.transactions.votes.get(transaction_id)
-            if vote is not None and vote.phase is Phase.COMMITTED:
+            if vote is not None and (vote.phase is Phase.COMMITTED or vote.tally is not None):
                 votes = self._half_done.setdefault(transaction_id, {})
                 votes[group] = vote
-                if len(votes) == len(vote.groups):
+                have_ended = all(each.phase is Phase.COMMITTED for each in votes.values())
+                if have_ended and not _unknown(votes, vote.groups):
                     del self._half_done[transaction_id]
         return True
 
@@ -179,28 +189,27 @@ class Replay:
         return {each: vote for each, vote in votes.items() if vote.phase is Phase.PREPARED}
 
     def _lacking_vote(self) -> int | None:
-        """Return a group that has yet to vote on a transaction that another group has executed, or None."""
+        """Return a group that has yet to cast a vote that another group has acted on, or None."""
         for transaction_id, votes in self._half_done.items():
-            for group in next(iter(votes.values())).groups:
-                if (
-                    group in self._state.groups
-                    and group not in votes
-                    and transaction_id not in self._prepared(group)
-                ):
-                    return group
+            for vote in votes.values():
+                for group in (vote.tally or Tally()).voters(vote.groups):
+                    if (
+                        group in self._state.groups
+                        and group not in votes
+                        and transaction_id not in self._prepared(group)
+                    ):
+                        return group
         return None
 
     def _commit_decided(self) -> None:
         for group in self._state.groups:
             for transaction_id, vote in self._prepared(group).items():
                 self._half_done.setdefault(transaction_id, {})[group] = vote
-        for transaction_id, votes in self._half_done.items():
-            left_out = [b"%d" % at for vote in votes.values() for at in vote.left_out]
-            for group, vote in votes.items():
-                if vote.phase is Phase.PREPARED and len(votes) == len(vote.groups):
-                    self._state.groups[group].execute(
-                        encode_step(b"COMMIT", transaction_id.encode(), *left_out)
-                    )
+        for group, replay in self._state.groups.items():
+            for transaction_id, vote in self._prepared(group).items():
+                tally = _tally_of(self._half_done[transaction_id], vote.groups)
+                if vote.is_mixed or not tally.unknown:
+                    replay.execute(encode_step(b"COMMIT", transaction_id.encode(), *tally.encode()))
 
     def _missing(self, group: int) -> BackupError:
         log, time = self._logs[group], show_time(self._state.unix_ms)
@@ -216,3 +225,17 @@ class Replay:
             f"The archive {what}. This backup can be restored up to {time}; "
             "a later time needs the archive of another node, or a later backup."
         )
+
+
+def _refused(votes: dict[int, Vote]) -> set[int]:
+    return {group for vote in votes.values() if vote.tally is not None for group in vote.tally.refused}
+
+
+def _unknown(votes: dict[int, Vote], groups: list[int]) -> set[int]:
+    return groups - votes.keys() - _refused(votes)
+
+
+def _tally_of(votes: dict[int, Vote], groups: list[int]) -> Tally:
+    """Return what the yes votes of some groups show together."""
+    left_out = {write for vote in votes.values() for write in vote.left_out}
+    return Tally(sorted(left_out), sorted(_refused(votes)), sorted(_unknown(votes, groups)))

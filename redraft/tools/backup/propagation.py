@@ -15,11 +15,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import compress, repeat
+from operator import ne
 from typing import Any, Final, NamedTuple
 
 import hiredis
 
 from redraft.accel.scan import scan_args
+from redraft.accel.words import split_request
 from redraft.base.databases import MARK, database_of, name_of, split_database
 from redraft.base.limits import KIB
 from redraft.base.long_reply import Reply, whole
@@ -31,10 +34,11 @@ from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import UploadedValue, is_upload
 from redraft.commands.table.all_commands import COMMAND_IDS, find_row
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.group_transactions import decode_replies
 from redraft.replica.state.migration.migration_commands import ACCEPTED
 from redraft.storage.engine.value_record import collection_id, deadline_of, has_expiring_fields
 from redraft.storage.keyspace.budget import RequestBudget
-from redraft.storage.keyspace.group_votes import Phase, TransactionId
+from redraft.storage.keyspace.group_votes import Phase, Tally, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.tools.backup.key_differences import commands_for
@@ -64,6 +68,19 @@ class Committed(NamedTuple):
     effects: list[Effect]
 
 
+class Tallied(NamedTuple):
+    """The event that a group has applied a COMMIT of a mixed transaction, which may execute some writes."""
+
+    transaction: TransactionId
+    tally: Tally
+    """All that the group now knows of the votes."""
+    has_ended: bool = True
+    needs: bytes = b""
+    effects: Sequence[Effect] = ()
+    writes: Sequence[int] = ()
+    """The write that each of the effects belongs to."""
+
+
 class Handover(NamedTuple):
     """The event that a migration's source has frozen the slots, or its target has begun to serve them."""
 
@@ -72,8 +89,9 @@ class Handover(NamedTuple):
     is_target: bool
 
 
-Event = list[Effect] | Committed | Handover
+Event = list[Effect] | Committed | Tallied | Handover
 """An event produced by applying a log entry.  A list holds the atomic effects of one request."""
+_Requests = list[tuple[Words, list[Effect]]]
 
 
 class Propagation:
@@ -86,6 +104,8 @@ class Propagation:
         self._reader = Context(keyspace)
         self._effects: list[Effect] | None = None
         """The replica commands produced so far by the current request, or None between requests."""
+        self._requests: _Requests | None = None
+        """The requests that a mixed COMMIT has executed so far, or None outside it and within a request."""
         self._written: Journal = []
         self._events: list[Event] = []
         self._failure: Exception | None = None
@@ -119,11 +139,20 @@ class Propagation:
         return replies
 
     def _execute(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
+        if (requests := self._requests) is not None:
+            self._requests, self._effects = None, []
+            requests.append((words.copy(), self._effects))
+            try:
+                return self._execute_part(ctx, command, words)
+            finally:
+                self._requests = requests
         if self._effects is not None:
             return self._execute_part(ctx, command, words)
         committed = None
         if command.name == b"redraft|transaction" and words[2] == b"COMMIT":
             vote = self._keyspace.transactions.votes.get(transaction := TransactionId.decode(words[3]))
+            if vote is not None and vote.is_mixed:
+                return self._commit_writes(ctx, command, words, vote)
             committed = transaction if vote is not None and vote.phase is Phase.PREPARED else None
         effects = self._effects = []
         try:
@@ -137,6 +166,23 @@ class Propagation:
                 self._events.append(Committed(committed, effects))
             elif effects and command.name != b"redraft|move":
                 self._events.append(effects)
+
+    def _commit_writes(self, ctx: Context, command: Command, words: list[bytes], vote: Vote) -> bytes:
+        """Execute a COMMIT of a mixed transaction, and record the effects write by write."""
+        name, requests = TransactionId.decode(words[3]), _Requests()
+        self._requests, self._effects = requests, []
+        try:
+            reply = self._execute_part(ctx, command, words)
+            if vote.phase is Phase.PREPARED:
+                self._events.append(_tallied(name, vote, self._keyspace.transactions.votes[name], requests))
+            else:
+                self._events.append(Tallied(name, Tally.decode(words[4:])))
+        except Exception as failure:
+            self._failure = failure
+            raise
+        finally:
+            self._requests, self._effects, self._written = None, None, []
+        return reply
 
     def _migrate(self, ctx: Context, command: Command, words: list[bytes]) -> bytes:
         """Execute a migration step and record any slot handover.  Moving keys is invisible to a replica."""
@@ -275,6 +321,24 @@ class Propagation:
 
     def on_slot_emptied(self, slot: int) -> None:
         """Do nothing, because the command that emptied the slot is handled directly."""
+
+
+def _tallied(name: TransactionId, before: Vote, after: Vote, requests: _Requests) -> Tallied:
+    """Assign the requests of a COMMIT to their writes.  Those that failed before they ran are missing."""
+    (branch,), effects, writes = before.branches, list[Effect](), list[int]()
+    assert branch.owners is not None
+    assert after.tally is not None
+    is_new = map(
+        ne, decode_replies(after.reply), decode_replies(before.reply) if before.tally else repeat(b"")
+    )
+    due = compress(zip(branch.owners.requests, branch.requests, strict=True), is_new)
+    for words, own in requests:
+        write, request = next(due)
+        while split_request(request) != words:
+            write, request = next(due)
+        effects += own
+        writes += [write] * len(own)
+    return Tallied(name, after.tally, after.phase is Phase.COMMITTED, branch.owners.needs, effects, writes)
 
 
 def _plain_sets(data: bytes) -> list[tuple[bytes, bytes]]:
