@@ -211,6 +211,45 @@ MIXED_BATCH_SPARES_OTHERS = Rule(
     "without an error.",
     without_it="Any group that loses its quorum holds up the reads of every node's batch.",
 )
+WRITE_ABORTED_BY_OWN_GROUPS = Rule(
+    "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "
+    "never to vote yes.",
+    without_it="One group executes the write, and another one drops it.",
+    mutations=("refused-write-executed", "unknown-vote-aborts-write", "lost-vote-tallied-as-refusal"),
+)
+WRITE_WAITS_FOR_PREDECESSORS = Rule(
+    "Otherwise it commits once its groups have voted, and so have those of the earlier writes with which it "
+    "shares a key, directly or through other writes.",
+    without_it="A client sees the write, and then misses one that precedes it.",
+    mutations=("earlier-writes-ignored", "indirect-predecessors-ignored"),
+)
+TALLIES_ADD_UP = Rule(
+    "A group adds each `COMMIT`'s tally to those that it has, executes the newly committed writes in order, "
+    "and keeps exactly the keys of undecided writes locked.",
+    without_it="A write is executed twice, or a client sees half of it.",
+    mutations=("earlier-tally-forgotten", "undecided-writes-unlocked"),
+)
+FORGET_AFTER_COMPLETE_TALLY = Rule(
+    "A mixed transaction is forgotten only after every group that voted yes has executed a `COMMIT` without "
+    "unknown votes.",
+    without_it="Recovery takes a forgotten yes for a refusal, and aborts half of a write.",
+    mutations=("forgotten-with-unknown-votes",),
+)
+EARLY_ANSWER_NEEDS_ALL_VOTES = Rule(
+    "A write of a mixed transaction is answered before `COMMIT` only if all groups have voted yes.",
+    without_it="A restore lacks an acknowledged write, because no log shows the refusal that decided it.",
+    mutations=("answered-despite-refusal",),
+)
+LATE_VOTE_SPARES_OTHER_WRITES = Rule(
+    "The coordinator and recovery end the writes that the known votes decide, without the late votes.",
+    without_it="One group without a quorum keeps the keys of a whole batch locked.",
+    mutations=("coordinator-awaits-all-votes", "recovery-awaits-all-votes"),
+)
+WATCHERS_SHARE_NO_KEY = Rule(
+    "Writes that watch keys share a mixed transaction only if they share no key.",
+    without_it="Two clients read the same value, and one vote lets both write.",
+    mutations=("watchers-miss-each-other",),
+)
 MIXED_WRITES_REPLAYED_WHOLE = Rule(
     "A restore or a replication stream takes a write of a mixed transaction from all its groups at once. It "
     "waits only for the votes that a `COMMIT` has counted.",

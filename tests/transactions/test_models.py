@@ -18,6 +18,12 @@ MODELS = Path(__file__).parent / "models"
 @checks(delegation_rules.RECALL_WAITS_FOR_DECISION)
 @checks(transaction_rules.BRANCH_SKIPPED_EVERYWHERE)
 @checks(transaction_rules.NO_RETRY_AFTER_LOST_VOTE)
+@checks(transaction_rules.WRITE_ABORTED_BY_OWN_GROUPS)
+@checks(transaction_rules.WRITE_WAITS_FOR_PREDECESSORS)
+@checks(transaction_rules.TALLIES_ADD_UP)
+@checks(transaction_rules.FORGET_AFTER_COMPLETE_TALLY)
+@checks(transaction_rules.EARLY_ANSWER_NEEDS_ALL_VOTES)
+@checks(transaction_rules.LATE_VOTE_SPARES_OTHER_WRITES)
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "optimization"), [("commit.pml", "-O1"), ("recall.pml", "-O0")])
 def test_model_is_correct_only_with_all_its_rules(name, optimization, tmp_path):

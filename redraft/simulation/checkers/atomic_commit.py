@@ -50,7 +50,7 @@ class AtomicCommit:
     def __init__(self, applies: FirstApplies) -> None:
         self._applies = applies
         self._transactions = defaultdict[TransactionId, _Transaction](_Transaction)
-        self._mixed: dict[TransactionId, MixedOutcomes] = {}
+        self.mixed: dict[TransactionId, MixedOutcomes] = {}
         self._broken: list[str] = []
         """The violations in the current entry.  A command's handler would turn an exception into a reply."""
         applies.observers.append(self._applied)
@@ -67,7 +67,7 @@ class AtomicCommit:
     def prepares(self, group: int, name: TransactionId, branches: Sequence[Branch]) -> None:
         """Note a PREPARE when it is sent, because it may never reach a log."""
         if branches and branches[0].owners is not None:
-            self._mixed.setdefault(name, MixedOutcomes()).add(group, branches[0])
+            self.mixed.setdefault(name, MixedOutcomes()).add(group, branches[0])
 
     def _send(
         self,
@@ -89,9 +89,9 @@ class AtomicCommit:
         name = commit._id
         for verdict in verdicts(commit, *rest, **more):
             if isinstance(verdict.outcome, ConflictError):
-                self._report(name, self._mixed[name].failed(verdict.writes))
+                self._report(name, self.mixed[name].failed(verdict.writes))
             elif not isinstance(verdict.outcome, Exception):
-                self._report(name, self._mixed[name].answered(verdict.writes))
+                self._report(name, self.mixed[name].answered(verdict.writes))
             yield verdict
 
     def _execute(
@@ -107,10 +107,11 @@ class AtomicCommit:
         reply = step(ctx, words, record, *rest)
         if group and words[2] in {b"PREPARE", b"ASK", b"COMMIT"}:
             name = TransactionId.decode(words[3])
-            if (mixed := self._mixed.get(name)) is None:
+            if (mixed := self.mixed.get(name)) is None:
                 self._stepped(group, name, words, reply, votes.get(name))
             elif words[2] == b"COMMIT":
-                self._report(name, mixed.committed(group, Tally.decode(words[4:]), b"".join(executed)))
+                tally = Tally.decode(words[4:])
+                self._report(name, mixed.committed(group, ctx.keyspace.index, tally, b"".join(executed)))
             elif is_yes(reply):
                 self._report(name, mixed.voted(group, set(map(int, reply.split()[1:]))))
             elif words[2] == b"ASK":
@@ -125,8 +126,8 @@ class AtomicCommit:
         for name in map(TransactionId.decode, names):
             known = self._transactions[name]
             is_over = known.yes.keys() != known.groups or known.committed == known.groups
-            if name in self._mixed:
-                is_over = self._mixed[name].is_over
+            if name in self.mixed:
+                is_over = self.mixed[name].is_over
             self._require(is_over, name, f"node {steps.node.node_id} wants it forgotten too early")
         forget(steps, groups, *names)
 
@@ -156,8 +157,8 @@ class AtomicCommit:
 
     def _removed(self, group: int, name: TransactionId, phase: Phase) -> None:
         known = self._transactions[name]
-        if name in self._mixed:
-            is_over = phase is Phase.REFUSED or self._mixed[name].is_over
+        if name in self.mixed:
+            is_over = phase is Phase.REFUSED or self.mixed[name].is_over
             self._require(is_over, name, f"group {group} has forgotten it too early")
         elif group in known.committed and phase is not Phase.REFUSED:
             self._require(known.committed == known.groups, name, f"group {group} has forgotten it too early")
@@ -176,7 +177,7 @@ class AtomicCommit:
 
     def _report(self, name: TransactionId, violations: Iterable[str]) -> None:
         for what in violations:
-            self._broken.append(f"{name}: {what}: {self._mixed.get(name) or self._transactions[name]}")
+            self._broken.append(f"{name}: {what}: {self.mixed.get(name) or self._transactions[name]}")
 
     def _applied(self, group: int, applier: Applier) -> None:
         if self._broken:
@@ -186,8 +187,8 @@ class AtomicCommit:
             if not keyspace.foreign.isdisjoint(vote.slot_set):
                 raise ViolationError(Checker.LOCK_RULES, f"group {group} has given up slots of {name}")
             taken = [branch for at, branch in enumerate(vote.branches) if at not in vote.left_out]
-            if name in self._mixed and vote.phase is not Phase.REFUSED:
-                taken, due = [], self._mixed[name].locked_keys(group)
+            if name in self.mixed and vote.phase is not Phase.REFUSED:
+                taken, due = [], self.mixed[name].locked_keys(group)
                 if set(vote.keys or ()) != due or bool(due) != (vote.phase is Phase.PREPARED):
                     raise ViolationError(Checker.LOCK_RULES, f"{name} locks {vote.keys} instead of {due}")
             if vote.phase not in LOCKING:

@@ -27,7 +27,8 @@ class MixedOutcomes:
     """Maps each group to those whose votes it has learned from COMMIT."""
     open: dict[int, set[int]] = field(default_factory=dict)
     """Maps each group that has voted yes to the writes whose keys it must keep locked."""
-    executed: dict[int, set[int]] = field(default_factory=dict)
+    executed: dict[int, dict[int, int]] = field(default_factory=dict)
+    """Maps each group to the writes that it has executed, and those to the log index."""
     retried: set[int] = field(default_factory=set)
     """The writes that the coordinator has reported as having no effect."""
 
@@ -72,7 +73,7 @@ class MixedOutcomes:
             yield f"group {group} has changed its vote"
         self.open.setdefault(group, {write for write, _key in self.keys[group]} - left_out)
 
-    def committed(self, group: int, tally: Tally, executed: bytes) -> Iterator[str]:
+    def committed(self, group: int, index: int, tally: Tally, executed: bytes) -> Iterator[str]:
         """Note a COMMIT, and the requests that it made a group execute."""
         known, due = self.keys.keys() - set(tally.unknown), set()
         if not self.is_over:  # Afterwards a forgotten yes looks like a no, but no group acts on that.
@@ -86,7 +87,7 @@ class MixedOutcomes:
             outcomes = self.outcomes(self.told[group])
             due = set(filter(outcomes.get, self.open[group]))
             self.open[group] -= outcomes.keys()
-            self.executed.setdefault(group, set()).update(due)
+            self.executed.setdefault(group, {}).update(dict.fromkeys(due, index))
         if executed != b"".join(request for write, request in self.requests[group] if write in due):
             yield f"group {group} has executed {executed!r} instead of the writes {due}"
         if due & self.retried:
@@ -96,7 +97,7 @@ class MixedOutcomes:
         """Note that the coordinator has reported the success of some writes."""
         is_unanimous = self.yes.keys() == self.keys.keys()
         if not all(map(self.outcomes(self.no | self.yes.keys()).get, writes)):
-            yield f"the writes {writes} are answered, but not committed"
+            yield f"the writes {writes} are answered, but the logged votes don't commit them"
         elif not (is_unanimous or set().union(*self.executed.values()).issuperset(writes)):
             yield f"the writes {writes} are answered, but no log shows their outcome"
 

@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
@@ -242,16 +243,16 @@ class RandomRun(Run):
         if not self.shape.all_slots and rng.random() < 0.3:
             return [of.append, of.read_members, *[of.write_member] * 6]
         mixes: list[list[TransactionKind]] = [
-            [of.write, of.write_burst],
+            [of.write, of.write_burst, partial(of.mix, of.write)],
             [of.write_combined, of.write],
-            [of.write_watched] * 3,
+            [of.write_watched] * 3 + [partial(of.mix, of.write_all_watched)],
         ]
         kinds: list[TransactionKind] = [of.append, of.read, of.read, of.read_one]
         if self.shape.all_slots:
             kinds += [of.count_all, of.delete_all]
         else:
             mixes += [
-                [of.set_strings] * 4 + [of.list_strings],
+                [of.set_strings, partial(of.mix, of.set_strings)] * 2 + [of.list_strings],
                 [of.watch_expiring] * 3,
                 [of.combine_expiring] * 3,
                 [of.write_with_long_reply, of.write],
@@ -311,7 +312,7 @@ def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
     front_ends = has_transactions or kind in {Kind.QUEUES, Kind.SEARCH}
     nodes = options.nodes or rng.choice((3, 3, 3, 3, 4, 5, 5, 5 if front_ends else 7))
     groups = options.groups or rng.choice(
-        (2, 2, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
+        (2, 2, 3, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
     )
     factor = rng.choice([size for size in (3, 3, 5, 5, 7) if size <= nodes] or [1])
     if has_transactions and options.nodes is None and rng.random() < TWO_NODES_SHARE:

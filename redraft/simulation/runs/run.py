@@ -171,7 +171,10 @@ class Run(ABC):
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
         self.races = Races(cluster, self.rng_of("races"))
-        self.backups = Backups(cluster, self.rng_of("backups"))
+        self._applies = FirstApplies()
+        MovedSlots(self._applies)
+        self._commits = AtomicCommit(self._applies)
+        self.backups = Backups(cluster, self.rng_of("backups"), self._commits)
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
         self.users = Users(cluster, self.rng_of("users"))
@@ -208,8 +211,6 @@ class Run(ABC):
         self.points = Points(cluster)
         self.aimed = AimedFaults(self.faults, self.administration, self.rng_of("aimed faults"))
         self._counts.append(self.aimed.counts)
-        self._applies = FirstApplies()
-        MovedSlots(self._applies)
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         PowerCuts(cluster, States(cluster), self.rng_of("power cuts"))
         if shape.only_busy:
@@ -259,7 +260,7 @@ class Run(ABC):
     def _surroundings(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
-            checkers = (self.reads, self.writes, AtomicCommit(self._applies), ReadSets(self._applies))
+            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies))
             for watcher in (self.points, self._applies, *checkers):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults

@@ -8,7 +8,8 @@ wait, so whatever it holds back outside the network must be released in a `final
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -22,6 +23,7 @@ from redraft.simulation.workloads.single_commands import send, tags_of_group
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.network import Link, Message, NetworkConditions
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -190,6 +192,23 @@ class Stage(Run):
         """Make a node's next event loop turn take `duration_ms`."""
         process = self.process(number)
         process.run_in_turn(partial(process.main_thread.work, duration_ms * MS))
+
+    @contextmanager
+    def in_one_turn(self, number: int) -> Iterator[None]:
+        """Let a node find all that its clients send within the context at once, so that it forms one batch."""
+        process, actions = self.process(number), list[Callable[[], object]]()
+
+        def collect(run: Callable[..., None], at: Process, action: Callable[[], object]) -> None:
+            if at is process:
+                actions.append(action)
+            else:
+                run(at, action)
+
+        try:
+            with wrapped(Process, run_in_turn=collect):
+                yield
+        finally:
+            process.run_in_turn(lambda: [action() for action in actions])
 
     def snapshot(self, number: int, group: int = 1) -> None:
         process, replica = self.process(number), self.replica(number, group)

@@ -388,8 +388,9 @@ def batch_meets_lock(stage: Stage) -> None:
     """Several clients' transactions are batched, and one group finds a key of one client locked."""
     of, others = stage.transactions, stage.transactions.names[1::LISTS_PER_GROUP]
     _write_until(stage, b"COMMIT")
-    for names in (others, others, lists_of(stage)):
-        of.write_some(stage.process(1), names, names)
+    with stage.in_one_turn(1):
+        for names in (others, others, lists_of(stage)):
+            of.write_some(stage.process(1), names, names)
     stage.wait(50)
 
 

@@ -41,7 +41,7 @@ IN_ONE_GROUP = ["RENAME $a $b", "PEXPIRE $k $m0", "PEXPIRE $k $m", "PTTL $k"]
 
 
 @dataclass
-class _Seen:
+class Seen:
     """Keys as a client has read them."""
 
     keys: list[bytes]
@@ -61,8 +61,8 @@ class _Part:
     group: Replicas
     branches: list[Commands]
     mode: bytes
-    leased: _Seen | None = None
-    watched: _Seen | None = None
+    leased: Seen | None = None
+    watched: Seen | None = None
     """What the first branch watches."""
     at_ms: int = 0
     commands: Commands = field(default_factory=list)
@@ -151,18 +151,18 @@ class Clients:
             usable = keys[group] if mode == steps.WRITES else self._keys_of(group)
             parts.append(_Part(group, [self._commands(usable, 1) for _ in range(clients)], mode))
         if rng.random() < 0.1:
-            self._schedule.send(_step(first, b"ASK", name), lambda _vote: None, rng.randint(1, 10))
+            self._schedule.send(step_of(first, b"ASK", name), lambda _vote: None, rng.randint(1, 10))
         left_out = None
         if (yield from self._read_first(name, parts, keys)):
             left_out = yield from self._vote(name, parts)
         for part in parts:
             if left_out is None:
-                yield _step(part.group, b"ABORT", name)
+                yield step_of(part.group, b"ABORT", name)
             else:
                 yield from self._commit(name, part, left_out)
         self.counts["state_abort" if left_out is None else "state_commit"] += 1
         for group in groups:
-            self._schedule.send(_step(group, b"FORGET", name), lambda _reply: None, 1)
+            self._schedule.send(step_of(group, b"FORGET", name), lambda _reply: None, 1)
 
     def _read_first(
         self, name: TransactionId, parts: list[_Part], keys: dict[Replicas, list[bytes]]
@@ -174,11 +174,11 @@ class Clients:
                 part.watched = self._watch(group, own) if self._rng.random() < 0.3 else None
                 continue
             reads = whole_values(self._reads, own)
-            reply = yield _step(group, b"LOCK", name, steps.encode_branches([self._branch(reads)]))
+            reply = yield step_of(group, b"LOCK", name, steps.encode_branches([self._branch(reads)]))
             if not reply.startswith(b"$"):
                 return False
             self._compare(reads, steps.decode_replies(reply), self._execute(reads))
-            part.leased = _Seen(own, 0, self._schedule.now_ms, self._values(own))
+            part.leased = Seen(own, 0, self._schedule.now_ms, self._values(own))
             if more := [key for key in self._branch(part.branches[0]).keys if key not in own]:
                 yield None
                 part.watched = self._watch(group, more)
@@ -191,7 +191,7 @@ class Clients:
         groups, votes = b",".join(b"%d" % part.group.group for part in parts), []
         for part in parts:
             branches = [self._branch(part.branches[0], part.watched), *map(self._branch, part.branches[1:])]
-            vote = yield _step(
+            vote = yield step_of(
                 part.group, b"PREPARE", name, part.mode, groups, steps.encode_branches(branches)
             )
             if not steps.is_yes(vote):
@@ -215,10 +215,10 @@ class Clients:
         if is_worth_predicting(vote.branches) and (guess := predict(keyspace, vote, set(map(int, left_out)))):
             self._compare(part.commands, guess, part.expected)
         for _ in range(self._rng.choice((1, 1, 1, 2))):
-            reply = yield _step(part.group, b"COMMIT", name, *left_out)
+            reply = yield step_of(part.group, b"COMMIT", name, *left_out)
             self._compare(part.commands, steps.decode_replies(reply), part.expected)
 
-    def _branch(self, commands: Commands, seen: _Seen | None = None) -> Branch:
+    def _branch(self, commands: Commands, seen: Seen | None = None) -> Branch:
         keys = [word for words in commands for word in words if word in self._keys] + (
             seen.keys if seen else []
         )
@@ -248,12 +248,12 @@ class Clients:
         except ExpiredKeyError:
             return REFUSED
 
-    def _watch(self, group: Replicas, keys: list[bytes]) -> _Seen | None:
+    def _watch(self, group: Replicas, keys: list[bytes]) -> Seen | None:
         reply = self._read(group, encode_request([b"WATCH", *keys]))
         return (
             None
             if reply == REFUSED
-            else _Seen(keys, int(reply[1:]), self._schedule.now_ms, self._values(keys))
+            else Seen(keys, int(reply[1:]), self._schedule.now_ms, self._values(keys))
         )
 
     def _execute(self, commands: Commands, at_ms: int = 0) -> list[bytes]:
@@ -262,7 +262,7 @@ class Clients:
     def _values(self, keys: list[bytes], at_ms: int = 0) -> list[bytes]:
         return self._execute(whole_values(self._reads, keys) + [[b"PEXPIRETIME", key] for key in keys], at_ms)
 
-    def _require_unchanged(self, seen: _Seen, at_ms: int = 0) -> None:
+    def _require_unchanged(self, seen: Seen, at_ms: int = 0) -> None:
         if (values := self._values(seen.keys, at_ms)) != seen.values:
             raise ViolationError(Checker.SERIALIZABILITY, f"a group has missed that {seen} became {values}")
 
@@ -272,5 +272,5 @@ class Clients:
             raise ViolationError(Checker.SERIALIZABILITY, f"{commands} got {replies}, not {expected}")
 
 
-def _step(group: Replicas, step: bytes, name: TransactionId, *words: bytes) -> Send:
+def step_of(group: Replicas, step: bytes, name: TransactionId, *words: bytes) -> Send:
     return Send(group, encode_request(steps.encode_step(step, name.encode(), *words)))

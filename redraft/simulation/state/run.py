@@ -14,7 +14,7 @@ from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.progress import check_slots
 from redraft.simulation.runs.run import Summary
-from redraft.simulation.state.clients import Clients
+from redraft.simulation.state.mixed_clients import MixedClients
 from redraft.simulation.state.movers import Movers
 from redraft.simulation.state.replicas import Replicas
 from redraft.simulation.state.schedule import Actor, Schedule
@@ -52,29 +52,31 @@ class StateRun:
             if schedule.trace is not None:
                 schedule.trace.line("", f"episode {number}, with small {families}")
             MovedSlots(applies)
+            commits = AtomicCommit(applies)
             with (
                 capture_logs(schedule.trace),
                 scaled_down(families),
                 applies.watching(),
-                AtomicCommit(applies).watching(),
+                commits.watching(),
             ):
-                _Episode(schedule).play(summary)
+                _Episode(schedule, commits).play(summary)
         summary.cpu_s = time.process_time() - started_s
         return summary
 
 
 class _Episode:
-    def __init__(self, schedule: Schedule) -> None:
+    def __init__(self, schedule: Schedule, commits: AtomicCommit) -> None:
         self._schedule, rng = schedule, schedule.rng
         tags, per_tag = rng.choice(((2, 2), (3, 2), (4, 2), (4, 4)))
         keys = [b"{%d}%d" % (tag, at) for tag in range(tags) for at in range(per_tag)]
         slots, disk_share = sorted(set(slots_of_keys(keys))), rng.choice((0.0, 0.8))
-        for at in range(2):
-            group, offset_ms = Replicas(at + 1, slots[at::2], rng, disk_share), rng.choice((0, 0, 5000))
+        groups = min(tags, rng.choice((2, 2, 3)))
+        for at in range(groups):
+            group, offset_ms = Replicas(at + 1, slots[at::groups], rng, disk_share), rng.choice((0, 0, 5000))
             payload = encode_clock_offset(schedule.now_ms + offset_ms, offset_ms, NEWEST)
             group.apply(EntryKind.CLOCK_OFFSET, payload)
             schedule.groups.append(group)
-        self._clients, self._movers = Clients(schedule, keys), Movers(schedule)
+        self._clients, self._movers = MixedClients(schedule, keys, commits), Movers(schedule)
         self._busy: set[Replicas] = set()
 
     def play(self, summary: Summary) -> None:

@@ -10,6 +10,7 @@ import re
 from collections import Counter, defaultdict
 
 from redraft.commands.gates import BACKUP_REQUESTS
+from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -21,11 +22,12 @@ _COMMIT = re.compile(rb"\r\nCOMMIT\r\n\$\d+\r\n([\d.]+)\r\n")
 
 
 class Backups:
-    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, commits: AtomicCommit) -> None:
         self.counts = Counter[str]()
         self.unanswered = 0
         self._cluster = cluster
         self._rng = rng
+        self._commits = commits
         self._active = False
         self._instants: list[dict[int, int]] = []
         """The backup instants received so far, each a map from group to log index."""
@@ -74,6 +76,14 @@ class Backups:
             for entry in self._cluster.invariants.committed_entries(group):
                 for name in _COMMIT.findall(entry.data):
                     executed[name].setdefault(group, entry.index)
+        for (
+            mixed_id,
+            mixed,
+        ) in self._commits.mixed.items():  # Each of their writes is a transaction of its own.
+            executed.pop(mixed_id.encode(), None)
+            for group, writes in mixed.executed.items():
+                for write, index in writes.items():
+                    executed[b"%b/%d" % (mixed_id.encode(), write)][group] = index
         for instant in self._instants:
             for name, indexes in executed.items():
                 if len({index <= instant[group] for group, index in indexes.items() if group in instant}) > 1:

@@ -155,6 +155,14 @@ class Transactions:
             names = [self.names[at + self._rng.randrange(LISTS_PER_GROUP)] for at in starts]
             self.write_some(process, names, names)
 
+    def mix(self, kind: Kind, process: Process, _names: Sequence[bytes]) -> None:
+        """Start several transactions at once, each with two lists of any groups, to share a batch."""
+        for _ in range(BURST):
+            kind(process, self._rng.sample(self.names, 2))
+
+    def write_all_watched(self, process: Process, names: Sequence[bytes]) -> None:
+        self.write_if_unchanged(process, names, names)
+
     def write_watched(self, process: Process, names: Sequence[bytes]) -> None:
         """Let two clients watch the same lists and append to different ones: write skew if both succeed."""
         count = self._rng.randint(1, len(names))

@@ -89,6 +89,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2},
         "transactions.plan": {"TOGETHER_MAX": 2},
     },
+    "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
         "transactions.writes": {"CONTENDED_KEYS_MAX": 2, "REMOTE_KEYS_MAX": 1},

@@ -1,0 +1,109 @@
+"""Scenarios of mixed transactions.  Node 1 coordinates them, and node N leads group N."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from redraft.commands.reply import OK, ONE
+from redraft.node.runtime.questions import Answer
+from redraft.node.transport.node_messages import ForwardBatch
+from redraft.replica.proposals import TIMEOUT
+from redraft.simulation.scenarios.blocking import FIVE_NODES
+from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.scenarios.transactions import RECOVERED_MS, lists_of
+from redraft.simulation.world.patching import wrapped
+from redraft.simulation.world.violations import Checker
+from redraft.transactions.mixed_commit import MixedCommit
+
+SPREAD = replace(FIVE_NODES, all_slots=False, delegates=False)
+ANSWERED_MS = 600
+"""The time within which a coordinator gives up on a late group.  It is well below the request timeout."""
+
+
+def _mset(stage: Stage, number: int, keys: Sequence[bytes]) -> list[bytes]:
+    """Send an MSET outside the checked history, and return a list that will receive its reply."""
+    reply: list[bytes] = []
+    words = [b"MSET", *(word for key in keys for word in (key, b""))]
+    stage.process(number).server.call([words], lambda replies: reply.extend(replies or ()))
+    return reply
+
+
+def _vote_without_group_3(stage: Stage) -> tuple[list[bytes], list[bytes]]:
+    """Send a chain of writes that begins in group 3, and return the keys and reply of an independent one."""
+    of, free = stage.transactions, [b"free" + name for name in lists_of(stage)[:2]]
+    with stage.in_one_turn(1):
+        for one, other in ((4, 0), (0, 2), (2, 1)):
+            names = [of.names[one], of.names[other]]
+            of.write_some(stage.process(1), names, names)
+        reply = _mset(stage, 1, free)
+    for number in (4, 5):
+        stage.pause(number)
+    stage.until(lambda: all(stage.replica(3, group).transactions.locked for group in (1, 2)), "the votes")
+    return free, reply
+
+
+def _require_written(stage: Stage, keys: list[bytes]) -> None:
+    replies = stage.call(2, *([b"EXISTS", key] for key in keys))
+    Checker.UNLOCKING.require(replies == [ONE] * len(keys), f"groups with a quorum have answered {replies}")
+
+
+@scenario(SPREAD)
+def quorum_is_lost_during_vote(stage: Stage) -> None:
+    """A group loses its quorum during a vote, and regains it only after the coordinator has given up."""
+    keys, reply = _vote_without_group_3(stage)
+    stage.wait(ANSWERED_MS, lambda: reply)
+    Checker.UNLOCKING.require(reply == [OK], f"a write that needs no lost group has got {reply}")
+    _require_written(stage, keys)
+    stage.until(lambda: not stage.transactions.unanswered, "the end of the other writes")
+
+
+@scenario(SPREAD)
+def quorum_and_coordinator_are_lost(stage: Stage) -> None:
+    """The coordinator dies too, so that recovery must commit the write that needs no lost group."""
+    keys, _reply = _vote_without_group_3(stage)
+    stage.cluster.kill(1, power=False)
+    votes = [stage.replica(stage.leader((2, 3), group), group).transactions for group in (1, 2)]
+    stage.wait(RECOVERED_MS, lambda: not any(each.locks((), keys) for each in votes))
+    _require_written(stage, keys)
+
+
+@scenario(SPREAD)
+def reply_to_vote_is_lost(stage: Stage) -> None:
+    """A group votes yes, but the coordinator gets a timeout instead of that reply."""
+
+    def lose(
+        take: Callable[..., None], commit: MixedCommit, group: int, tally: object, answer: Answer
+    ) -> None:
+        take(commit, group, tally, lost.pop(group, answer))
+
+    lost = {3: Answer(TIMEOUT)}
+    with wrapped(MixedCommit, _take=lose):
+        stage.transactions.write_some(stage.process(1), lists_of(stage), lists_of(stage))
+        stage.until(lambda: not stage.transactions.unanswered, "the reply")
+
+
+@scenario(SPREAD)
+def group_refuses_its_writes(stage: Stage) -> None:
+    """A group refuses PREPARE because all its keys are locked, and the other groups commit without it."""
+    first, second, third = (b"refused" + name for name in lists_of(stage))
+    _mset(stage, 2, [b"other" + second, third])
+    stage.stall_at(Match(ForwardBatch, sender=2, group=3, word=b"COMMIT"))
+    with stage.in_one_turn(1):
+        replies = [_mset(stage, 1, [first, third]), _mset(stage, 1, [first, second])]
+    stage.until(lambda: replies[1], "the write without group 3")
+    stage.reconnect()
+    stage.until(lambda: replies[0], "the refused write")
+
+
+@scenario(SPREAD)
+def watchers_share_a_batch(stage: Stage) -> None:
+    """Two clients watch and write the same lists, and their transactions reach the node together."""
+    of, names = stage.transactions, lists_of(stage)
+    of.think_ms = (60,)
+    for _ in range(2):
+        of.write_if_unchanged(stage.process(1), names, names)
+    stage.wait(50)
+    with stage.in_one_turn(1):
+        stage.wait(50)
+    stage.wait(50)

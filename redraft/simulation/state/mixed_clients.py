@@ -1,0 +1,125 @@
+"""Actors that coordinate mixed transactions, in which groups refuse, vote late and get partial tallies.
+
+A write runs on the model as soon as the votes so far commit it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from redraft.accel.scan import key_slot
+from redraft.base.resp import encode_request
+from redraft.replica.state import group_transactions as steps
+from redraft.replica.state.prediction import is_worth_predicting, predict
+from redraft.simulation.checkers.atomic_commit import AtomicCommit
+from redraft.simulation.checkers.serial_order import Commands
+from redraft.simulation.state.clients import Clients, Seen, step_of
+from redraft.simulation.state.replicas import Replicas
+from redraft.simulation.state.schedule import INCARNATION, ORIGIN, Actor, Schedule
+from redraft.storage.keyspace.group_votes import Branch, Tally, TransactionId
+from redraft.topology.slots import SLOTS
+from redraft.transactions.plan import plan_writes
+from redraft.transactions.step_results import Result, StepAnswer, tally_of
+
+WRITES_MAX = 5
+
+
+@dataclass
+class _Share:
+    """A group's part of each write."""
+
+    group: Replicas
+    commands: dict[int, Commands] = field(default_factory=dict)
+    watched: dict[int, Seen] = field(default_factory=dict)
+    expected: dict[int, list[bytes]] = field(default_factory=dict)
+    voted_ms: int = 0
+
+
+class MixedClients(Clients):
+    def __init__(self, schedule: Schedule, keys: list[bytes], checker: AtomicCommit) -> None:
+        super().__init__(schedule, keys)
+        self._checker = checker
+        self.kinds.append(self.transact_mixed)
+
+    def transact_mixed(self, _first: Replicas) -> Actor[None]:
+        rng, name = self._rng, TransactionId(ORIGIN, INCARNATION, next(self._numbers))
+        shares, branches = self._draw_writes()
+        votes, voters = dict[int, StepAnswer](), list[int]()
+        for group, branch in branches.items():
+            self._checker.prepares(group, name, [branch])
+        for group in rng.sample(list(branches), len(branches)):
+            votes[group] = yield from self._ask_vote(name, shares[group], branches)
+            voters += [group] if votes[group].result is Result.YES else []
+            for write, commits in self._checker.mixed[name].outcomes(set(votes)).items():
+                for share in shares.values() if commits else ():
+                    if write in share.commands and write not in share.expected:
+                        share.expected[write] = self._execute(share.commands[write], share.voted_ms)
+            for voter in rng.sample(voters, rng.randint(0, len(voters))):
+                known = {each: vote for each, vote in votes.items() if each == voter or rng.random() < 0.7}
+                yield from self._tell(name, shares[voter], tally_of(branches, known))
+        for voter in voters:
+            yield from self._tell(name, shares[voter], tally_of(branches, votes))
+        self.counts["state_mixed_write"] += len(set().union(*(each.expected for each in shares.values())))
+        for group in branches:
+            self._schedule.send(step_of(shares[group].group, b"FORGET", name), lambda _reply: None, 1)
+
+    def _draw_writes(self) -> tuple[dict[int, _Share], dict[int, Branch]]:
+        rng, slot_map, writes = self._rng, [0] * SLOTS, []
+        owners = {key: group for group in self.owners() for key in self._keys_of(group)}
+        shares = {group.group: _Share(group) for group in owners.values()}
+        for key, group in owners.items():
+            slot_map[key_slot(key)] = group.group
+        watching_share = rng.choice((0.0, 0.0, 0.4))
+        for write in range(rng.randint(1, WRITES_MAX)):
+            used = []
+            for share in rng.sample(list(shares.values()), min(len(shares), rng.randint(1, 2))):
+                keys = [key for key, group in owners.items() if group is share.group]
+                seen = self._watch(share.group, [rng.choice(keys)]) if rng.random() < watching_share else None
+                share.watched |= {write: seen} if seen else {}
+                share.commands[write] = self._commands(keys, rng.randint(0 if seen else 1, 2))
+                used += self._branch(share.commands[write], seen).keys
+            writes.append(encode_request([b"DEL", *used]))
+        # Not all commands can be divided, so others with the same keys stand in for them.
+        branches = plan_writes(b"".join(writes), 2, slot_map, [1] * len(writes)).by_group
+        for number, branch in branches.items():
+            assert branch.owners is not None
+            commands = shares[number].commands
+            branch.requests = [encode_request(words) for own in commands.values() for words in own]
+            branch.owners.requests = [write for write, own in commands.items() for _words in own]
+            branch.watched = tuple(seen.watched[0] for seen in shares[number].watched.values())
+        return shares, branches
+
+    def _ask_vote(self, name: TransactionId, share: _Share, branches: dict[int, Branch]) -> Actor[StepAnswer]:
+        if self._rng.random() < 0.1:
+            yield step_of(share.group, b"ASK", name)
+        groups, own = b",".join(b"%d" % each for each in branches), branches[share.group.group]
+        vote = yield step_of(share.group, b"PREPARE", name, steps.SOME, groups, steps.encode_branches([own]))
+        if not steps.is_yes(vote):
+            return StepAnswer(Result.NO, vote)
+        share.voted_ms = self._schedule.now_ms
+        for write, seen in share.watched.items():
+            if b"%d" % write not in vote.split():
+                self._require_unchanged(seen)
+        return StepAnswer(Result.YES, vote)
+
+    def _tell(self, name: TransactionId, share: _Share, tally: Tally) -> Actor[None]:
+        """Send COMMIT and check its replies.  Sometimes a copy of it arrives much later."""
+        commit, keyspace = (
+            step_of(share.group, b"COMMIT", name, *tally.encode()),
+            share.group.either().keyspace,
+        )
+        vote, guess = keyspace.transactions.votes[name], None
+        if not (tally.refused or tally.unknown) and is_worth_predicting(vote.branches):
+            guess = predict(keyspace, vote, set(tally.left_out))
+        replies = steps.decode_replies((yield commit))
+        executed = self._checker.mixed[name].executed[share.group.group]
+        commands = [words for own in share.commands.values() for words in own]
+        expected = [
+            reply
+            for write, own in share.commands.items()
+            for reply in (share.expected[write] if write in executed else [b""] * len(own))
+        ]
+        for each in (replies, guess or replies):
+            self._compare(commands, each, expected)
+        if self._rng.random() < 0.3:
+            self._schedule.send(commit, lambda _reply: None, self._rng.randint(1, 20))
