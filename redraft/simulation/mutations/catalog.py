@@ -209,7 +209,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "indirect-predecessors-ignored": (mixed_transactions.quorum_is_lost_during_vote, Checker.ATOMIC_COMMIT),
     "earlier-tally-forgotten": (mixed_transactions.quorum_is_lost_during_vote, Checker.ATOMIC_COMMIT),
     "forgotten-with-unknown-votes": (mixed_transactions.quorum_is_lost_during_vote, Checker.ATOMIC_COMMIT),
-    "unknown-vote-aborts-write": (mixed_transactions.quorum_is_lost_during_vote, Checker.LOCK_RULES),
+    "unknown-vote-aborts-write": (mixed_transactions.quorum_is_lost_during_vote, Checker.ATOMIC_COMMIT),
     "undecided-writes-unlocked": (mixed_transactions.quorum_is_lost_during_vote, Checker.LOCK_RULES),
     "coordinator-awaits-all-votes": (mixed_transactions.quorum_is_lost_during_vote, Checker.UNLOCKING),
     "recovery-awaits-all-votes": (mixed_transactions.quorum_and_coordinator_are_lost, Checker.UNLOCKING),

@@ -52,6 +52,7 @@ TWO_NODES_SHARE = 0.6
 ONLY_AIMED_SHARE = 0.6
 """The fraction of runs about transactions that have no faults at random times, but only aimed ones."""
 DELEGATING_SHARE = 0.7
+MIXING_SHARE = 0.85
 ADAPTIVE_SHARE = 0.15
 """The fraction of runs in which the controller gathers and spreads slots.
 
@@ -141,6 +142,7 @@ class RandomRun(Run):
             shape = replace(shape, disk_engines=0.8)
         shape = replace(shape, old_semantics=random.Random(f"{seed} release").choice(RELEASED[:-1]))
         shape = replace(shape, delegates=random.Random(f"{seed} delegates").random() < DELEGATING_SHARE)
+        shape = replace(shape, mixes_writes=random.Random(f"{seed} mixing").random() < MIXING_SHARE)
         if self.kind is not Kind.BUSY and random.Random(f"{seed} overload").random() < OVERLOADED_SHARE:
             shape = replace(shape, overloaded=True)
         clocks = random.Random(f"{seed} clocks")

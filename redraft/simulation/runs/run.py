@@ -64,7 +64,7 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import drawn_thresholds
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
-from redraft.transactions import delegation
+from redraft.transactions import coordinator, delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
 """The node settings of a run.  Timeouts are shorter than in production, so that more happens per run."""
@@ -87,6 +87,8 @@ class Shape:
     """Whether nodes run the RESP front end, which queues, transactions, search and backups need."""
     delegates: bool = True
     """Whether nodes send jobs to leaders.  If not, they compete for locks, as they do during an upgrade."""
+    mixes_writes: bool = True
+    """Whether batches are mixed transactions.  If not, they have the branches of an unfinished upgrade."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     one_tag: bool = True
@@ -271,6 +273,8 @@ class Run(ABC):
                 stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
+            if not self.shape.mixes_writes:
+                stack.enter_context(replaced(coordinator, MIXED_WRITES=semantics.NEWEST + 1))
             stack.enter_context(self.batch_faults.installed())
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())

@@ -195,7 +195,7 @@ class Stage(Run):
 
     @contextmanager
     def in_one_turn(self, number: int) -> Iterator[None]:
-        """Let a node find all that its clients send within the context at once, so that it forms one batch."""
+        """Let a node find all that its clients send within the context at once, as one batch."""
         process, actions = self.process(number), list[Callable[[], object]]()
 
         def collect(run: Callable[..., None], at: Process, action: Callable[[], object]) -> None:

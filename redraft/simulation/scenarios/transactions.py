@@ -386,12 +386,24 @@ def write_behind_prepare(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def batch_meets_lock(stage: Stage) -> None:
     """Several clients' transactions are batched, and one group finds a key of one client locked."""
+    _send_batch_to_lock(stage)
+    stage.wait(50)
+
+
+@scenario(replace(TWO_GROUPS, mixes_writes=False))
+def branch_is_left_out_before_recovery(stage: Stage) -> None:
+    """During an upgrade, recovery commits a batch from which one group has left a branch out."""
+    _send_batch_to_lock(stage)
+    stage.stall_at(Match(ForwardBatch, sender=1, group=2, word=b"COMMIT"))
+    stage.restart(1)
+
+
+def _send_batch_to_lock(stage: Stage) -> None:
     of, others = stage.transactions, stage.transactions.names[1::LISTS_PER_GROUP]
     _write_until(stage, b"COMMIT")
     with stage.in_one_turn(1):
         for names in (others, others, lists_of(stage)):
             of.write_some(stage.process(1), names, names)
-    stage.wait(50)
 
 
 @scenario(TWO_GROUPS)

@@ -80,7 +80,7 @@ class MixedClients(Clients):
                 used += self._branch(share.commands[write], seen).keys
             writes.append(encode_request([b"DEL", *used]))
         # Not all commands can be divided, so others with the same keys stand in for them.
-        branches = plan_writes(b"".join(writes), 2, slot_map, [1] * len(writes)).by_group
+        branches = plan_writes(b"".join(writes), slot_map, [1] * len(writes), [False] * len(writes)).by_group
         for number, branch in branches.items():
             assert branch.owners is not None
             commands = shares[number].commands

@@ -91,7 +91,7 @@ class MixedLogs:
 
     def prepares(self, name, writes):
         """Return each group's branch and PREPARE, given the request of each write."""
-        branches = plan_writes(b"".join(writes), 2, SLOT_MAP, [1] * len(writes)).by_group
+        branches = plan_writes(b"".join(writes), SLOT_MAP, [1] * len(writes), [False] * len(writes)).by_group
         groups = b",".join(b"%d" % group for group in branches)
         return branches, {
             group: encode_step(b"PREPARE", name, SOME, groups, encode_branches([own]))
