@@ -64,7 +64,7 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import drawn_thresholds
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
-from redraft.transactions import delegation
+from redraft.transactions import coordinator, delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
 """The node settings of a run.  Timeouts are shorter than in production, so that more happens per run."""
@@ -87,6 +87,8 @@ class Shape:
     """Whether nodes run the RESP front end, which queues, transactions, search and backups need."""
     delegates: bool = True
     """Whether nodes send jobs to leaders.  If not, they compete for locks, as they do during an upgrade."""
+    mixes_writes: bool = True
+    """Whether batches are mixed transactions.  If not, they have the branches of an unfinished upgrade."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     one_tag: bool = True
@@ -171,7 +173,10 @@ class Run(ABC):
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
         self.races = Races(cluster, self.rng_of("races"))
-        self.backups = Backups(cluster, self.rng_of("backups"))
+        self._applies = FirstApplies()
+        MovedSlots(self._applies)
+        self._commits = AtomicCommit(self._applies)
+        self.backups = Backups(cluster, self.rng_of("backups"), self._commits)
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
         self.users = Users(cluster, self.rng_of("users"))
@@ -208,8 +213,6 @@ class Run(ABC):
         self.points = Points(cluster)
         self.aimed = AimedFaults(self.faults, self.administration, self.rng_of("aimed faults"))
         self._counts.append(self.aimed.counts)
-        self._applies = FirstApplies()
-        MovedSlots(self._applies)
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         PowerCuts(cluster, States(cluster), self.rng_of("power cuts"))
         if shape.only_busy:
@@ -259,7 +262,7 @@ class Run(ABC):
     def _surroundings(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
-            checkers = (self.reads, self.writes, AtomicCommit(self._applies), ReadSets(self._applies))
+            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies))
             for watcher in (self.points, self._applies, *checkers):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
@@ -270,6 +273,8 @@ class Run(ABC):
                 stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
+            if not self.shape.mixes_writes:
+                stack.enter_context(replaced(coordinator, MIXED_WRITES=semantics.NEWEST + 1))
             stack.enter_context(self.batch_faults.installed())
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
