@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from redraft.accel.native import NATIVE
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.limits import CLIENT_READ_BYTES, REQUEST_BYTES_MAX
@@ -325,7 +326,8 @@ class Session(Connection):
         data, offset = self.reader.unscanned
         has_output = self.output.waiting or self.pushed.ready or self.pushed.withheld
         if (
-            self._suits_fast_path()
+            NATIVE is not None  # Without the C extension, the fast path would drop the commands.
+            and self._suits_fast_path()
             and len(data) <= CLIENT_READ_BYTES
             and not (has_output or self.clients.paused)
         ):
