@@ -69,6 +69,7 @@ KEYS_KEPT_CHANGING: Final = (
     b"TRYAGAIN The keys of this command, in several groups, kept changing; not executed"
 )
 KEYS_KEPT_LOCKED: Final = b"TRYAGAIN Other transactions kept the keys of this one locked; not executed"
+QUEUE_TOO_LONG: Final = b"TRYAGAIN Too many commands are waiting for the same keys; not executed"
 LEADER_WENT_SILENT: Final = b"TRYAGAIN The node that was given this script stopped answering; not executed"
 SLOT_LOCKED: Final = b"TRYAGAIN A transaction has locked a key of this command; not executed"
 KEYS_TOO_LARGE: Final = b"ERR The keys of this command are in several groups, and too large to be combined"

@@ -20,7 +20,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.replica.replica import Replica
 from redraft.replica.state.prediction import predict
-from redraft.replica.state.stored_reads import Query, check_key, check_reserved_key
+from redraft.replica.state.stored_reads import Query, blocked_keys, check_key, check_reserved_key
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.group_votes import TransactionId, Vote
 
@@ -62,6 +62,11 @@ def record(
     if not is_own and (keyspace.index > index or slot in (keyspace.guarded or ())):
         (check_reserved_key if has_priority else check_key)(keyspace, slot, key, index)
     return keyspace.engine.get(slot, key)
+
+
+def blocked(replica: Replica, index: int, keys: Sequence[bytes]) -> list[bytes]:
+    """Return the keys that a reader without locks or priority can't read."""
+    return blocked_keys(replica.applier.keyspace, keys, index)
 
 
 def latest_record(replica: Replica, key: bytes) -> bytes | None:

@@ -106,9 +106,7 @@ class Attempt:
             raise UnconfirmedError
         views = {group: view for group, view in reads.views.items() if view.records}
         is_read = not (workspace.engine.is_cleared or (writes and workspace.has_written))
-        latest_ms = {
-            group: ms for group, view in views.items() if (ms := reads.latest_clock_ms(view)) is not None
-        }
+        latest_ms = reads.latest_clocks_ms()
         delegated: Delegated = {}
         for each in () if is_read else delegations:
             delegated.setdefault(each.session_group, []).append(each)

@@ -15,7 +15,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
+
+from msgspec import Struct
 
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
@@ -35,16 +37,28 @@ Done = Callable[[int], None]
 """A callback that lets a queue start its next batch, given the number of clients about to be answered."""
 
 
+class QueueHistory(Struct):
+    """What a queue's batches of jobs have learned, as it will probably hold for the next one too."""
+
+    undeclared: list[bytes] = []
+    """Contended keys that the last batch used without naming them."""
+    commit_ms: float = 0.0
+    """How long the last commit on contended keys took, with all its attempts."""
+    locking_commits: int = 0
+    """How many more commits lock their contended keys at once, because optimistic attempts keep failing."""
+    backoff: int = 0
+
+
 class RunningBatch(Generic[Item]):
     """A handle on a batch in flight.  Calling the handle lets the queue start its next batch."""
 
-    __slots__ = ("_clients", "_queue", "_size", "is_contended", "undeclared")
+    __slots__ = ("_clients", "_queue", "_size", "history", "is_contended", "name")
 
     def __init__(self, queue: _Queue[Item]) -> None:
         self._queue = queue
         self._clients = self._size = 0
         self.is_contended = False
-        self.undeclared = queue.undeclared
+        self.name, self.history = queue.name, queue.history
 
     def take_waiting(self) -> list[Item]:
         """Move waiting commands from the queue into this batch until it is full, and return them."""
@@ -87,16 +101,15 @@ Execute = Callable[[list[Item], RunningBatch[Item]], object]
 
 
 class _Queue(Generic[Item]):
-    def __init__(self, window: BatchWindow, execute: Execute[Item], clients_max: int) -> None:
-        self.clients_max = clients_max
+    def __init__(self, name: Any, window: BatchWindow, execute: Execute[Item], clients_max: int) -> None:
+        self.name, self.clients_max = name, clients_max
         self._execute = execute
         self.window = window
         self.running: RunningBatch[Item] | None = None
         self.size = self.clients = 0
         self.items: deque[tuple[Sequence[Item], int, int]] = deque()
         """The waiting commands as they were added, with their numbers of clients and bytes."""
-        self.undeclared: list[bytes] = []
-        """Contended keys that the last batch used without naming them, as the next one probably will."""
+        self.history = QueueHistory()
         self.delay = BatchDelay(window, self._start_if_due)
         self.started_ms = window.now_ms()
 
@@ -126,7 +139,7 @@ class Batches(Generic[Item]):
         """Add the commands of some clients, of `size` bytes together, to a queue's next batch."""
         queue = self.queues.get(name)
         if queue is None:
-            queue = self.queues[name] = _Queue(self._window, self._execute, self._clients_max)
+            queue = self.queues[name] = _Queue(name, self._window, self._execute, self._clients_max)
             self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
         is_first = not queue.items
         queue.items.append((items, clients, size))

@@ -2,51 +2,75 @@
 
 Work on such keys goes to their leader (`redraft.transactions.delegation`), where it alternates with plain
 writes.  That ends the conflicts, so a key counts as contended while it stays in use, for up to a minute.
+
+A conflict doesn't tell which of a job's keys has caused it.  Keys that are used far less than the others are
+therefore ignored, so that all jobs on a hot key choose the same leader.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from functools import partial
-from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 from redraft.node.runtime.scheduler import Scheduler
 
 PERIOD_MS: Final = 500.0
-"""A key is forgotten after it has been unused for one or two of these periods."""
+"""A key is forgotten after it has been unused for one or two of these periods, unless it is busy."""
+BUSY_USES: Final = 16
+SHARING_CLIENTS: Final = 3
+"""A key is hot if this many clients of one batch want it."""
 PERIODS_MAX: Final = 120
 KEYS_MAX: Final = 4096
 KEY_BYTES_MAX: Final = 1024
+RARE_SHARE: Final = 1 / 7
+"""A key is ignored if it has less than this share of another key's uses."""
+
+
+def most_used(uses: Mapping[bytes, int]) -> list[bytes]:
+    least = RARE_SHARE * max(uses.values(), default=0)
+    return [key for key, count in uses.items() if count >= least]
 
 
 class ContendedKeys:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self.keys: set[bytes] = set()
+        self.keys: dict[bytes, int] = {}
+        """Maps each key to its recent uses, whose number is halved in every period."""
         self._used: set[bytes] = set()
         """The keys that were used in the current period."""
+        self.in_flight: dict[object, list[bytes]] = {}
+        """The contended keys of each running batch, which are in use however long it takes."""
 
     def add(self, keys: Iterable[bytes]) -> None:
-        was_empty = not self.keys
-        added = list(islice((key for key in keys if len(key) <= KEY_BYTES_MAX), KEYS_MAX - len(self.keys)))
-        self.keys.update(added)
-        assert len(self.keys) <= KEYS_MAX
-        self._used.update(added)
-        if was_empty and added:
+        """Mark keys as contended.  Each should occur as often as it was used."""
+        was_empty, uses = not self.keys, Counter(keys)
+        for key in most_used(uses):
+            if len(key) <= KEY_BYTES_MAX and len(self.keys) < KEYS_MAX:
+                self.keys.setdefault(key, uses[key])
+                self._used.add(key)
+        if was_empty and self.keys:
             self._scheduler.call_later(partial(self._end_period, 1), PERIOD_MS)
+
+    def add_shared(self, uses: Iterable[tuple[object, bytes]]) -> None:
+        """Mark the hot keys among a batch's (client, key) pairs."""
+        clients = Counter(map(itemgetter(1), dict.fromkeys(uses)))
+        self.add([key for key in clients.elements() if clients[key] >= SHARING_CLIENTS])
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, and count them as used."""
-        if not self.keys:
-            return []
-        found = self.keys.intersection(keys)
-        self._used |= found
-        return sorted(found)
+        uses, found = self.keys, {}
+        for key in filter(uses.__contains__, keys if uses else ()):
+            found[key] = uses[key] = uses[key] + 1
+        hot = sorted(most_used(found) if len(found) > 1 else found)
+        self._used.update(hot)
+        return hot
 
     def _end_period(self, number: int) -> None:
-        assert self._used <= self.keys
-        self.keys, self._used = self._used, set()
+        used, self._used = self._used.union(*self.in_flight.values()), set()
+        self.keys = {key: count // 2 for key, count in self.keys.items() if key in used or count >= BUSY_USES}
         if number == PERIODS_MAX:
             self.keys.clear()
         if self.keys:

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from redraft.accel.words import slots_of_keys
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.base.wiring import unwired
@@ -25,12 +24,13 @@ from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import lookups, mixed_writes, reads, writes
-from redraft.transactions.batches import Batches, Execute, Item, RunningBatch
+from redraft.transactions.batches import Batches, Execute, Item
 from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Steps
 from redraft.transactions.delegation import Delegation
-from redraft.transactions.jobs import TransactionKind
-from redraft.transactions.optimistic import Batch, CountWorkspace
+from redraft.transactions.job_queues import JobQueues
+from redraft.transactions.jobs import TOO_LATE, JobKind, JobT, TransactionKind
+from redraft.transactions.optimistic import CountWorkspace
 from redraft.transactions.outcomes import (
     Failed,
     Outcome,
@@ -45,8 +45,6 @@ from redraft.transactions.recovery import Recovery
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import (
     READ_TRIES,
-    WORKSPACE_READ_TRIES,
-    WORKSPACE_WRITE_TRIES,
     WRITE_TRIES,
     Transaction,
 )
@@ -80,8 +78,7 @@ class Coordinator:
         self.batches: list[Batches[Any]] = []
         self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute, only_reads=True)
         self._writes = self.new_batches(partial(writes.execute, self.steps))
-        self._on_workspace = self.new_batches(self._run_on_workspace)
-        self._kind = TransactionKind()
+        self._on_workspace = self.new_job_queues(TransactionKind())
         node.transactions = self
 
     # ---- client requests ----
@@ -192,7 +189,7 @@ class Coordinator:
             has_met_limit = isinstance(outcome, Failed) and (
                 lacks_room(outcome.reply) or outcome.reply == TransactionKind.too_large
             )
-            if has_met_limit or isinstance(outcome, Refused):
+            if has_met_limit or (isinstance(outcome, Refused) and outcome != TOO_LATE):
                 write.stays_divided = True
                 self.start(write)
             else:
@@ -200,7 +197,7 @@ class Coordinator:
 
         job = Transaction(self.node, self.start, commands, ended, write.watched, write.has_priority)
         job.has_fallback = True
-        self._queue_on_workspace([job], write.clients, write.size)
+        self._on_workspace.add([job], write.clients, write.size)
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
@@ -250,34 +247,7 @@ class Coordinator:
         elif self.node.semantics < CROSS_GROUP_TRANSACTIONS:
             transaction.then(Failed(error(CROSSSLOT)))
         else:
-            self._queue_on_workspace([transaction], 1, 0)
-
-    def _queue_on_workspace(self, jobs: list[Transaction], clients: int, size: int) -> None:
-        first = jobs[0]
-        self._on_workspace.add(
-            (self._shared_by(first), first.writes, first.has_priority), jobs, clients, size
-        )
-
-    def _run_on_workspace(self, jobs: list[Transaction], running: RunningBatch[Transaction]) -> None:
-        first = jobs[0]
-        tries = WORKSPACE_WRITE_TRIES if first.writes else WORKSPACE_READ_TRIES
-        Batch(self.steps, self.count_workspace, self._kind, jobs, running, tries, first.has_priority).run()
-
-    def _shared_by(self, job: Transaction) -> frozenset[int] | int | None:
-        """Return what the jobs of one batch have in common: their quorums, or else their session group.
-
-        Jobs on a contended key should commit together even if their other groups differ.  That is allowed for
-        those that leave a stuck batch, and then run in another way.
-        """
-        if self.steps.has_one_quorum:
-            return None
-        group_of = self.node.group_of_slot.__getitem__
-        groups = frozenset(map(group_of, slots_of_keys(job.keys)))
-        may_leave = (job.has_fallback or job.delegation is not None) and all(
-            map(self.node.has_leader, groups)
-        )
-        contended = self.steps.contended.among(job.keys) if may_leave else []
-        return min(map(group_of, slots_of_keys(contended))) if contended else groups
+            self._on_workspace.add([transaction])
 
     # ---- other nodes' jobs ----
 
@@ -288,7 +258,8 @@ class Coordinator:
         if self.node.semantics < DELEGATION or not self.node.gateways[group].writes.admits_jobs_of(peer):
             delegation.decline()
             return
-        self.steps.contended.add(payload.contended)
+        if payload.contended:
+            self.steps.contended.add(payload.contended)
         if payload.jobs[0].caller:
             self.run_scripts(delegation)
             return
@@ -303,7 +274,7 @@ class Coordinator:
                 until_ms = self.node.now_ms() + self.node.latches.patience_ms()
                 job.is_wanted = partial(self._wants_try, delegation, job.keys, until_ms)
             jobs.append(job)
-        self._queue_on_workspace(jobs, 0, delegation.size)
+        self._on_workspace.add(jobs, 0, delegation.size)
 
     def _wants_try(self, delegation: Delegation, keys: list[bytes], until_ms: float) -> bool:
         """Return whether to run the try of a peer's blocked client, which may leave if the try waits long."""
@@ -317,6 +288,12 @@ class Coordinator:
         batches = Batches(self.node, execute, only_reads=only_reads)
         self.batches.append(batches)
         return batches
+
+    def new_job_queues(self, kind: JobKind[JobT]) -> JobQueues[JobT]:
+        """Create and register the queues for a kind of jobs."""
+        queues = JobQueues(self.steps, kind, lambda each: self.count_workspace(each))  # noqa: PLW0108 - wired later
+        self.batches.append(queues.batches)
+        return queues
 
     def quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
         """Return the queue key for commands on `groups`.  Commands with equal keys may share a batch.

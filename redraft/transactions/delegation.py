@@ -15,6 +15,7 @@ group's leader is the *delegate*.  These rules keep the promises of a job that r
 4. The origin runs a recalled script only if the delegate has shown that it didn't hang in it.  Otherwise the
    script's client gets -TRYAGAIN.  Jobs that have come back are never sent again.
 5. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
+6. The delegate *refuses* jobs that have queued for too long.  Declined ones would compete with it.
 """
 
 from __future__ import annotations
@@ -204,6 +205,10 @@ class Delegation:
     def decline(self) -> None:
         """Tell the origin that none of its jobs will run here."""
         self._reply([OK])
+
+    def refuse(self, outcome: Refused) -> None:
+        """Tell the origin to answer all its jobs with an error.  None of them has run."""
+        self._reply([bulk(msgpack.encode(Results([outcome] * len(self.payload.jobs))))])
 
     def ask_for_recall(self) -> None:
         """Tell the origin that only the session group's log can show whether its jobs have run."""

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from itertools import chain
+from operator import attrgetter
 from typing import Final, Generic, Protocol, TypeVar
 
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.denial import Denial
 from redraft.base.resp import error
-from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
-from redraft.node.runtime.scheduler import pause_if_due
+from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, QUEUE_TOO_LONG, denied
+from redraft.node.runtime.scheduler import current_task
 from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
 from redraft.transactions.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
 from redraft.transactions.plan import ClientCommand, WatchedKey
@@ -23,6 +25,8 @@ from redraft.transactions.transaction import Transaction
 from redraft.transactions.workspace import Workspace
 
 UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
+TOO_LATE: Final = Refused(error(QUEUE_TOO_LONG))
+_KEYS: Final = attrgetter("keys")
 
 
 class Job(Protocol):
@@ -32,6 +36,16 @@ class Job(Protocol):
     """The delegation with which another node has sent the job, or None if the client is local."""
     has_fallback: bool
     """Whether the job stands for a divided write, which runs instead if the job is refused."""
+    writes: bool
+    """Whether the job may write."""
+    has_priority: bool
+    may_mix: bool
+    """Whether the job may still join a shared batch, or be delegated."""
+    chance_conflicts: int
+    """The number of shared batches that the job has had to leave."""
+    queued_ms: float
+    pipeline: object
+    """What the job has in common with those that must stay in order with it, or None."""
 
     @property
     def is_wanted(self) -> Callable[[], bool] | None:
@@ -60,6 +74,8 @@ class JobKind(Protocol[JobT]):
     """The error for a job that exceeds the transaction size limit."""
     member_bytes: int
     """The overhead that each written collection member counts toward that limit."""
+    has_queue_per_group: bool
+    """Whether jobs on a single group stay apart from others even if all groups have the same voters."""
     conflicts: int
     """The number of times that a batch has met a conflict."""
 
@@ -110,21 +126,25 @@ class Host(ABC, Generic[JobT]):
             return Failed(error(denied(self._denial)))
         if watched and self._workspace.has_changed(watched):
             return WatchedKeyChanged()
-        replies = []
+        replies, task = [], current_task()
         for command in commands:
             replies.append(self._counted(run(command)))
-            pause_if_due()
+            if task.scheduler.now_ms() > task.slice_end_ms:
+                self._workspace.pause()
         return Executed(replies)
 
     def _run_command(self, command: ClientCommand) -> bytes:
-        row = command.row.resolve(command.words)
-        return self._workspace.execute(row, command.words, command.proto, in_script=False)
+        words = command.words
+        return self._workspace.execute(command.row.resolve(words), words, command.proto, in_script=False)
 
     def _counted(self, reply: bytes) -> bytes:
         self.reply_bytes += len(reply)
         if self.reply_bytes > TRANSACTION_REPLIES_BYTES_MAX:
             raise AbortError(self._workspace.reads.too_large)
         return reply
+
+    def discard(self) -> None:
+        """Forget whatever the jobs have left outside the workspace, because a guess was wrong."""
 
     def close(self) -> None:
         """Release any resources after the last job has run."""
@@ -144,6 +164,7 @@ class TransactionKind:
 
     too_large = error(KEYS_TOO_LARGE)
     member_bytes = 4
+    has_queue_per_group = False
     conflicts = 0
 
     def prepare(self, jobs: list[Transaction]) -> bool:
@@ -171,6 +192,10 @@ class TransactionKind:
 
     def take_effect(self, _job: Transaction, effect: Effect) -> None:
         raise AssertionError(f"only scripts have effects such as {effect}")
+
+
+def keys_of(jobs: Sequence[Job]) -> list[bytes]:
+    return list(chain.from_iterable(map(_KEYS, jobs)))
 
 
 def is_unwanted(job: Job) -> bool:

@@ -109,6 +109,8 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) ->
             for client in [client for part in parts for client in part.by_client()]:
                 client.fail(outcome.reply, is_alone=False)
         elif isinstance(outcome, Exception):
+            if not steps.has_one_quorum:
+                steps.contended.add_shared(_uses_of(plan, writes))
             for part in parts:
                 _retry(part, is_by_chance=len(writes) < CHANCE_SHARE * len(counts))
         else:
@@ -118,6 +120,13 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) ->
             )
             for part in parts:
                 part.then(Executed(list(islice(own, sum(part.counts)))))
+
+
+def _uses_of(plan: Plan, writes: set[int]) -> Iterator[tuple[int, bytes]]:
+    for branch in plan.by_group.values():
+        assert branch.owners is not None
+        owners = branch.owners.keys
+        yield from compress(zip(owners, branch.keys, strict=True), map(writes.__contains__, owners))
 
 
 def _independent(batch: list[Transaction]) -> list[Transaction]:

@@ -6,7 +6,8 @@ aborts, it gets its error and the others run again without it.
 
 A batch that writes goes to the leader of its keys if it can (`redraft.transactions.delegation`), so the
 leader's batches have the jobs of all nodes.  After a conflict the keys count as contended, and the leader
-runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  Locks are the last resort.
+runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  If the groups have different
+leaders, it locks the contended keys instead.  Locking all keys is the last resort.
 
 A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
 commit.
@@ -14,61 +15,71 @@ commit.
 No reply or published message is sent before the commit.  That includes a script's errors, because the script
 may have read an inconsistent state.
 
-Each job leaves the batch exactly once: it is answered, or handed back together with all other jobs of its
-delegation.  This module doesn't know what a job does (`redraft.transactions.jobs`).
+Each job leaves the batch exactly once: it is answered, queued again with the rest of its pipeline, or handed
+back with the rest of its delegation.  This module doesn't know what a job does (`redraft.transactions.jobs`).
 """
 
 from __future__ import annotations
 
-import logging
 import random
 import sys
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from enum import Enum, auto
 from functools import partial
-from itertools import accumulate, chain
+from itertools import accumulate, groupby
 from math import inf
 from operator import attrgetter
 from typing import Final, Generic
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.errors import CorruptionError
 from redraft.base.limits import (
     DELEGATED_BYTES_MAX,
     SCRIPT_BATCH_BYTES,
-    SCRIPT_BATCH_MS,
 )
 from redraft.base.resp import error
-from redraft.commands.errors import INTERNAL_ERROR, LEADER_WENT_SILENT
+from redraft.commands.errors import LEADER_WENT_SILENT
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.requests.latches import Latch
-from redraft.node.runtime.scheduler import current_task, sleep
+from redraft.node.runtime.overload import STARVED_SLOWDOWN
+from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import delegation
 from redraft.transactions.attempt import Attempt, UnconfirmedError
 from redraft.transactions.batches import RunningBatch
 from redraft.transactions.commit import Steps
-from redraft.transactions.delegation import DeclinedError, Delegation, Payload
-from redraft.transactions.jobs import UNWANTED, Host, Job, JobKind, JobT, is_unwanted
+from redraft.transactions.contended_keys import most_used
+from redraft.transactions.delegation import Delegation, Payload
+from redraft.transactions.guesses import GuessingReads, WrongGuessError
+from redraft.transactions.job_runs import JOB_FAILURES, Run
+from redraft.transactions.jobs import TOO_LATE, UNWANTED, Job, JobKind, JobT, is_unwanted, keys_of
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import (
     Outcome,
     outcome_of_error,
 )
-from redraft.transactions.read_set import ReadSet
+from redraft.transactions.read_set import SilentGroupError
 from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import BARRIER_TRIES, EXTRA_TRIES, WORKSPACE_WRITE_TRIES, Retries
+from redraft.transactions.transaction import (
+    BARRIER_TRIES,
+    EXTRA_TRIES,
+    WORKSPACE_READ_TRIES,
+    WORKSPACE_WRITE_TRIES,
+    LockedError,
+    Retries,
+)
 from redraft.transactions.workspace import AllKeysNeededError, Workspace
 
-log = logging.getLogger("redraft.transactions")
-
-_KEYS: Final = attrgetter("keys")
 _DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
 UNDECLARED_MAX: Final = 64
 """The most keys that one conflict marks as contended although no job has declared them."""
+HOT_LOCK_TRIES: Final = 2
+"""The attempts that lock only the contended keys.  Locking all keys takes a round per group."""
+LOCKING_COMMITS_MAX: Final = 31
+MIXED_RERUNS_MAX: Final = 2
+"""How often a mixed batch runs again without a job that has met a conflict, before all its jobs leave."""
 
 CountWorkspace = Callable[[Workspace], None]
 """A callback that adds a committed workspace to the node's statistics."""
@@ -96,19 +107,27 @@ _NEXT_PHASES: Final = {
 }
 
 
-class _Tries(Retries):
+class Tries(Retries):
     """What all attempts to commit the same leading jobs share."""
 
-    __slots__ = ("jobs_max", "patient_until_ms")
+    __slots__ = ("hot_locks", "jobs_max", "patient_until_ms", "seed", "uses")
 
     jobs_max: int
     """The most jobs that this commit may include, for its size or so as not to overtake a blocked client."""
     patient_until_ms: float
     """The time on the request clock after which jobs that can run in another way leave the batch."""
+    seed: int
+    """All attempts share it, so that a retry picks the same random keys that were locked for it."""
+    hot_locks: int
+    """The number of attempts that have held locks."""
+    uses: Mapping[bytes, int]
+    """How often the scripts of the last run have used each key."""
 
 
 class Batch(Generic[JobT]):
     """Runs and commits jobs of one kind that agree in whether they have priority."""
+
+    is_mixed = False
 
     def __init__(
         self,
@@ -117,26 +136,29 @@ class Batch(Generic[JobT]):
         kind: JobKind[JobT],
         jobs: list[JobT],
         running: RunningBatch[JobT],
-        optimistic_tries: int = WORKSPACE_WRITE_TRIES,
-        has_priority: bool = False,
+        requeue: Callable[[list[JobT]], None] | None,
     ) -> None:
+        """`requeue` takes the pipelines that leave a shared batch (`redraft.transactions.job_queues`)."""
+        self._requeue = requeue
         self._steps = steps
         self._node = node = steps.node
         self._count = count
         self._kind = kind
         self._running = running
-        self._optimistic_tries = optimistic_tries
-        self._has_priority = has_priority
+        self._optimistic_tries = WORKSPACE_WRITE_TRIES if jobs[0].writes else WORKSPACE_READ_TRIES
+        self._has_priority = jobs[0].has_priority
         self._latch = Latch(node.latches, node.scheduler)
         self._failures: dict[int, bytes] = {}
         self._jobs = jobs
         """The jobs that are not answered yet."""
         self._phase = BatchPhase.ROUTING
+        self._hot: list[bytes] = []
+        """The contended keys of a batch that writes, unless its queue is also that of uncontended jobs."""
 
         # What the batch has learned.  Each of these changes at most once.
         self._has_begun = False
         """Whether an attempt has begun, so that no more jobs may join."""
-        self._has_conflicted = False
+        self._has_conflicted = jobs[0].chance_conflicts > 0
         self._stays = False
         """Whether the jobs must run here, because they have come back from the leader."""
         self._expects_writes = False
@@ -159,17 +181,21 @@ class Batch(Generic[JobT]):
             else:
                 self._delegate(payload)
             self._enter(BatchPhase.ROUTING)
+        self._steps.contended.in_flight.pop(self, None)
         self._running(0)
 
     # ---- where and when the jobs run ----
+
+    def _groups_of(self, keys: list[bytes]) -> set[int]:
+        return set(map(self._node.group_of_slot.__getitem__, slots_of_keys(keys)))
 
     def _payload(self) -> Payload | None:
         """Return the leading jobs that should go to another node, or None if they should run here."""
         node, kind, jobs = self._node, self._kind, self._jobs
         if self._stays or jobs[0].delegation is not None:
             return None
-        keys = _keys_of(jobs)
-        contended = self._steps.contended.among(keys or self._running.undeclared)
+        keys = keys_of(jobs)
+        contended = self._steps.contended.among(keys or self._running.history.undeclared)
         slot = delegation.session_slot_of(node, keys, contended)
         if slot is None or not kind.favors_leader(jobs, bool(contended), self._has_conflicted):
             return None
@@ -178,7 +204,7 @@ class Batch(Generic[JobT]):
             return None
         payload, size = Payload([], slot, contended, self._has_priority, node.change_feed.is_listening), 0
         for job in jobs:
-            sent = kind.to_send(job) if job.delegation is None else None
+            sent = kind.to_send(job) if job.delegation is None and job.may_mix else None
             if sent is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
                 break
             payload.jobs.append(sent)
@@ -187,6 +213,7 @@ class Batch(Generic[JobT]):
     def _delegate(self, payload: Payload) -> None:
         """Have the leader run as many of the leading jobs as it can."""
         self._enter(BatchPhase.DELEGATED)
+        self._steps.contended.in_flight[self] = payload.contended
         sent = delegation.PendingDelegation(self._node, payload)
         self._running(0)  # The leader forms the batches, and may itself have sent jobs to this queue.
         results = sent.results()
@@ -201,16 +228,24 @@ class Batch(Generic[JobT]):
             for answered, position in enumerate(sent.suspects()):
                 self._answer(position - answered, [outcome_of_error(error(LEADER_WENT_SILENT))])
 
-    def _line_up(self, tries: _Tries, read: list[bytes]) -> bool:
+    def _line_up(self, tries: Tries, read: list[bytes], *, locks_all: bool) -> bool:
         """Wait until an optimistic attempt is likely to succeed, and return whether a barrier is open for it.
 
         `read` has the keys that the last attempt wanted.  Jobs that arrive during the wait join the batch,
         which lets a queue's workers share each round of replication.
         """
         node, latch, running = self._node, self._latch, self._running
-        latches, keys = node.latches, _keys_of(self._jobs) + (read or running.undeclared)
-        contended = self._steps.contended.among(keys) if self._expects_writes else ()
-        groups = set(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
+        latches, keys = node.latches, keys_of(self._jobs) + (read or running.history.undeclared)
+        contended = self._steps.contended.among(keys) if self._expects_writes else []
+        self._steps.contended.in_flight[self] = contended
+        self._hot = [] if self._steps.has_one_quorum or self.is_mixed else contended
+        if self._hot:
+            running.keep_turn()
+            if running.history.locking_commits and not tries.conflicts:
+                tries.optimistic_tries = 0
+        if locks_all or tries.waits_for_locks:
+            return False
+        groups = self._groups_of(keys)
         is_latched = len(groups) > 1 or bool(latches.by_key and latches.holder(keys))
         if is_latched:
             latch.acquire(keys)
@@ -228,7 +263,7 @@ class Batch(Generic[JobT]):
             latch.settle(groups, node.has_leader)
         if not self._has_begun and (late := running.take_waiting()):
             self._jobs += late
-            keys = keys + _keys_of(late)
+            keys = keys + keys_of(late)
             was_open = barrier is not None and not barrier.is_over
             self._expects_writes |= self._kind.prepare(late)
             if was_open and barrier is not None and barrier.is_over:
@@ -243,11 +278,14 @@ class Batch(Generic[JobT]):
         """Commit as many of the leading jobs as fit into one commit, unless a conflict sends them away."""
         node, steps, kind = self._node, self._steps, self._kind
         self._expects_writes |= kind.prepare(self._jobs)
-        tries = _Tries(node, self._optimistic_tries, self._has_priority)
-        tries.jobs_max = self._jobs_max
-        tries.patient_until_ms = node.request_clock_ms() + LOCK_WAIT_MS_MAX + node.latches.patience_ms()
-        # All attempts share the seed, so that a retry picks the same random keys that were locked for it.
-        seed = random.getrandbits(63)
+        tries = Tries(node, self._optimistic_tries, self._has_priority)
+        tries.jobs_max, tries.seed, tries.hot_locks, tries.uses = (
+            self._jobs_max,
+            random.getrandbits(63),
+            0,
+            {},
+        )
+        began_ms = node.now_ms()
         # A dict keeps the keys in a deterministic order.  None means all keys.
         to_lock: dict[bytes, None] | None = {}
         read: list[bytes] = []
@@ -255,15 +293,14 @@ class Batch(Generic[JobT]):
         while self._jobs and not has_ended:
             self._enter(BatchPhase.LINING_UP)
             steps.lined_up += 1
-            has_barrier = to_lock is not None and not tries.waits_for_locks and self._line_up(tries, read)
+            has_barrier = self._line_up(tries, read, locks_all=to_lock is None)
             steps.lined_up -= 1
             attempt = self._begin_attempt(tries, has_barrier=has_barrier)
             if to_lock is not None and tries.waits_for_locks:
-                to_lock |= dict.fromkeys(read + _keys_of(self._jobs))
+                to_lock |= dict.fromkeys(self._hot if self._locks_hot(tries) else read + keys_of(self._jobs))
             reads = self._new_reads(tries, attempt, to_lock)
             try:
-                with closing(Workspace(node, reads, seed, kind.member_bytes)) as workspace:
-                    has_ended = not self._jobs or self._try(tries, attempt, workspace)
+                has_ended = not self._jobs or self._try(tries, attempt, reads)
             except AllKeysNeededError:
                 to_lock = None
             except UnconfirmedError:
@@ -277,17 +314,50 @@ class Batch(Generic[JobT]):
                 self._fail_all(outcome_of_error(failure.reply))
             assert has_ended or attempt.decided is None, "committed jobs must not run again"
             attempt.release()
+        if self._hot:
+            self._learn(tries, node.now_ms() - began_ms)
 
-    def _begin_attempt(self, tries: _Tries, *, has_barrier: bool) -> Attempt:
+    def _locks_hot(self, tries: Tries) -> bool:
+        return bool(self._hot) and tries.hot_locks < HOT_LOCK_TRIES
+
+    def _learn(self, tries: Tries, commit_ms: float) -> None:
+        """Have ever more commits begin with locks, for as long as the optimistic ones end up taking them."""
+        history = self._running.history
+        history.commit_ms = commit_ms
+        if history.locking_commits:
+            history.locking_commits -= 1
+        elif tries.waits_for_locks:
+            history.locking_commits = history.backoff
+            history.backoff = min(4 * history.backoff + 3, LOCKING_COMMITS_MAX)
+        else:
+            history.backoff = 0
+
+    def _refuse_late_jobs(self) -> None:
+        """Refuse the jobs that have queued for so long that a commit might not answer them in time."""
+        timeout_ms = self._node.config.capped_request_timeout_ms
+        needed_ms = min(timeout_ms / 10 + 1.5 * self._running.history.commit_ms, timeout_ms / 2)
+        oldest_ms = self._node.request_clock_ms() - timeout_ms + needed_ms
+        if self._jobs[0].queued_ms < oldest_ms:
+            late = [job for job in self._jobs if job.queued_ms < oldest_ms]
+            self._hand_back(_delegations_of(late), partial(Delegation.refuse, outcome=TOO_LATE))
+            if self._hot and not self._has_begun:  # Once it has begun, a local pipeline may take long.
+                self._answer(0, [TOO_LATE] * sum(job.delegation is None for job in late))
+
+    def _begin_attempt(self, tries: Tries, *, has_barrier: bool) -> Attempt:
         self._enter(BatchPhase.RUNNING)
-        round_ms, self._has_begun = self._node.latches.round_ms, True
+        if self._hot or self._jobs[0].delegation is not None:
+            self._refuse_late_jobs()
+        node = self._node
+        if self._hot or not tries.conflicts:
+            patience_ms = (
+                LOCK_WAIT_MS_MAX * min(node.overload.slowdown, STARVED_SLOWDOWN) + node.latches.patience_ms()
+            )
+            tries.patient_until_ms = node.request_clock_ms() + patience_ms
+        round_ms, self._has_begun = node.latches.round_ms, True
         attempt = Attempt(self._steps, tries, self._latch)
         delegations = _delegations_of(self._jobs)
-        for each in delegations:
-            each.effects.clear()
-            if not each.is_wanted:
-                self._hand_back([each])
-        if delegations or any(map(_HAS_FALLBACK, self._jobs)):
+        self._hand_back([each for each in delegations if not each.is_wanted])
+        if delegations or self._requeue or any(map(_HAS_FALLBACK, self._jobs)):
             attempt.until_ms = tries.patient_until_ms
         attempt.has_barrier = has_barrier
         self._running.allow_for(round_ms if has_barrier else 0)
@@ -295,10 +365,10 @@ class Batch(Generic[JobT]):
             attempt.on_sent = partial(self._running, 0)
         return attempt
 
-    def _new_reads(self, tries: _Tries, attempt: Attempt, locked: Collection[bytes] | None) -> ReadSet:
+    def _new_reads(self, tries: Tries, attempt: Attempt, locked: Collection[bytes] | None) -> GuessingReads:
         may_skip_round = not self._needs_round and (attempt.has_barrier or not tries.conflicts)
         has_leases = self._node.config.read_mode == "local" and bool(self._jobs)
-        return ReadSet(
+        return GuessingReads(
             self._node,
             attempt.slot_map,
             locked,
@@ -310,96 +380,104 @@ class Batch(Generic[JobT]):
             has_priority=tries.has_priority,
         )
 
-    def _conflict(self, tries: _Tries, conflict: ConflictError, read: list[bytes]) -> None:
+    def _conflict(self, tries: Tries, conflict: ConflictError, read: list[bytes]) -> None:
         """Answer the jobs that won't be retried after a conflict, and wait until the next attempt is due."""
         self._kind.conflicts += 1
         self._has_conflicted = True
         node = self._node
-        has_new_keys = self._expects_writes and self._mark_contended(read)
+        has_new_keys = self._expects_writes and self._mark_contended(tries, read)
         is_passing = delegation.is_possible(node) if has_new_keys else node.latches.holder(read)
-        if is_passing and not tries.conflicts:
+        if is_passing and not (tries.conflicts or tries.waits_for_locks):
             tries.optimistic_tries += EXTRA_TRIES
-        is_stuck = node.request_clock_ms() >= tries.patient_until_ms or tries.is_late
+        is_stuck = self._is_stuck(tries, conflict)
         unwanted = [job for job in self._jobs if is_unwanted(job) or (is_stuck and job.has_fallback)]
         self._hand_back(_delegations_of(self._jobs if is_stuck else unwanted))
         for job in unwanted:
             if job.delegation is None:
                 self._answer(self._jobs.index(job), [UNWANTED])
+        if is_stuck and (self._hot or self._requeue):
+            self._running(0)
+            self._leave(self._jobs if self._requeue and not tries.is_late else [])
         if (outcome := tries.give_up(conflict)) is not None:
             self._fail_all(outcome)
         elif tries.should_pause:
             sleep()
 
-    def _mark_contended(self, read: list[bytes]) -> bool:
+    def _is_stuck(self, tries: Tries, conflict: ConflictError) -> bool:
+        """Return whether the jobs should give up running together.  Being slow is no reason on hot keys."""
+        node = self._node
+        is_overdue = node.request_clock_ms() >= tries.patient_until_ms
+        if not self._hot:
+            return is_overdue or tries.is_late
+        if tries.is_late or isinstance(conflict, SilentGroupError):
+            return True
+        if not (is_overdue and isinstance(conflict, LockedError)):
+            return False
+        # Elsewhere the jobs would wait for the same hot keys.
+        return not (self._locks_hot(tries) and all(node.has_leader(each.group_id) for each in node.groups))
+
+    def _mark_contended(self, tries: Tries, read: list[bytes]) -> bool:
         """Mark the keys of a conflict as contended.  Return True unless a declared key already was."""
-        contended, keys = self._steps.contended, _keys_of(self._jobs)
-        if undeclared := sorted(set(read).difference(keys)):
+        contended, keys = self._steps.contended, keys_of(self._jobs)
+        suspects = most_used({key: tries.uses.get(key, 1) for key in read})
+        if undeclared := sorted(set(suspects).difference(keys)):
             contended.add(undeclared[:UNDECLARED_MAX])
-            self._running.undeclared[:] = contended.among(undeclared)
-        if are_new := not contended.among(keys):
+            self._running.history.undeclared[:] = contended.among(undeclared)
+        are_new = not contended.among(keys)
+        if are_new or tries.hot_locks:
             contended.add(keys)
         return are_new
 
-    def _try(self, tries: _Tries, attempt: Attempt, workspace: Workspace) -> bool:
-        """Run the leading jobs and commit them.
+    def _fetch_declared(self, reads: GuessingReads) -> None:
+        keys = keys_of(self._jobs[: self._jobs_max])
+        del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
+        reads.waits_for_late_groups = not self.is_mixed
+        reads.prefetch(keys, needs_all=self._requeue is None)
+        if lost := reads.silent | self._failures.keys() if self._requeue else None:
+            self._leave([job for job in self._jobs if not lost.isdisjoint(self._groups_of(job.keys))])
+
+    def _try(self, tries: Tries, attempt: Attempt, reads: GuessingReads) -> bool:
+        """Run the leading jobs until no guess is wrong, and commit them.
 
         Return False if the attempt must be redone with fewer jobs.
         """
-        reads = workspace.reads
+        node, kind, count, reruns = self._node, self._kind, tries.jobs_max, 0
+        assert 0 < count <= self._jobs_max
         if reads.locked is None or reads.locked:
             attempt.lock(reads.locked)
-        # Prefetched keys become part of the commit even if they go unused, so their total size is limited.
-        keys = _keys_of(self._jobs[: self._jobs_max])
-        del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
-        reads.prefetch(keys)
-        outcomes: list[Outcome] = []
-        try:
-            with closing(self._kind.new_host(self._jobs, workspace, attempt.denial)) as host:
-                self._run_jobs(tries, attempt, host, workspace, outcomes)
-        except (AbortError, AllKeysNeededError, DeclinedError) as failure:
-            self._set_aside(len(outcomes), failure)
-            return False
-        if workspace.has_seen_push:
-            tries.jobs_max = len(outcomes) - 1
-            return False
-        return self._commit(tries, attempt, workspace, outcomes)
-
-    def _run_jobs(
-        self, tries: _Tries, attempt: Attempt, host: Host[JobT], workspace: Workspace, outcomes: list[Outcome]
-    ) -> None:
-        """Run jobs and append their outcomes, until the batch reaches its size or time limit.
-
-        Also stop after a job that has seen an element that was pushed for a blocked client.
-        """
-        assert 0 < tries.jobs_max <= self._jobs_max
-        task, now_ms = current_task(), self._node.now_ms
-        began_ms = time_ms = now_ms()
-        try:
-            for job in self._jobs[: tries.jobs_max]:
-                outcomes.append(host.run(job, time_ms))
-                if workspace.waited_slots:
-                    workspace.end_job()
-                time_ms = now_ms()
-                if (
-                    workspace.has_seen_push
-                    or time_ms > began_ms + SCRIPT_BATCH_MS
-                    or workspace.size + host.reply_bytes > SCRIPT_BATCH_BYTES
-                ):
-                    break
-                if time_ms > task.slice_end_ms:
-                    if attempt.has_barrier:
-                        break
-                    sleep()
-                    time_ms = now_ms()
-        except (AbortError, AllKeysNeededError, ConflictError, DeclinedError):
-            raise
-        except (MemoryError, CorruptionError, OSError):
-            raise
-        except Exception as bug:  # As in `redraft.replica.state.execute`, a bug must not crash the node.
-            log.exception("internal error in a command on a workspace:")
-            raise AbortError(error(INTERNAL_ERROR)) from bug
-        finally:
-            tries.ran(now_ms() - began_ms)
+            tries.hot_locks += 1
+        self._fetch_declared(reads)
+        while jobs := self._jobs[:count]:
+            for each in _delegations_of(jobs):
+                each.effects.clear()
+            with closing(Workspace(node, reads, tries.seed, kind.member_bytes)) as workspace:
+                if self.is_mixed and len(jobs) > 1:
+                    workspace.track_jobs()
+                run = Run(node, workspace, kind.new_host(self._jobs, workspace, attempt.denial))
+                began_ms, tries.uses = node.now_ms(), workspace.usage.uses
+                try:
+                    run.execute(jobs, has_barrier=attempt.has_barrier)
+                except WrongGuessError:
+                    count = len(run.outcomes) if run.is_complete else count
+                    continue
+                except ConflictError as conflict:
+                    is_lost = self._requeue and isinstance(conflict, SilentGroupError)
+                    if not (is_lost or (self.is_mixed and (reruns := reruns + 1) <= MIXED_RERUNS_MAX)):
+                        raise
+                    self._leave([jobs[len(run.outcomes)]])
+                    continue
+                except JOB_FAILURES as failure:
+                    self._set_aside(len(run.outcomes), failure)
+                    return False
+                finally:
+                    tries.ran(node.now_ms() - began_ms)
+                    if self._hot:
+                        self._running.keep_turn()
+                if workspace.has_seen_push:
+                    tries.jobs_max = len(run.outcomes) - 1
+                    return False
+                return self._commit(tries, attempt, workspace, run.outcomes)
+        return True
 
     def _set_aside(self, position: int, failure: Exception) -> None:
         """Remove a job that has failed, or other nodes' jobs if a local one needs much time or all keys."""
@@ -412,15 +490,18 @@ class Batch(Generic[JobT]):
             if isinstance(failure, AllKeysNeededError):
                 raise failure
 
-    def _commit(self, tries: _Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
+    def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         """Commit and answer the jobs that have run.  Return False if they must run again, but fewer."""
+        reads = workspace.reads
         by_origin: dict[Delegation | None, list[Outcome]] = {None: outcomes}
         if delegations := _delegations_of(self._jobs[: len(outcomes)]):
             by_origin = defaultdict(list)
             for job, outcome in zip(self._jobs, outcomes, strict=False):
                 by_origin[job.delegation].append(outcome)
         for each in delegations:
-            if each.payload.is_listening and not workspace.reads.is_at_leader:
+            if each.payload.is_listening and not reads.leads(
+                group for group, view in reads.views.items() if view.records
+            ):
                 self._hand_back([each])
                 return False
             each.fill_receipt(by_origin[each])
@@ -441,7 +522,7 @@ class Batch(Generic[JobT]):
                 return False
             self._answer(0, [outcome_of_error(failure.reply)] * len(by_origin[None]))
             return True
-        if undeclared := self._running.undeclared:
+        if undeclared := self._running.history.undeclared:
             undeclared[:] = filter(set(workspace.reads.wanted).__contains__, undeclared)
         self._hand_back(delegations, Delegation.confirm)
         self._count(workspace)
@@ -458,11 +539,30 @@ class Batch(Generic[JobT]):
         self, delegations: Sequence[Delegation], reply: Callable[[Delegation], None] | None = None
     ) -> None:
         """Answer or else decline delegations, and drop all their jobs, whether these have run or not."""
-        assert reply is None or self._phase is BatchPhase.COMMITTING
+        assert reply is not Delegation.confirm or self._phase is BatchPhase.COMMITTING
         if delegations:
             self._jobs = [job for job in self._jobs if job.delegation not in delegations]
         for each in delegations:
             (reply or Delegation.decline)(each)
+
+    def _leave(self, jobs: list[JobT]) -> None:
+        """Take jobs that have had no effect out of a shared batch, with the others of their pipelines."""
+        pipelines = {job.pipeline or job for job in jobs}
+        self._hand_back(_delegations_of(jobs))
+        if leaving := [job for job in self._jobs if (job.pipeline or job) in pipelines]:
+            self._jobs = [job for job in self._jobs if (job.pipeline or job) not in pipelines]
+            self._queue_again(leaving)
+
+    def _queue_again(self, jobs: list[JobT], *, may_mix: bool = False) -> None:
+        assert self._requeue is not None
+        for job in jobs:
+            job.may_mix = may_mix
+            job.chance_conflicts += 1
+        for own in [list(own) for _, own in groupby(jobs, lambda job: job.pipeline or job)]:
+            if own[0].has_fallback:
+                self._kind.deliver(own, [UNWANTED])
+            else:
+                self._requeue(own)
 
     def _answer(self, first: int, outcomes: Sequence[Outcome], *, next_may_start: bool = True) -> None:
         """Answer local jobs.  Without `next_may_start`, the queue's next batch waits for COMMIT."""
@@ -476,10 +576,6 @@ class Batch(Generic[JobT]):
     def _fail_all(self, outcome: Outcome) -> None:
         self._hand_back(_delegations_of(self._jobs))
         self._answer(0, [outcome] * len(self._jobs))
-
-
-def _keys_of(jobs: Sequence[Job]) -> list[bytes]:
-    return list(chain.from_iterable(map(_KEYS, jobs)))
 
 
 def _delegations_of(jobs: Sequence[Job]) -> list[Delegation]:

@@ -2,8 +2,9 @@
 
 The first access to a group is a linearizable read, which returns that index and the group's time.  Later
 reads are function calls on the local replica.  If there is no replica, or it would wait for the disk, each
-read is a request to the group, so the keys known in advance are fetched together and count as read.  A read
-raises ConflictError if its key has changed since the index, and AbortError if the group doesn't answer.
+read is a request to the group, so the keys known in advance are fetched together, and others are guessed
+(`redraft.transactions.guesses`).  A read raises ConflictError if its key has changed since the index, and
+AbortError if the group doesn't answer.
 
 An attempt that is expected to write skips the linearizable read in groups that this node leads, and uses the
 applied state and the leader's clock.  Such a view is *unconfirmed*, because the node may have been deposed.
@@ -19,9 +20,11 @@ nothing expired, doesn't show the time, and reads no key that an unapplied entry
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Final
+from contextlib import suppress
+from itertools import starmap
+from typing import Any
 
 from msgspec import Struct, field
 
@@ -33,9 +36,8 @@ from redraft.base.limits import SCRIPT_CLOCK_LAG_MS_MAX, TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.gates import LEADER_VIEWS
-from redraft.commands.generic.data_types import data_type_of
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.questions import send_all
+from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica import local_reads
 from redraft.replica.state.stored_reads import (
     NOW,
@@ -57,8 +59,9 @@ from redraft.storage.engine.value_record import shifted
 from redraft.transactions.plan import WatchedKey
 from redraft.transactions.scripting.interpreter import AbortError
 
-GAPS_MAX: Final = 4
-"""The number of empty member ranges of streams to cache.  A consumer group alternates between two."""
+
+class SilentGroupError(ConflictError):
+    """A group has no leader or is late, and the attempt doesn't wait for it."""
 
 
 class GroupView(Struct):
@@ -71,10 +74,15 @@ class GroupView(Struct):
     taken_ms: float | None = None
     """The monotonic time at which the view was taken without a linearizable read, or None if it had one."""
     records: dict[bytes, bytes | None] = field(default_factory=dict)
+    fetched: dict[bytes, bytes | None] = field(default_factory=dict)
+    """The records that the group has sent, whether or not they have been read."""
 
 
 class ReadSet:
     """A workspace's data source (`redraft.storage.engine.overlay.Source`), which records what is read."""
+
+    is_guessing = False
+    waits_for_late_groups = True
 
     def __init__(
         self,
@@ -104,56 +112,79 @@ class ReadSet:
         self._may_use_leases = uses_leases and locked is not None and not locked
         self.leased: dict[int, UnappliedWrites] = {}
         """Maps each group that has a leased view to the entries that were unapplied then."""
-        self._gaps: deque[tuple[bytes, bytes, bytes | None]] = deque(maxlen=GAPS_MAX)
+        self.withheld: set[bytes] = set()
+        """The fetched keys that were locked or had changed.  Reading one is a conflict."""
+        self.silent: set[int] = set()
+        """The groups for which the attempt has stopped waiting."""
         self.too_large = too_large
         self.slot_map = slot_map
         self.locked = locked
         self.views: dict[int, GroupView] = {}
-        self.local_clocks: dict[int, tuple[int, int]] = {}
-        """Maps each viewed group with a local replica to its workspace time and the clock offset."""
+        self.clocks: dict[int, tuple[int, int]] = {}
+        """Maps each viewed group that can be read without waiting to its time and the clock offset."""
         self.wanted: list[bytes] = []
         """All keys that the attempt has tried to read, including those that caused a conflict."""
         self.size = 0
         """The total bytes of the keys and records that the attempt has read."""
-        self.fetches = 0
+        self.fetched_bytes = self.fetches = 0
         """The number of times that the attempt has waited for groups to answer its reads."""
         self.clock_offset_ms = 0
         """The offset of the workspace's clock from Unix time, taken from the first group accessed."""
 
-    @property
-    def is_at_leader(self) -> bool:
-        """Whether this node leads all groups that the attempt has accessed."""
-        return set(map(self._node.leader_of, self.views)) <= {self._node.node_id}
+    def leads(self, groups: Iterable[int]) -> bool:
+        """Return whether this node leads all of these groups."""
+        return set(map(self._node.leader_of, groups)) <= {self._node.node_id}
 
     def unlocked(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that this attempt has not locked."""
         locked = self.locked
         return [] if locked is None else [key for key in keys if key not in locked]
 
-    def prefetch(self, keys: Sequence[bytes]) -> None:
-        """Fetch the group views and non-local records for `keys`, in a single parallel round trip."""
+    def _by_group(self, keys: Sequence[bytes]) -> dict[int, list[bytes]]:
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)
         for key, slot in zip(keys, slots_of_keys(keys), strict=True):
             by_group[self.slot_map[slot]].append(key)
+        return by_group
+
+    def prefetch(self, keys: Sequence[bytes], *, needs_all: bool = True) -> None:
+        """Fetch the group views and non-local records for `keys`, in a single parallel round trip."""
         queries: dict[int, Records] = {}
-        for group, own in by_group.items():
+        for group, own in () if self.is_guessing else self._by_group(keys).items():
             view = self.views.get(group)
             missing = []
             if not local_reads.can_read(self._replicas.get(group), 0, own, self._has_priority):
-                missing = [key for key in dict.fromkeys(own) if view is None or key not in view.records]
+                missing = [key for key in dict.fromkeys(own) if view is None or key not in view.fetched]
             if missing or (view is None and not self._view_without_round(group)):
                 self.wanted += missing
-                queries[group] = Records(missing, self.unlocked(missing))
-        for (group, query), records in zip(
-            queries.items(), self.fetch(queries) if queries else (), strict=True
-        ):
-            self.views[group].records.update(zip(query.keys, records, strict=False))
+                queries[group] = self._records_query(missing)
+        if queries:
+            if needs_all:
+                answers = dict(zip(queries, self.fetch(queries), strict=True))
+            else:
+                answers = self._fetch_available(queries)
+            for group, found in answers.items():
+                self._keep(group, queries[group], found)
+
+    def _records_query(self, keys: list[bytes]) -> Records:
+        return Records(keys, self.unlocked(keys))
+
+    def _keep(self, group: int, query: Records, found: Any) -> None:
+        self.views[group].fetched.update(zip(query.keys, found, strict=False))
+
+    def blocked(self, keys: Sequence[bytes]) -> set[bytes]:
+        """Return those of some prefetched, unlocked keys whose reading is known to be a conflict."""
+        blocked = self.withheld.intersection(keys)
+        for group, own in self._by_group(keys).items():
+            replica, view = self._replicas.get(group), self.views.get(group)
+            if view is not None and local_reads.can_read(replica, view.index):
+                blocked.update(local_reads.blocked(replica, view.index, own))
+        return blocked
 
     def view_of(self, slot: int) -> GroupView:
         """Return the view of the group that owns a slot, creating the view on first use."""
         group = self.slot_map[slot]
         if group not in self.views and not self._view_without_round(group):
-            self.fetch({group: Records((), ())})
+            self._fetch_view(group)
         return self.views[group]
 
     def slot_with_earliest_clock(self, keys: Sequence[bytes]) -> int:
@@ -192,6 +223,14 @@ class ReadSet:
             return None
         return view.clock_ms + int(self._node.now_ms() - view.taken_ms) + SCRIPT_CLOCK_LAG_MS_MAX
 
+    def latest_clocks_ms(self) -> dict[int, int]:
+        """Return `latest_clock_ms` for each unconfirmed view of which a key has been read."""
+        return {
+            group: ms
+            for group, view in self.views.items()
+            if view.records and (ms := self.latest_clock_ms(view)) is not None
+        }
+
     def _add_view(
         self, group: int, index: int, clock_ms: int, offset_ms: int, taken_ms: float | None = None
     ) -> None:
@@ -200,8 +239,8 @@ class ReadSet:
         if not self.views:
             self.clock_offset_ms = offset_ms
         view = self.views[group] = GroupView(index, clock_ms, self.clock_offset_ms - offset_ms, taken_ms)
-        if group in self._replicas:
-            self.local_clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
+        if self.is_guessing or group in self._replicas:
+            self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
 
     def validate(self) -> None:
         """Raise ConflictError unless all keys read are unchanged, which proves that they form a snapshot."""
@@ -220,7 +259,7 @@ class ReadSet:
             return True
         if local_reads.can_read(replica := self._replicas.get(group), self.views[group].index):
             return local_reads.has_changed(replica, key, since)
-        return bool(self.fetch({group: HasChanged(key, since)})[0])
+        return bool(self._fetch_answer(group, HasChanged, key, since))
 
     # ---- the source of an overlay ----
 
@@ -232,10 +271,14 @@ class ReadSet:
         else:
             self.wanted.append(key)
             replica, is_own = self._replicas.get(group), self.locked is None or key in self.locked
-            if local_reads.can_read(replica, view.index, (key,), self._has_priority):
+            if key in self.withheld:
+                raise ConflictError
+            if key in view.fetched:
+                record = view.fetched[key]
+            elif local_reads.can_read(replica, view.index, (key,), self._has_priority):
                 record = local_reads.record(replica, view.index, slot, key, is_own, self._has_priority)
             else:
-                record = self.fetch({group: Records([key], [] if is_own else [key])})[0][0]
+                record = self._fetch_record(group, key)
             view.records[key] = record
         self.size += KEY_OVERHEAD_BYTES + len(key) + len(record or b"")
         if self.size > TRANSACTION_BYTES_MAX:
@@ -253,25 +296,7 @@ class ReadSet:
         return local_reads.table_of(replica)
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
-        group = self.slot_map[key_slot(key)]
-        if len(names) == 1 and group not in self._replicas:
-            record = self.views[group].records[key]
-            if record is not None and data_type_of(record).name == b"stream":
-                return [self._stream_member(key, names[0])]
         return list(self._read_members(MemberValues, key, names))
-
-    def _stream_member(self, key: bytes, name: bytes) -> bytes | None:
-        """Read one member of a remote stream, and cache the empty range after it if it is absent.
-
-        XREADGROUP adds pending entries in ascending order, so one request can show that all of them are new.
-        """
-        if any(each == key and low <= name and (end is None or name < end) for each, low, end in self._gaps):
-            return None
-        following, value = next(iter(self.range(key, (name, None), 0, 1, reverse=False)), (None, None))
-        if following == name:
-            return value
-        self._gaps.append((key, name, following))
-        return None
 
     def range(
         self, key: bytes, bounds: Bounds, offset: int, limit: int | None, reverse: bool
@@ -294,31 +319,72 @@ class ReadSet:
                 return local_reads.members(replica, view.index, key, query, is_own, self._has_priority)
             except NotCachedError:
                 pass
-        return self.fetch({group: kind(key, view.records[key], is_own, *arguments)})[0]
+        return self._fetch_answer(group, kind, key, *arguments)
+
+    def _query(self, kind: type[Any], key: bytes, *arguments: Any) -> Any:
+        if kind is HasChanged:
+            return kind(key, *arguments)
+        record = self.views[self.slot_map[key_slot(key)]].records[key]
+        return kind(key, record, self.locked is None or key in self.locked, *arguments)
+
+    def _fetch_view(self, group: int) -> None:
+        self.fetch({group: Records((), ())})
+
+    def _fetch_record(self, group: int, key: bytes) -> bytes | None:
+        (record,) = self.fetch({group: Records([key], self.unlocked([key]))})[0]
+        return self.views[group].fetched.setdefault(key, record)
+
+    def _fetch_answer(self, group: int, kind: type[Any], key: bytes, *arguments: Any) -> Any:
+        return self.fetch({group: self._query(kind, key, *arguments)})[0]
 
     def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
         """Send each group its query as a linearizable read, and return the results in order."""
-        views, requests = self.views, {}
-        for group, query in queries.items():
+        for group in queries:
             if not group or group in self._failures:
                 raise AbortError(self._failures.get(group, error(SLOT_UNSERVED)))
-            if not (self._waits_for_leaders or self._node.has_leader(group)):
-                raise ConflictError
-            requests[group] = encode_fetch(views[group].index if group in views else NOW, query)
-        found = []
-        self.fetches += 1
-        for group, fetched in send_all(self._node.submit, requests).result().items():
-            if fetched.has_error():
-                self._failures[group] = fetched.reply
-                raise AbortError(fetched.reply)
-            if not fetched.is_bulk:
-                raise ConflictError
-            answer = decode_answer(fetched.reply)
-            if group not in views:
-                self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms)
-            elif (
-                latest_ms := self.latest_clock_ms(views[group])
-            ) is not None and answer.clock_ms > latest_ms:
-                raise ConflictError
-            found.append(answer.found)
+        answers = self._ask(queries, is_patient=self._waits_for_leaders)
+        if len(answers) < len(queries):
+            raise SilentGroupError
+        return list(starmap(self._result_of, answers.items()))
+
+    def _fetch_available(self, queries: Mapping[int, Query]) -> dict[int, Any]:
+        """Like `fetch`, but return the results of just those groups that give one."""
+        found = {}
+        served = {group: query for group, query in queries.items() if group and group not in self._failures}
+        for group, answer in self._ask(served, is_patient=False).items():
+            with suppress(AbortError, ConflictError):
+                found[group] = self._result_of(group, answer)
         return found
+
+    def _ask(self, queries: Mapping[int, Query], *, is_patient: bool) -> dict[int, Answer]:
+        node, views = self._node, self.views
+        requests = {
+            group: encode_fetch(views[group].index if group in views else NOW, query)
+            for group, query in queries.items()
+            if is_patient or (group not in self.silent and node.has_leader(group))
+        }
+        self.fetches += 1
+        sent = send_all(node.submit, requests)
+        if is_patient:
+            return sent.result()
+        count, answers = 0, sent.answers_within(node.overload.late_ms)
+        while any(map(node.has_leader, requests.keys() - answers.keys())) and (
+            self.waits_for_late_groups or len(answers) > count
+        ):
+            count, answers = len(answers), sent.answers_within(node.overload.late_ms)
+        self.silent |= queries.keys() - answers.keys()
+        return answers
+
+    def _result_of(self, group: int, fetched: Answer) -> Any:
+        if fetched.has_error():
+            self._failures[group] = fetched.reply
+            raise AbortError(fetched.reply)
+        if not fetched.is_bulk:
+            raise ConflictError
+        self.fetched_bytes += len(fetched.reply)
+        answer, view = decode_answer(fetched.reply), self.views.get(group)
+        if view is None:
+            self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms)
+        elif (latest_ms := self.latest_clock_ms(view)) is not None and answer.clock_ms > latest_ms:
+            raise ConflictError
+        return answer.found

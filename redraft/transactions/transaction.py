@@ -134,6 +134,7 @@ class Transaction(Retries):
     """A single command or a MULTI block whose keys are in several groups."""
 
     __slots__ = (
+        "_keys",
         "absent",
         "branches",
         "chance_conflicts",
@@ -150,7 +151,9 @@ class Transaction(Retries):
         "is_stuck",
         "is_wanted",
         "may_mix",
+        "pipeline",
         "plan",
+        "queued_ms",
         "size",
         "slot_map",
         "start",
@@ -164,6 +167,8 @@ class Transaction(Retries):
     """The connection id with which CLIENT TRACKING recognizes a client's own writes, or 0."""
     branches: Mapping[int, Branch]
     """Maps each group to its part of a write that has been divided among groups."""
+    pipeline: object
+    queued_ms: float
     clients = count = 1
     """The numbers of clients and of independent requests in the transaction.  Only bundles exceed 1."""
 
@@ -183,6 +188,7 @@ class Transaction(Retries):
         self.commands = commands
         self.then = then
         self.watched = watched
+        self._keys: list[bytes] = []
         self.is_wanted = is_wanted
         self.absent: tuple[bytes, ...] = ()
         """The keys that must not exist for the transaction to be executed."""
@@ -283,4 +289,7 @@ class Transaction(Retries):
     @property
     def keys(self) -> list[bytes]:
         """The keys known before execution: the watched keys and those in the commands' arguments."""
-        return [each.key for each in self.watched] + [key for each in self.commands for key in each.keys]
+        if not self._keys:
+            self._keys = [each.key for each in self.watched]
+            self._keys += [key for each in self.commands for key in each.keys]
+        return self._keys

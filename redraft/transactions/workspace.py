@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.glob import matching_texts
@@ -39,6 +39,7 @@ from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.splitmix import SplitMix64
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
 from redraft.node.node_api import NodeApi
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
 from redraft.replica.state.execute_native import native_limits
@@ -47,11 +48,19 @@ from redraft.replica.state.write_sets import KeyWrite
 from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import WRITE_BYTES, OverlayEngine
-from redraft.storage.engine.value_record import collection_id, collection_size, payload, shifted
+from redraft.storage.engine.value_record import (
+    EXPIRING,
+    STREAM,
+    collection_id,
+    collection_size,
+    payload,
+    shifted,
+)
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
 from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
+from redraft.transactions.guesses import GuessingReads
 from redraft.transactions.plan import WatchedKey
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
@@ -73,16 +82,23 @@ _SHOWING_TIME: Final = frozenset(
 
 Call = Callable[[int, list[bytes]], bytes]
 """A function that executes a command, given its RESP version and arguments, and returns the reply."""
-Unchecked = tuple[dict[bytes, int], dict[bytes, int]]
+Unchecked = dict[tuple[bool, bool], dict[bytes, int]]
 
 
 def unchecked(commands: Collection[Command]) -> Unchecked:
-    """Return two name-to-id maps for `Workspace.allow`: all of `commands`, and those that can't push.
+    """Return name-to-id maps for `Workspace.allow`, by whether clients are blocked and jobs are tracked.
 
-    The second map omits list and sorted set writes, which might supply a blocked client.
+    Python must then see the writes that might supply such a client, or the keys whose use C doesn't count.
     """
-    ids = {command.name: COMMAND_IDS[command.name] for command in commands}
-    return ids, {command.name: ids[command.name] for command in commands if not _may_push(command)}
+    return {
+        (has_waiters, is_tracked): {
+            each.name: COMMAND_IDS[each.name]
+            for each in commands
+            if not ((has_waiters and _may_push(each)) or (is_tracked and each.no_touch))
+        }
+        for has_waiters in (False, True)
+        for is_tracked in (False, True)
+    }
 
 
 def _may_push(command: Command) -> bool:
@@ -93,18 +109,31 @@ class AllKeysNeededError(Exception):
     """A command needs the whole keyspace, so the attempt must be repeated with all keys locked."""
 
 
+class Footprint(NamedTuple):
+    """The keys that one job has touched, and its deferred actions."""
+
+    keys: Collection[bytes]
+    deferred: list[Callable[[], None]]
+
+
 class Workspace:
     """A private view of the cluster's keys, on which commands run with their writes buffered.
 
     Methods may raise ConflictError or AbortError, after which the workspace is unusable.
     """
 
-    def __init__(self, node: NodeApi, reads: ReadSet, seed: int, member_bytes: int = WRITE_BYTES) -> None:
+    def __init__(
+        self, node: NodeApi, reads: GuessingReads, seed: int, member_bytes: int = WRITE_BYTES
+    ) -> None:
         """Create a workspace, which the caller must close.
 
         `member_bytes` is the overhead that each written member counts toward the size limit.
         """
-        self.reads = reads
+        self._node, self.reads = node, reads
+        self.footprints: list[Footprint] | None = None
+        """What each job has done, if `track_jobs` was called."""
+        self._touched: list[bytes] = []
+        self._deferred_before = self._wanted_before = 0
         self.waited_slots = node.reservations.waited_slots
         """The slots that contain keys on which clients are blocked."""
         self._filling: set[bytes] = set()
@@ -140,9 +169,26 @@ class Workspace:
         self._overlay: Overlay | None = None
         if isinstance(engine, NativeOverlay):
             limits = native_limits(node.semantics, settings), REQUEST_STEPS_MAX
-            groups = reads.slot_map, reads.local_clocks
+            groups = reads.slot_map, reads.clocks
             self._overlay = Overlay(engine.table, context, *limits, *groups, self._calls_in_c)
             self._overlay.uses, self._overlay.touching = self.usage.uses, _TOUCHING
+
+    def track_jobs(self) -> None:
+        """Make `end_job` record footprints."""
+        self.footprints, touched, reads = [], self._touched, self.reads
+
+        def prefetch(keys: list[bytes]) -> None:
+            touched.extend(keys)
+            reads.prefetch(keys)
+
+        self._context.prefetch = prefetch
+
+    def pause(self) -> None:
+        """Let the node do other work.  A starved node ticks too rarely to wait for its next tick."""
+        turn = Event[None]()
+        if self._node.overload.is_starved:
+            self._node.timers.start_soon(turn.notify)
+        wait(turn, 0)
 
     def close(self) -> None:
         """Discard the buffered writes, but keep the read set and the statistics."""
@@ -170,6 +216,13 @@ class Workspace:
     def has_shown_time(self) -> bool:
         """Whether a command has run whose reply depends on the exact time."""
         return self._has_shown_time or not _SHOWING_TIME.isdisjoint(self._calls_in_c)
+
+    def uses_time_of(self, groups: Collection[int]) -> bool:
+        """Return whether the results may depend on the time of groups in which all keys read were absent."""
+        return self.has_shown_time or any(
+            record and record[0] in {EXPIRING, STREAM} and self.reads.slot_map[key_slot(key)] in groups
+            for key, record in self.engine.written().items()
+        )
 
     @property
     def random(self) -> SplitMix64:
@@ -207,8 +260,7 @@ class Workspace:
         They are checked against the ACL `permits` of the script's user, unless `permits` is None.
         """
         if self._overlay is not None:
-            every, without_pushes = commands
-            allowed = {} if self._filled else without_pushes if self.waited_slots else every
+            allowed = {} if self._filled else commands[bool(self.waited_slots), self.footprints is not None]
             self._overlay.allow(allowed, permits, prefix_of(database) if database else b"")
 
     def execute(self, command: Command, words: list[bytes], proto: int, *, in_script: bool) -> bytes:
@@ -216,6 +268,8 @@ class Workspace:
         assert not self._is_closed
         if self.waited_slots:
             self._note_waited_keys(command, words)
+        if self.footprints is not None:
+            self._touched += map(words.__getitem__, command.key_positions(words))
         self._has_written |= command.kind is CommandKind.WRITE
         self._has_shown_time |= command.name in _SHOWING_TIME
         ctx, (first, last, _step), reply = self._context, command.keys, None
@@ -244,12 +298,19 @@ class Workspace:
             self._filling.update(key for key in keys if key_slot(key) in self.waited_slots)
 
     def end_job(self) -> None:
-        """After a script or transaction, note the keys that it created and that blocked clients may want."""
+        """After a script or transaction, note its footprint, and new keys that blocked clients may want."""
         engine = self.engine
         for key in self._filling:
             if engine.stored.get(key, b"") is None and engine.get(key_slot(key), key):
                 self._filled.add(key)
         self._filling.clear()
+        if self.footprints is not None:
+            keys, deferred = [*self._touched, *self.usage.end_job()], self.deferred[self._deferred_before :]
+            keys += self.reads.wanted[self._wanted_before :]
+            self._wanted_before = len(self.reads.wanted)
+            self.footprints.append(Footprint(keys, deferred))
+            self._deferred_before += len(deferred)
+            self._touched.clear()
 
     def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
         ctx, keyspace = self._context, self._keyspace
@@ -268,6 +329,10 @@ class Workspace:
             keyspace.undo_command()
             reply = refused.reply
             keyspace.hits += command.kind is CommandKind.READ and reply.startswith(b"-WRONGTYPE")
+        except Exception:
+            if self.reads.misses:  # The run may go on without this job.
+                keyspace.undo_command()
+            raise
         else:
             if command.kind is CommandKind.READ:
                 count_lookups(ctx, command, words)
@@ -463,20 +528,32 @@ class WorkspaceUsage:
     the key.
     """
 
-    __slots__ = ("_node", "_reads", "_seed", "uses")
+    __slots__ = ("_earlier", "_node", "_reads", "_seed", "uses")
 
     def __init__(self, node: NodeApi, reads: ReadSet, seed: int) -> None:
         self._node, self._reads, self._seed = node, reads, seed
         self.uses: Counter[bytes] = Counter()
+        self._earlier: dict[bytes, int] = {}
+
+    def end_job(self) -> list[bytes]:
+        """Return the keys that were used since the last call."""
+        keys = list(self.uses)
+        for key in keys:
+            self._earlier[key] = self._count(key)
+        self.uses.clear()
+        return keys
+
+    def _count(self, key: bytes) -> int:
+        return self.uses.get(key, 0) + self._earlier.get(key, 0)
 
     def idle_seconds(self, key: bytes) -> int | None:
         """Return a key's OBJECT IDLETIME, which is 0 if the workspace has accessed the key."""
         seconds = self._recorded(key)[0]
-        return 0 if seconds and key in self.uses else seconds
+        return 0 if seconds and self._count(key) else seconds
 
     def frequency(self, key: bytes) -> int | None:
         """Return a key's OBJECT FREQ, including the workspace's uncommitted accesses."""
-        counter, count, seed = self._recorded(key)[1], self.uses[key], self._seed
+        counter, count, seed = self._recorded(key)[1], self._count(key), self._seed
         if counter is None:
             return None
         if self._reads.view_of(key_slot(key)).records.get(key) is None:  # The first access created the key.
@@ -495,9 +572,9 @@ class WorkspaceUsage:
 
     def record(self) -> None:
         """Report the workspace's key accesses to the node.  Call this after the commit."""
-        keys = list(self.uses)
+        keys = list(self._earlier | self.uses)
         if self._node.config.maxmemory_policy.endswith("lfu"):
-            keys = [key for key in keys for _ in range(min(self.uses[key], COUNTED_USES_MAX))]
+            keys = [key for key in keys for _ in range(min(self._count(key), COUNTED_USES_MAX))]
         self._node.keys_used(uses_of(keys))
 
 

@@ -65,8 +65,6 @@ _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | _TRIMS
 """The names of the commands that are short on a busy key, from which a trim has little to remove."""
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""
-REMOTE_KEYS_MAX: Final = 4
-"""The same limit where leaders differ, since reading a key may then take several round trips."""
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -148,22 +146,22 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
         return False
     if not (plan.proto and plan.names <= _SHORT and delegation.is_possible(steps.node)):
         return False
-    keys = dict.fromkeys(chain.from_iterable(map(_KEYS, write.branches.values())))
-    is_complex = write.watched or len(keys) > REMOTE_KEYS_MAX * write.count
-    if len(keys) > CONTENDED_KEYS_MAX * (1 if steps.has_one_quorum else write.clients) or (
-        is_complex and len(set(map(steps.node.leader_of, write.branches))) > 1
-    ):
+    keys = _keys_of([write])
+    if len(set(keys)) > CONTENDED_KEYS_MAX * (1 if steps.has_one_quorum else write.clients):
         return False
+    if steps.contended.among(keys):
+        return True
     if write.waits_for_locks:
         steps.contended.add(keys)
-        return True
-    return bool(steps.contended.among(keys))
+    return write.waits_for_locks
 
 
 def by_session_group(steps: Steps, write: Transaction) -> list[Transaction]:
     """Split a contended bundle if only some of its clients use the contended keys of its session group."""
-    for group in sorted(write.branches) if write.clients > 1 and not steps.has_one_quorum else ():
-        if keys := steps.contended.among(write.branches[group].keys):
+    may_split = write.clients > 1 and not steps.has_one_quorum
+    contended = set(steps.contended.among(_keys_of([write]) if may_split else ()))
+    for group in sorted(write.branches) if contended else ():
+        if keys := contended.intersection(write.branches[group].keys):
             return list(chain(*write.split(mixed_writes.users_of(write, group, keys))))
     return [write]
 
@@ -187,7 +185,7 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     node, first = steps.node, batch[0]
     assert len(batch) == 1 or first.is_mixed or not first.watched, "a changed key would fail all writes"
     if running is not None and node.overload.wave_ms:
-        _await_wave(node)
+        await_wave(node)
         batch = batch + running.take_waiting()
     latch = Latch(node.latches, node.scheduler)
     latch.acquire(_keys_of(batch), follows_commit=not first.watched)
@@ -204,7 +202,7 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     latch.release()
 
 
-def _await_wave(node: NodeApi) -> None:
+def await_wave(node: NodeApi) -> None:
     """Let the clients of the last batch join this one, or the two sets would alternate forever."""
     if node.overload.return_ms > node.now_ms():
         returned = Event[None]()

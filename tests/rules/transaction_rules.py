@@ -44,6 +44,28 @@ SCRIPT_READS_CONFIRMED = Rule(
     without_it="The node was deposed, and a script that writes nothing returns an old value.",
     mutations=("unconfirmed-view-answered",),
 )
+GUESSES_VERIFIED = Rule(
+    "A job that has guessed what it reads leaves no write, reply, error or log entry until the groups have "
+    "confirmed the guesses. They are also checked before a script counts as long.",
+    without_it="A script overwrites a key that it took for absent, or waits for it forever.",
+    mutations=("guesses-unverified", "failure-rests-on-guess"),
+)
+MISSES_NEVER_FAIL = Rule(
+    "A locked key or a lost group fails a job only if the job reads it without an unconfirmed guess.",
+    without_it="A script fails for a group that only a wrong guess has led it to.",
+    mutations=("miss-fails-job",),
+)
+GUESSED_TIME_UNUSED = Rule(
+    "Jobs that have guessed a group's time run again if the guess is ahead, or if they have shown or stored "
+    "a time.",
+    without_it="A key expires early, because its expiry time comes from another group's clock.",
+)
+DEPENDENT_JOBS_SHARE_OUTCOME = Rule(
+    "In a mixed transaction, jobs that touch a common key or belong to one pipeline form one write. Its "
+    "votes check all keys that they have read.",
+    without_it="A script commits what it has read from another one, which is left out and runs again.",
+    mutations=("dependent-jobs-apart", "mixed-jobs-unwatched"),
+)
 SCRIPT_TIME_CHECKED = Rule(
     "When a script starts without a read round, its entry, vote or read also checks that the script's time "
     "is at most 500 ms behind the group's clock. Otherwise the script runs again after a read round.",

@@ -38,9 +38,9 @@ from redraft.transactions import (
     commit,
     coordinator,
     delegation,
+    guesses,
     lookups,
     optimistic,
-    read_set,
     writes,
 )
 from redraft.transactions.batches import RunningBatch
@@ -48,6 +48,7 @@ from redraft.transactions.bundles import BundleTransaction
 from redraft.transactions.commit import Commit
 from redraft.transactions.contended_keys import ContendedKeys
 from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.job_queues import JobQueues
 from redraft.transactions.lock_waits import LockWaits
 from redraft.transactions.lookups import Lookups
 from redraft.transactions.read_set import ReadSet
@@ -120,7 +121,7 @@ def no_folding() -> AbstractContextManager[object]:
 
 
 def no_queue_per_session_group() -> AbstractContextManager[object]:
-    return replaced(Coordinator, _shared_by=lambda _self, job: frozenset(job.keys))
+    return replaced(JobQueues, _shared_by=lambda _self, _job, _keys, groups: groups)
 
 
 def overloaded() -> AbstractContextManager[object]:
@@ -309,8 +310,8 @@ HEURISTICS = {
     "leader-skips-read": Heuristic(
         returning(ReadSet, "_view_without_round", False), SCRIPTS_AND_WRITES, "rounds", 2
     ),
-    "cached-gaps-of-streams": Heuristic(
-        setting(read_set, GAPS_MAX=0),
+    "guesses": Heuristic(
+        setting(guesses, RUNS_MAX=0),
         Load((CONSUME,), (1,), nodes=(4,), size=4),
         "rounds",
         1.2,

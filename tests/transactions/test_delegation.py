@@ -381,6 +381,29 @@ def test_blmove_over_groups_moves_each_element_once(site, monkeypatch):
     assert call_all(producer, ["LLEN", "b"], ["LRANGE", "c", 0, -1]) == [0, list("wxyz")]
 
 
+@pytest.mark.parametrize(("timeout_ms", "expected"), [(5000, ["2", "3"]), (1400, ["TRYAGAIN Too many"] * 2)])
+def test_jobs_queue_behind_a_slow_batch_until_their_time_is_up(monkeypatch, timeout_ms, expected):
+    """Their key stays contended meanwhile, and none goes back to its origin."""
+    monkeypatch.setattr("redraft.transactions.coordinator.SHARED_QUEUE_GROUPS_MAX", 0)
+    with ServedCluster(request_timeout_ms=timeout_ms, leader_wait_ms=timeout_ms) as site:
+        slow, *waiting = clients = [site.client(node) for node in (LEADER, ORIGIN, LEADER)]
+        calls = [known(client, COUNT_BOTH) for client in clients]
+        contended = [front.coordinator.steps.contended for front in site.fronts.values()]
+        for each in contended:
+            each.add([b"b"])
+        held = hold(site, LEADER, 2, lambda each: isinstance(each, ForwardBatch) and b"PREPARE" in each.batch)
+        for client, call in zip(clients, calls, strict=True):
+            client.post(*call)
+            site.run(40)
+        site.run(1000)
+        assert [bool(each.keys) for each in contended] == [True, False, True]
+        del site.cluster.links[LEADER, 2].send
+        site.cluster.links[LEADER, 2].queue.extend(held)
+        assert slow.next() == 1
+        assert [str(each.next())[:17] for each in waiting] == expected
+        assert (slow.info("script_conflicts"), waiting[0].info("jobs_returned_by_leader")) == ("0", "0")
+
+
 # ---- receipts in stored state ----
 
 

@@ -444,7 +444,8 @@ class Collection:
             (low,) = self.members.names(low, offset=skipped, limit=1)
         return low
 
-    def indexed(self, columns: Columns) -> Columns:
+    @staticmethod
+    def indexed(columns: Columns) -> Columns:
         """Return members of a range together with their entries in the data type's other index, if any."""
         return columns
 

@@ -199,7 +199,8 @@ class SortedSet(Collection):
         low = self.name_after(SCORE_PREFIX, start)
         return low, self.name_after(low, stop - start - 1) + b"\0"
 
-    def indexed(self, columns: Rows) -> Rows:
+    @staticmethod
+    def indexed(columns: Rows) -> Rows:
         names, values = columns
         return names + names_of(columns), values + pack_scores(scores_of(columns))
 

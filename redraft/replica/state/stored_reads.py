@@ -16,7 +16,7 @@ import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys, split_request
-from redraft.base.apply_format import Format
+from redraft.base.apply_format import Format, Local
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.long_reply import Reply, whole
@@ -27,7 +27,7 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.history import History
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.storage.engine.interface import Bounds, MemberMap
-from redraft.storage.engine.value_record import collection_id, payload
+from redraft.storage.engine.value_record import collection_id, collection_size, payload
 from redraft.storage.keyspace.expiry import is_alive
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -36,6 +36,9 @@ NAME: Final = b"FETCH"
 NOW: Final[Format] = -1
 ALL_KEYS: Final = b"allkeys"
 """The name of a pseudo-command that counts keys like DBSIZE, but in all databases."""
+WHOLE_MEMBERS_MAX: Final[Local] = 64
+WHOLE_BYTES_MAX: Final[Local] = 8 * 1024
+"""A collection within these limits is fetched together with its record."""
 
 
 class ConflictError(Exception):
@@ -64,6 +67,17 @@ def check_keys(keyspace: Keyspace, slots: Sequence[int], keys: Sequence[bytes], 
             check_key(keyspace, slot, key, index)
 
 
+def blocked_keys(keyspace: Keyspace, keys: Sequence[bytes], index: int) -> list[bytes]:
+    """Return the keys for which `check_key` fails."""
+    modified, guarded = keyspace.modified, keyspace.guarded or ()
+    return [
+        key
+        for slot, key in zip(slots_of_keys(keys), keys, strict=True)
+        if (slot in guarded and keyspace.is_withheld(slot, key))
+        or (modified is not None and modified[slot] > index and keyspace.has_changed(slot, key, index))
+    ]
+
+
 class Query(msgspec.Struct, array_like=True, tag=True):
     """The base class of REDRAFT FETCH queries.  The names of subclasses are part of the wire format."""
 
@@ -85,7 +99,7 @@ class Records(Query):
     keys: Sequence[bytes]
     checked: Sequence[bytes]
 
-    def read(self, keyspace: Keyspace, index: int) -> list[bytes | None]:
+    def read(self, keyspace: Keyspace, index: int) -> Any:
         check_keys(keyspace, slots_of_keys(self.checked), self.checked, index)
         keyspace.engine.expect_keys(self.keys)
         records, size = [], 0
@@ -184,6 +198,36 @@ class MemberCount(_MemberQuery):
         return self.members(keyspace, index).count(*self.bounds)
 
 
+class Gather(Records):
+    """A query for records and for the answers to other `queries`.  Nodes support it since release 0.7.
+
+    It never fails.  The result has the records, the checked keys that have a conflict, the positions and
+    members of small collections, and the answers, with None for a conflict.  Large results are cut short.
+    """
+
+    queries: Sequence[HasChanged | MemberValues | MemberRange | MemberCount] = ()
+
+    def read(self, keyspace: Keyspace, index: int) -> Any:
+        records = Records(self.keys, ()).read(keyspace, index)
+        withheld = dict.fromkeys(blocked_keys(keyspace, self.checked, index))
+        answers, collections, size = [], [], 0
+        for query in self.queries:
+            try:
+                found = query.read(keyspace, index)
+            except ConflictError:
+                found = None
+            answers.append(msgspec.Raw(msgspec.msgpack.encode(found)))
+            if (size := size + len(answers[-1])) > SCRIPT_BATCH_BYTES:
+                break
+        for at, (key, record) in enumerate(zip(self.keys, records, strict=False)):
+            if record and size <= SCRIPT_BATCH_BYTES and (number := collection_id(record)):
+                count, member_bytes = collection_size(record)
+                if count <= WHOLE_MEMBERS_MAX and member_bytes <= WHOLE_BYTES_MAX and key not in withheld:
+                    collections.append((at, keyspace.engine.members(key_slot(key), number).range()))
+                    size += member_bytes
+        return records, list(withheld), collections, answers
+
+
 class WholeKeyspace(Query):
     """A query that runs DBSIZE, KEYS, RANDOMKEY or SCAN for a reader that has locked all keys."""
 
@@ -241,6 +285,7 @@ class Answer(msgspec.Struct, array_like=True):
 
 _decode_query: Final = msgspec.msgpack.Decoder(
     Records
+    | Gather
     | HasChanged
     | KeyUse
     | HistorySince
@@ -266,7 +311,8 @@ STAMP_REQUEST: Final = encode_request([b"WATCH", b"\xffno key: a backup asks for
 def keys_of_later_fetch(words: Sequence[bytes]) -> list[bytes] | None:
     """Return the keys of a `Records` query as of a given index, or None for any other REDRAFT FETCH."""
     query = None if int(words[2]) == NOW else _decode_query(words[3])
-    return [*query.keys, *query.checked] if isinstance(query, Records) else None
+    others = [each.key for each in query.queries] if isinstance(query, Gather) else []
+    return [*query.keys, *query.checked, *others] if isinstance(query, Records) else None
 
 
 def decode_answer(reply: bytes) -> Answer:

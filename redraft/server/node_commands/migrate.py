@@ -36,7 +36,7 @@ from redraft.server.sessions.session import Session
 from redraft.storage.engine.value_record import payload
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.read_set import ReadSet
+from redraft.transactions.guesses import GuessingReads
 from redraft.transactions.scripting.interpreter import AbortError
 from redraft.transactions.transaction import Retries
 from redraft.transactions.workspace import Workspace
@@ -198,7 +198,7 @@ def _move(
     keys: Collection[bytes],
     options: Collection[bytes],
 ) -> Value:
-    reads = ReadSet(node, attempt.slot_map, keys, {}, error(TOO_LARGE))
+    reads = GuessingReads(node, attempt.slot_map, keys, {}, error(TOO_LARGE))
     reads.prefetch(list(keys))
     with closing(Workspace(node, reads, 0)) as workspace:
         requests = _restores(workspace, keys, replace=b"replace" in options)

@@ -83,10 +83,24 @@ class Caller(Protocol):
 
 
 class _Job:
-    __slots__ = ("caller", "delegation", "keys", "then")
-    has_fallback = False
+    __slots__ = (
+        "caller",
+        "chance_conflicts",
+        "delegation",
+        "keys",
+        "may_mix",
+        "pipeline",
+        "queued_ms",
+        "then",
+    )
+    has_fallback = has_priority = False
+    writes = True
     is_wanted = None
     """Script jobs are never cancelled: a script runs even if its client has disconnected."""
+    may_mix: bool
+    chance_conflicts: int
+    queued_ms: float
+    pipeline: object
     caller: Caller
     delegation: Delegation | None
     """The delegation with which another node has sent the job, or None if the client is local."""
@@ -106,7 +120,7 @@ class Call(_Job):
     __slots__ = ("database", "failure", "is_unavailable", "name", "program", "proto", "request", "words")
 
     def __init__(self, caller: Caller, request: bytes, proto: int, database: int = 0) -> None:
-        self.caller, self.delegation = caller, None
+        self.caller, self.delegation, self.may_mix, self.chance_conflicts = caller, None, True, 0
         self.database = database
         self.request = request
         self.proto = proto
@@ -156,7 +170,7 @@ class ScriptedExec(_Job):
     def __init__(
         self, caller: Caller, commands: Sequence[Call | ClientCommand], watched: Sequence[WatchedKey]
     ) -> None:
-        self.caller, self.delegation = caller, None
+        self.caller, self.delegation, self.may_mix, self.chance_conflicts = caller, None, True, 0
         self.commands = commands
         self.calls = [command for command in commands if isinstance(command, Call)]
         self.watched = watched

@@ -24,6 +24,7 @@ from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS, find_row
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.node_api import NodeApi
+from redraft.node.runtime.overload import STARVED_SLOWDOWN
 from redraft.node.runtime.scheduler import current_task, pause_if_due
 from redraft.server.diagnostics.cross_slot import CrossSlotMeter
 from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
@@ -31,11 +32,11 @@ from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Calle
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.transactions.delegation import DeclinedError
+from redraft.transactions.guesses import GuessingReads
 from redraft.transactions.jobs import Host
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import Executed, Failed, Outcome
 from redraft.transactions.plan import ClientCommand
-from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError, Interpreter
 from redraft.transactions.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
 from redraft.transactions.workspace import Unchecked, Workspace, unchecked
@@ -110,6 +111,10 @@ class ScriptHost(Host[Job]):
         self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
         self.script = RunningScript(long_scripts, workspace.reads)
+        self._notes: list[tuple[Call, float, bool, bool]] = []
+        self.trace = workspace.reads.trace
+        self._misled: set[bytes] = set()
+        """The libraries whose variables may hold a guess."""
         self.costs: ScriptCosts | None = None
         """Where to note what the calls cost, or None if no other node could run them."""
 
@@ -165,8 +170,8 @@ class ScriptHost(Host[Job]):
             interpreter.serve(self, script.computes)
             now_ms = self._node.now_ms()
         script.begin(call, now_ms)
-        written = self._workspace.engine.written_bytes if self.costs else 0
-        fetches = self._workspace.reads.fetches
+        reads, costs = self._workspace.reads, None if self._is_delegated else self.costs
+        written, fetches = self._workspace.engine.written_bytes if costs else 0, reads.fetches
         try:
             self._set_rules(call, program.flags)
             return interpreter.run(
@@ -175,19 +180,32 @@ class ScriptHost(Host[Job]):
         except CommandError as refused:
             return refused.reply
         finally:
-            if self.costs:
+            if reads.has_guessed and program.function is not None:
+                self._misled.add(program.sha)
+            if costs:
                 has_written = self._workspace.engine.written_bytes != written
-                has_fetched = self._workspace.reads.fetches != fetches
-                self.costs.note(call, script.cost_ms, has_written=has_written, has_fetched=has_fetched)
+                has_fetched = reads.has_guessed or reads.fetches != fetches
+                self._notes.append((call, script.cost_ms, has_written, has_fetched))
             if not interpreter.is_reusable:
-                self.close()
+                self._give_back()
             if script.is_long:
                 script.end()
                 # A kill also counts after the script's last wait, and it overrides a conflict.
                 script.check_killed()
 
+    def discard(self) -> None:
+        self._notes.clear()
+        if self._interpreter is not None:
+            self._interpreter.reload_libraries(self._misled)
+
     def close(self) -> None:
-        """Return the interpreter to the pool."""
+        """Note the calls' costs, and return the interpreter to the pool."""
+        if self.costs:
+            for call, cost_ms, has_written, has_fetched in self._notes:
+                self.costs.note(call, cost_ms, has_written=has_written, has_fetched=has_fetched)
+        self._give_back()
+
+    def _give_back(self) -> None:
         if self._interpreter is not None:
             self._interpreters.give_back(self._interpreter)
             self._interpreter = None
@@ -254,7 +272,7 @@ class ScriptHost(Host[Job]):
             self._count_uses(command, words)
             return self._workspace.execute(command, words, proto, in_script=True)
         if command.name == b"time":
-            microseconds = int(self._node.wall_ms() * 1000)
+            microseconds = int(self._workspace.reads.wall_ms() * 1000)
             self._time = self._time or bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
             return self._time
         if command.name in _PUBLISHING:
@@ -284,7 +302,8 @@ class ScriptHost(Host[Job]):
             return "ERR Wrong number of args calling Redis command from script"
         if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
             return "ERR This Redis command is not allowed from script"
-        if denial := self._caller.denial(words, record=True):
+        if denial := self._caller.denial(words, record=self._is_delegated):
+            self.trace(partial(self._caller.denial, words, record=True), sum(map(len, words)))
             self.script.must_stay = True
             return denial
         if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
@@ -358,7 +377,7 @@ class LongScripts:
 class RunningScript:
     """Times the script that a batch is currently running, so that it can yield and be killed."""
 
-    def __init__(self, long_scripts: LongScripts, reads: ReadSet) -> None:
+    def __init__(self, long_scripts: LongScripts, reads: GuessingReads) -> None:
         self._long = long_scripts
         self._now_ms = long_scripts.node.now_ms
         self._task = current_task()
@@ -422,15 +441,18 @@ class RunningScript:
 
         Raises AbortError if the script was killed.  Errors from the `ReadSet` propagate.
         """
-        now_ms = self._now_ms()
-        duration_ms = now_ms - self._since_ms
-        if duration_ms <= SCRIPT_SLICE_MS and now_ms <= self._task.slice_end_ms:
+        slowdown = self._long.node.overload.slowdown
+        duration_ms = self._now_ms() - self._since_ms
+        if duration_ms <= SCRIPT_SLICE_MS * min(slowdown, STARVED_SLOWDOWN) and not self.is_long:
             return  # Only a long script can have been killed.
-        if self.cost_ms > SCRIPT_SLICE_MS or duration_ms > LOCK_WAIT_MS_MAX:
-            self.mark_slow()
-        if self.must_be_short:
+        is_slow = self.cost_ms > SCRIPT_SLICE_MS or duration_ms > LOCK_WAIT_MS_MAX * slowdown
+        if self.must_be_short and not is_slow:
             return  # Yielding would end the batch's barrier.
-        if duration_ms > SCRIPT_SLICE_MS and not self.is_killed:
+        if self._reads.is_guessing:  # The script may be looping only because of a wrong guess.
+            self._reads.settle()
+        if is_slow:
+            self.mark_slow()
+        if not self.is_killed:
             if not self.is_long:
                 self.is_long = True
                 self._long.running.append(self)

@@ -1,12 +1,8 @@
-"""The entry point for scripts, which run in batches on a workspace (`redraft.transactions.optimistic`).
-
-Scripts share a batch if their declared keys are in the same group, or in several that have the same quorums.
-"""
+"""The entry point for scripts, which run in batches on a workspace (`redraft.transactions.optimistic`)."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -24,10 +20,8 @@ from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, 
 from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.overlay import WRITE_BYTES
-from redraft.transactions.batches import RunningBatch
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.delegation import Delegation, Effect, SentJob
-from redraft.transactions.optimistic import Batch
 from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.workspace import Workspace
 
@@ -42,6 +36,7 @@ class ScriptRunner:
 
     too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
     member_bytes = WRITE_BYTES
+    has_queue_per_group = True
 
     def __init__(
         self,
@@ -56,28 +51,24 @@ class ScriptRunner:
         self.catalog = Catalog(node, self.interpreters)
         self.long_scripts = LongScripts(node, busy_changed)
         self.costs = ScriptCosts()
-        self._coordinator = coordinator
         self._cross_slot = cross_slot
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
         self.conflicts = 0
         """The number of times that a batch of scripts was rerun because of a conflict."""
-        self._batches = coordinator.new_batches(self._run_batch)
+        self._queues = coordinator.new_job_queues(self)
 
     def submit(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run one client's script jobs in the order given."""
         for job in jobs:
             job.then = then
-        self._batches.add(self._queue_of([key for job in jobs for key in job.keys]), jobs)
+        self._queues.add(jobs)
 
     def submit_each(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run script jobs that each come from a different client, and so need no particular order."""
-        by_queue: defaultdict[Hashable, list[Job]] = defaultdict(list)
         for job in jobs:
             job.then = then
-            by_queue[self._queue_of(job.keys)].append(job)
-        for queue, own in by_queue.items():
-            self._batches.add(queue, own, len(own))
+        self._queues.add_each(jobs)
 
     def receive(self, count_receivers: CountReceivers, delegation: Delegation) -> None:
         """Run the script jobs that another node has sent, unless they would wait behind a long script."""
@@ -89,18 +80,9 @@ class ScriptRunner:
             if is_occupied or any(map(_FAILURE, calls)):
                 delegation.decline()
             else:
-                queue = self._queue_of([key for job in jobs for key in job.keys])
-                self._batches.add(queue, jobs, 0, delegation.size)
+                self._queues.add(jobs, 0, delegation.size)
 
         self.node.scheduler.spawn(admit, may_write=True)
-
-    def _queue_of(self, keys: list[bytes]) -> Hashable:
-        groups = frozenset(map(self.node.group_of_slot.__getitem__, slots_of_keys(keys)))
-        return groups if len(groups) <= 1 else self._coordinator.quorums_of(groups)
-
-    def _run_batch(self, jobs: list[Job], running: RunningBatch[Job]) -> None:
-        coordinator = self._coordinator
-        Batch(coordinator.steps, coordinator.count_workspace, self, jobs, running).run()
 
     # ---- for the batches ----
 
@@ -117,7 +99,7 @@ class ScriptRunner:
             self.audit.pending.pop(job.caller, None)
         host = ScriptHost(self.interpreters, self.long_scripts, workspace, denial, self._cross_slot)
         host.script.must_be_short = any(map(_DELEGATION, jobs))
-        if not (workspace.reads.views and workspace.reads.is_at_leader):
+        if not (workspace.reads.views and workspace.reads.leads(workspace.reads.views)):
             host.costs = self.costs
         return host
 

@@ -89,10 +89,15 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2},
         "transactions.plan": {"TOGETHER_MAX": 2},
     },
+    "guesses": {
+        "replica.state.stored_reads": {"WHOLE_MEMBERS_MAX": 1},
+        "transactions.fetched_members": {"AHEAD_PER_MISS": 2},
+        "transactions.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
+    },
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
-        "transactions.writes": {"CONTENDED_KEYS_MAX": 2, "REMOTE_KEYS_MAX": 1},
+        "transactions.writes": {"CONTENDED_KEYS_MAX": 2},
     },
     "optimistic reads": {
         "transactions.lookups": {"LOOKUP_TRIES": 1},

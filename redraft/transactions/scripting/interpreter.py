@@ -21,6 +21,7 @@ import logging
 import math
 import struct
 from collections.abc import Callable
+from functools import partial
 from importlib.resources import files
 from typing import Any, Final, NoReturn, Protocol, TypeVar, cast
 
@@ -71,6 +72,9 @@ class Host(Protocol):
     def seed(self) -> int:
         """Return 32 random bits with which to seed the script's `math.random`."""
 
+    def trace(self, action: Callable[[], object], size: int, /) -> None:
+        """Do something that can't be undone, now or later.  `size` is the bytes that the action holds."""
+
 
 class Interpreter:
     """A sandboxed Lua state that caches the scripts and libraries that it has compiled."""
@@ -110,7 +114,7 @@ class Interpreter:
             b"abort": self._abort,
             b"source": _source,
             b"sha1hex": sha1hex,
-            b"log": _log,
+            b"log": self._log,
             b"double_text": lambda digits: double_text(float(digits)),
             b"pack_float": _pack_float,
             b"unpack_float": lambda layout, data: struct.unpack(layout, data)[0],
@@ -163,6 +167,10 @@ class Interpreter:
             for name, each in registered.items()
         ]
         return tuple(sorted(functions, key=lambda each: each.name))
+
+    def reload_libraries(self, digests: set[bytes]) -> None:
+        """Load these libraries again before their next use, which resets their variables."""
+        self._libraries -= digests
 
     def serve(self, host: Host, checkpoint: Callable[[], None]) -> None:
         """Set the host for the next scripts.
@@ -235,6 +243,14 @@ class Interpreter:
 
         return guarded
 
+    def _log(self, level: int, message: bytes) -> None:
+        text = message[:LOG_LINE_BYTES_MAX].decode(errors="replace")
+        write = partial(log.log, _LOG_LEVELS[level], "script: %r", text)
+        if self._host:
+            self._host.trace(write, len(text))
+        else:
+            write()
+
     def _abort(self, reason: bytes | None) -> NoReturn:
         """Abort the script because it has exceeded a limit.  A `reason` of None means the memory limit."""
         self._is_spoilt = True
@@ -247,10 +263,6 @@ def _no_attributes(_target: object, _name: object, _is_setting: bool) -> None:
 
 def _source(module: bytes) -> bytes:
     return (files("redraft.transactions.scripting") / "lua" / f"{module.decode()}.lua").read_bytes()
-
-
-def _log(level: int, message: bytes) -> None:
-    log.log(_LOG_LEVELS[level], "script: %r", message[:LOG_LINE_BYTES_MAX].decode(errors="replace"))
 
 
 def _pack_float(layout: bytes, digits: bytes) -> bytes:

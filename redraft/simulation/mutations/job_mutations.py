@@ -1,0 +1,63 @@
+"""Mutations of guessed reads, and of jobs in mixed transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from redraft.replica.state.stored_reads import Records
+from redraft.simulation.mutations.registry import mutation
+from redraft.simulation.world.patching import replaced
+from redraft.transactions import mixed_jobs
+from redraft.transactions.guesses import GuessingReads
+
+
+@mutation("a run counts only if the groups confirm its guesses")
+def guesses_unverified() -> Iterator[None]:
+    with replaced(GuessingReads, _were_right=lambda *_arguments: True):
+        yield
+
+
+@mutation("a job's failure counts only if the groups confirm the guesses before it")
+def failure_rests_on_guess() -> Iterator[None]:
+    settle = GuessingReads.settle
+
+    def settle_at_the_end(self: GuessingReads, *uses_time: Any) -> None:
+        if uses_time:
+            settle(self, *uses_time)
+
+    with replaced(GuessingReads, settle=settle_at_the_end):
+        yield
+
+
+@mutation("a group that only a wrong guess has led to fails no job")
+def miss_fails_job() -> Iterator[None]:
+    begin_run = GuessingReads.begin_run
+
+    def begin_unless_failed(self: GuessingReads, now_ms: float, *, is_alone: bool) -> None:
+        for group in self._unguessed:
+            self.fetch({group: Records((), ())})
+        begin_run(self, now_ms, is_alone=is_alone)
+
+    with replaced(GuessingReads, begin_run=begin_unless_failed):
+        yield
+
+
+@mutation("jobs that touch a common key have one outcome")
+def dependent_jobs_apart() -> Iterator[None]:
+    with replaced(mixed_jobs, _connected=lambda links: list(range(len(links)))):
+        yield
+
+
+@mutation("the votes on mixed jobs check what these have read")
+def mixed_jobs_unwatched() -> Iterator[None]:
+    make_branches = mixed_jobs._branches
+
+    def unwatched(*arguments: Any) -> object:
+        branches, needs = make_branches(*arguments)
+        for branch in branches.values():
+            branch.watched = ()
+        return branches, needs
+
+    with replaced(mixed_jobs, _branches=unwatched):
+        yield

@@ -1,0 +1,66 @@
+"""Scenarios in which scripts guess what they read, or share a mixed transaction.
+
+Node N leads group N.  The scripts run at node 5, which has no replica of the groups 1 and 2.
+"""
+
+from __future__ import annotations
+
+from redraft.commands.reply import bulk, integer
+from redraft.node.transport.node_messages import ForwardBatch, ForwardRead
+from redraft.simulation.runs.run import Shape
+from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.world.violations import Checker
+
+SPREAD = Shape(nodes=5, groups=2, front_ends=True, settings={"replication_factor": 3})
+NODE = 5
+
+
+def _keys(stage: Stage, stem: bytes) -> list[bytes]:
+    return [stem + tags_of_group(stage.cluster, group)[0] for group in (1, 2)]
+
+
+def _guess_wrongly(stage: Stage, mistake: bytes) -> None:
+    keys = _keys(stage, b"guessed")
+    stage.call(NODE, [b"SET", keys[0], b"1"])
+    script = b"return redis.call('GET', ARGV[1]) or " + mistake
+    (reply,) = stage.call(NODE, [b"EVAL", script, b"0", *keys])
+    Checker.REPLIES.require(reply == bulk(b"1"), f"a script that should read 1 has replied {reply!r}")
+
+
+@scenario(SPREAD)
+def wrong_guess_exceeds_a_limit(stage: Stage) -> None:
+    """A script runs out of memory if it finds a key absent, which exists."""
+    _guess_wrongly(stage, b"string.rep('x', 2e9)")
+
+
+@scenario(SPREAD)
+def wrong_guess_needs_a_silent_group(stage: Stage) -> None:
+    """A script reads from a group that doesn't answer if it finds a key absent, which exists."""
+    stage.hold(Match(ForwardRead, sender=NODE, group=2))
+    _guess_wrongly(stage, b"redis.call('GET', ARGV[2])")
+    stage.release()
+
+
+@scenario(SPREAD)
+def one_mixed_job_conflicts(stage: Stage) -> None:
+    """Two of three scripts share an undeclared counter, and a key of the first changes before the vote."""
+    script = b"redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', ARGV[1])"
+    for group in (1, 2):
+        stage.transfer(group, group)
+    stage.call(NODE, [b"SCRIPT", b"LOAD", script])
+    (shared, apart), changed = _keys(stage, b"counter"), _keys(stage, b"first")[1]
+    answers: list[list[bytes] | None] = []
+    stage.hold(Match(ForwardBatch, sender=NODE, group=2))
+    for stem, counter in ((b"first", shared), (b"second", shared), (b"third", apart)):
+        call = [b"EVAL", script, b"2", *_keys(stage, stem), counter]
+        stage.process(NODE).server.session().send([call], answers.append)
+    stage.await_held()
+    stage.call(2, [b"INCR", changed])
+    stage.release()
+    stage.until(lambda: len(answers) == 3, "the replies to the scripts")
+    found = stage.call(NODE, [b"GET", shared], [b"GET", changed])
+    Checker.REPLIES.require(
+        found == [bulk(b"2")] * 2 and sorted(filter(None, answers)) == [[integer(n)] for n in (1, 1, 2)],
+        f"the scripts have replied {answers} and left {found}",
+    )

@@ -1,0 +1,298 @@
+"""Answers the reads that would need a round trip with guesses, so that a batch of jobs needs few rounds.
+
+A key or member is guessed to be absent, and a new group to have the time of the first one.  If there is no
+likely answer, the job is abandoned, and the run goes on with the next.  All misses are then fetched in one
+parallel round.  Unless every guess was right, the jobs run again with what is now known.  The number of
+rounds thus depends on the depth of the jobs' dependent reads, and not on the number of jobs.
+
+1. Nothing leaves a run before its guesses are verified: no write, reply, error or other trace.
+2. Fetching a miss never fails, because only a wrong guess may have led to it.  A locked key or a silent group
+   matters only when a run reads it again.
+3. A guessed time is right only if the group's clock has reached it, and the run has neither shown nor stored
+   a time.
+
+Guessing stops once the discarded runs have cost more than it can have saved, or at a limit.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
+
+from msgspec import Struct, field
+
+from redraft.base.limits import MIB, SCRIPT_CLOCK_LAG_MS_MAX
+from redraft.commands.gates import GATHERED_READS
+from redraft.replica.state.stored_reads import (
+    ConflictError,
+    Gather,
+    HasChanged,
+    MemberCount,
+    MemberRange,
+    MemberValues,
+    Query,
+    Records,
+)
+from redraft.transactions.fetched_members import EVERYTHING, FetchedMembers
+from redraft.transactions.read_set import GroupView, ReadSet
+
+RUNS_MAX: Final = 24
+"""The most runs of one attempt that may guess."""
+FETCHED_BYTES_MAX: Final = 4 * MIB
+PENDING_BYTES_MAX: Final = MIB
+"""A run verifies its guesses when they and its held traces reach this size."""
+PENDING_OVERHEAD_BYTES: Final = 64
+_NO_INDEX: Final = sys.maxsize
+"""The index of a guessed view, which no local replica has reached."""
+
+Read = tuple[Any, ...]
+"""The class of a query, its key, and its other arguments."""
+
+
+class WrongGuessError(Exception):
+    """A run has made a wrong guess, and must be repeated on a new workspace."""
+
+
+class NoGuessError(Exception):
+    """A job needs an answer that can't be guessed."""
+
+
+class _Misses(Struct):
+    """What a run has wanted of one group."""
+
+    keys: dict[bytes, None] = field(default_factory=dict)
+    names: dict[bytes, dict[bytes, None]] = field(default_factory=dict)
+    reads: Counter[Read] = field(default_factory=Counter)
+
+
+class GuessingReads(ReadSet):
+    """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
+
+    has_guessed = _may_guess = _is_wrong = _is_alone = False
+    _runs = _pending_bytes = _miss_count = _times_shown = 0
+    _began_ms = _resumed_ms = _run_ms = _saved_ms = 0.0
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.misses: dict[int, _Misses] = {}
+        self._members: dict[bytes, FetchedMembers] = {}
+        self._answers: dict[Read, Any] = {}
+        self._unguessed: set[int] = set()
+        """The groups that have failed to answer for their misses."""
+        self._held: list[Callable[[], object]] = []
+        self._times_ms: list[float] = []
+
+    # ---- runs ----
+
+    def begin_run(self, now_ms: float, *, is_alone: bool) -> None:
+        """Forget what the last run has read, but not what it has fetched.  `is_alone` means a single job."""
+        assert not self.misses
+        if self._runs:
+            self._saved_ms -= self._run_ms
+            self.wanted, self._held, self._is_wrong = [], [], False
+            self.size = self._times_shown = self._pending_bytes = 0
+            for view in self.views.values():
+                view.records.clear()
+        else:
+            self._began_ms, self.wanted = now_ms, []
+        self._runs += 1
+        self._resumed_ms, self._run_ms, self._is_alone = now_ms, 0.0, is_alone
+        self._may_guess = (
+            self._runs <= RUNS_MAX and self._saved_ms >= 0 and self._node.semantics >= GATHERED_READS
+        )
+        self.resume()
+
+    def resume(self) -> None:
+        """Guess from now on, if this run may."""
+        self.is_guessing = self._may_guess
+        for group, view in self.views.items() if self._may_guess else ():
+            self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
+
+    def settle(self, uses_time: Callable[[Collection[int]], bool] = bool) -> None:
+        """Stop guessing, and raise WrongGuessError or release the run's traces.
+
+        `uses_time` says whether the run depends on the time of some groups, as any unfinished run may.
+        """
+        self.is_guessing = False
+        if self.misses:
+            self._verify(uses_time)
+        for group in self.clocks.keys() - self._replicas.keys():
+            del self.clocks[group]
+        held, self._held, self._pending_bytes = self._held, [], 0
+        for action in held:
+            action()
+
+    def abandon_job(self) -> None:
+        """Note that a job has not finished, so that the run can't stand."""
+        assert self.misses
+        self._is_wrong = True
+
+    def trace(self, action: Callable[[], object], size: int = 0) -> None:
+        """Do something that can't be undone, such as logging, once it is certain that the run stands."""
+        self._held.append(action)
+        self._pending_bytes += size + PENDING_OVERHEAD_BYTES
+        if not self.is_guessing or self._pending_bytes > PENDING_BYTES_MAX:
+            self.settle()
+
+    def wall_ms(self) -> float:
+        """Return the time for TIME.  Reruns get the same times, so that they read what was fetched."""
+        if self._times_shown == len(self._times_ms):
+            self._times_ms.append(self._node.wall_ms())
+        self._times_shown += 1
+        return self._times_ms[self._times_shown - 1]
+
+    # ---- misses ----
+
+    def _guesses_in(self, group: int) -> bool:
+        if self._pending_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX:
+            self.settle()
+        return self.is_guessing and group not in self._unguessed
+
+    def _miss(self, group: int, size: int) -> _Misses:
+        self.has_guessed = True
+        self._miss_count += 1
+        self._pending_bytes += size + PENDING_OVERHEAD_BYTES
+        return self.misses.get(group) or self.misses.setdefault(group, _Misses())
+
+    def _fetch_view(self, group: int) -> None:
+        if self.views and self._guesses_in(group):
+            self._miss(group, 0)
+            self._add_view(group, _NO_INDEX, next(iter(self.views.values())).clock_ms, self.clock_offset_ms)
+        else:
+            super()._fetch_view(group)
+
+    def _fetch_record(self, group: int, key: bytes) -> bytes | None:
+        if not self._guesses_in(group):
+            return super()._fetch_record(group, key)
+        self._miss(group, len(key)).keys[key] = None
+        return None
+
+    def _fetch_answer(self, group: int, kind: type[Any], key: bytes, *arguments: Any) -> Any:
+        record = self.views[group].records[key]
+        if kind is not HasChanged and record is not None and key not in self._members:
+            self._members[key] = FetchedMembers(record)
+        while (found := self._known(kind, key, *arguments)) is None:
+            if key in self.withheld:
+                raise ConflictError
+            if not self._guesses_in(group):
+                return super()._fetch_answer(group, kind, key, *arguments)
+            if (found := self._guess(group, kind, key, *arguments)) is not None:
+                break
+            if not self._is_alone:
+                raise NoGuessError
+            self._verify()
+        return found
+
+    def _known(self, kind: type[Any], key: bytes, *arguments: Any) -> Any:
+        """Answer a query from what has been fetched, or return None."""
+        if kind is MemberValues:
+            members = self._members[key]
+            return None if members.unknown(*arguments) else list(map(members.values.get, *arguments))
+        if kind is not HasChanged and (found := self._members[key].range(*arguments)) is not None:
+            return len(found) if kind is MemberCount else found
+        return self._answers.get((kind, key, *arguments))
+
+    def _guess(self, group: int, kind: type[Any], key: bytes, *arguments: Any) -> Any:
+        """Note a miss, and return its likely answer or None."""
+        if kind is not MemberValues:
+            self._miss(group, len(key)).reads[kind, key, *arguments] += 1
+            return False if kind is HasChanged else None
+        members = self._members[key]
+        names = members.unknown(*arguments)
+        misses = self._miss(group, len(key) + sum(map(len, names)))
+        if not members.is_sparse:
+            misses.reads[kind, key, tuple(names)] += len(names)
+            return None
+        misses.names.setdefault(key, {}).update(dict.fromkeys(names))
+        return list(map(members.values.get, *arguments))
+
+    # ---- fetching ----
+
+    def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
+        if self.misses:
+            self._verify()
+        return super().fetch(queries)
+
+    def _records_query(self, keys: list[bytes]) -> Records:
+        is_gathered = keys and self._node.semantics >= GATHERED_READS
+        return (Gather if is_gathered else Records)(keys, self.unlocked(keys))
+
+    def _keep(self, group: int, query: Records, found: Any) -> None:
+        if not isinstance(query, Gather):
+            super()._keep(group, query, found)
+            return
+        records, withheld, collections, _answers = found
+        super()._keep(group, query, records)
+        self.withheld.update(withheld)
+        for at, members in collections:
+            known = self._members[query.keys[at]] = FetchedMembers(records[at])
+            known.add_range((EVERYTHING, 0, None, False), members)
+
+    def _verify(self, uses_time: Callable[[Collection[int]], bool] = bool) -> None:
+        """Fetch all misses together, and raise WrongGuessError unless they are as guessed."""
+        misses, views, now_ms = self.misses, self.views, self._node.now_ms
+        reads = {group: self._reads_for(own) for group, own in misses.items()}
+        queries = {
+            group: Gather([*own.keys], self.unlocked(own.keys), [self._query(*each) for each in reads[group]])
+            for group, own in misses.items()
+        }
+        guessed = {group: views.pop(group) for group in misses if views[group].index == _NO_INDEX}
+        for group in guessed:
+            del self.clocks[group]
+        sent_ms, self.misses = now_ms(), {}
+        self._run_ms += sent_ms - self._resumed_ms
+        for group, found in (answers := self._fetch_available(queries)).items():
+            self._keep(group, queries[group], found)
+            for read, answer in zip(reads[group], found[-1], strict=False):
+                self._keep_answer(read, answer)
+        self._unguessed |= misses.keys() - answers.keys()
+        self._resumed_ms = now_ms()
+        self._saved_ms += self._miss_count * (self._resumed_ms - sent_ms)
+        self._miss_count = 0
+        if (
+            self._is_wrong
+            or not all(group in answers and self._were_right(group, own) for group, own in misses.items())
+            or not all(map(self._had_right_time, guessed, guessed.values()))
+            or (guessed and uses_time(guessed))
+        ):
+            raise WrongGuessError
+        for group, view in guessed.items():
+            views[group].records = view.records
+
+    def _reads_for(self, misses: _Misses) -> list[Read]:
+        reads: list[Read] = [(MemberValues, key, tuple(names)) for key, names in misses.names.items()]
+        ahead: list[Read] = []
+        for (kind, key, *rest), count in misses.reads.items():
+            if kind in {MemberValues, MemberRange}:
+                missed: Any = rest if kind is MemberRange else ((min(*rest), max(*rest) + b"\0"), 0, None, 0)
+                ahead += [(MemberRange, key, *each) for each in self._members[key].ahead_of(missed, count)]
+        return [*reads, *misses.reads, *ahead]
+
+    def _keep_answer(self, read: Read, answer: Any) -> None:
+        kind, key = read[:2]
+        if answer is None:
+            self.withheld.add(key)
+        elif kind is MemberValues:
+            self._members[key].values.update(zip(read[2], answer, strict=True))
+        else:
+            self._answers[read] = answer
+            if kind is MemberRange and self.fetched_bytes <= FETCHED_BYTES_MAX:
+                self._members[key].add_range(read[2:], answer)
+
+    def _were_right(self, group: int, misses: _Misses) -> bool:
+        return (
+            self.withheld.isdisjoint(misses.keys)
+            and _are_absent(misses.keys, self.views[group].fetched)
+            and all(_are_absent(names, self._members[key].values) for key, names in misses.names.items())
+            and all(self._answers.get(read) is False for read in misses.reads if read[0] is HasChanged)
+        )
+
+    def _had_right_time(self, group: int, guessed: GroupView) -> bool:
+        view, lag_ms_max = self.views[group], self._resumed_ms - self._began_ms + SCRIPT_CLOCK_LAG_MS_MAX
+        return 0 <= view.clock_ms + view.shift_ms - guessed.clock_ms <= lag_ms_max
+
+
+def _are_absent(names: Collection[bytes], fetched: Mapping[bytes, bytes | None]) -> bool:
+    return dict.fromkeys(names).items() <= fetched.items()

@@ -1,0 +1,80 @@
+"""Decides which jobs share a batch.
+
+A job must not fail for a group that it doesn't need.  Unless all groups lose their quorums together, it
+therefore waits in one of these queues:
+
+    contended keys     one for each session group, whichever other groups the jobs need
+    several slots      one in which each job has its own outcome (`redraft.transactions.mixed_jobs`)
+    anything else      one for each set of groups
+
+The batches of the first two are *shared*.  They wait for no lost group, and pass its jobs on to the third.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable, Sequence
+from typing import Final, Generic
+
+from redraft.accel.words import slots_of_keys
+from redraft.commands.gates import MIXED_WRITES
+from redraft.transactions.batches import Batches, RunningBatch
+from redraft.transactions.commit import Steps
+from redraft.transactions.jobs import JobKind, JobT, keys_of
+from redraft.transactions.mixed_jobs import MixedBatch
+from redraft.transactions.optimistic import Batch, CountWorkspace
+
+MIXED_TRIES: Final = 4
+_MIXED: Final = "mixed"
+
+
+class JobQueues(Generic[JobT]):
+    """The queues for one kind of jobs."""
+
+    def __init__(self, steps: Steps, kind: JobKind[JobT], count: CountWorkspace) -> None:
+        self._steps, self._node, self._kind, self._count = steps, steps.node, kind, count
+        self.batches: Batches[JobT] = Batches(steps.node, self._run)
+
+    def add(self, jobs: Sequence[JobT], clients: int = 1, size: int = 0) -> None:
+        """Queue jobs that must run in the order given."""
+        now_ms, pipeline = self._node.request_clock_ms(), object() if len(jobs) > 1 else None
+        for job in jobs:
+            job.queued_ms, job.pipeline = now_ms, pipeline
+        self.batches.add(self._queue_of(jobs[0], keys_of(jobs)), jobs, clients, size)
+
+    def add_each(self, jobs: Sequence[JobT]) -> None:
+        """Queue jobs that each come from a different client."""
+        now_ms = self._node.request_clock_ms()
+        by_queue: defaultdict[Hashable, list[JobT]] = defaultdict(list)
+        for job in jobs:
+            job.queued_ms, job.pipeline = now_ms, None
+            by_queue[self._queue_of(job, job.keys)].append(job)
+        for queue, own in by_queue.items():
+            self.batches.add(queue, own, len(own))
+
+    def _queue_of(self, job: JobT, keys: list[bytes]) -> Hashable:
+        groups = frozenset(map(self._node.group_of_slot.__getitem__, slots_of_keys(keys)))
+        shared: Hashable = groups
+        if self._steps.has_one_quorum:
+            shared = groups if len(groups) <= 1 and self._kind.has_queue_per_group else None
+        elif job.may_mix and (len(keys) > 1 or self._steps.contended.keys):
+            shared = self._shared_by(job, keys, groups)
+        return shared, job.writes, job.has_priority
+
+    def _shared_by(self, job: JobT, keys: list[bytes], groups: frozenset[int]) -> Hashable:
+        node, delegation = self._node, job.delegation
+        if not all(map(node.has_leader, groups)):
+            return groups
+        if delegation is not None and delegation.payload.contended:
+            return delegation.session_group
+        if contended := self._steps.contended.among(keys):
+            return min(map(node.group_of_slot.__getitem__, slots_of_keys(contended)))
+        is_plain = not (delegation or job.has_fallback or job.has_priority or job.is_wanted)
+        may_mix = is_plain and job.chance_conflicts < MIXED_TRIES and node.semantics >= MIXED_WRITES
+        return _MIXED if may_mix and len(set(slots_of_keys(keys))) > 1 else groups
+
+    def _run(self, jobs: list[JobT], running: RunningBatch[JobT]) -> None:
+        shared, _writes, _has_priority = running.name
+        requeue = self.add if isinstance(shared, (int, str)) else None
+        batch = MixedBatch if shared == _MIXED else Batch
+        batch(self._steps, self._count, self._kind, jobs, running, requeue).run()

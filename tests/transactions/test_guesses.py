@@ -1,0 +1,218 @@
+"""A batch of jobs needs few rounds at a node without replicas, and its wrong guesses leave no trace.
+
+The keys "b", "c" and "a" are in the groups 1, 2 and 3.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+
+import pytest
+
+from redraft.commands.context import Context
+from redraft.commands.semantics import RELEASE_0_6
+from redraft.replica.proposals import CLUSTERDOWN
+from redraft.transactions import guesses
+from redraft.transactions.job_runs import Run
+from redraft.transactions.read_set import ReadSet
+from tests.rules import checks, transaction_rules
+from tests.support.server.harness import Site, request
+from tests.support.server.script_clock import let_time_run
+
+JOBS, LONG = 100, "x" * 100
+NEXT = "local id = redis.call('incr', 'b') "
+WORK = " return redis.call('hincrby', 'hash' .. id, 'n', 1)"
+
+
+def without_replicas(site):
+    site.node.replicas, site.node.led_by = {}, dict.fromkeys(site.node.led_by, 2)
+
+
+@pytest.fixture
+def site():
+    with Site() as site:
+        site.client().ask("SET", "a", "1")
+        without_replicas(site)
+        yield site
+
+
+@pytest.fixture
+def counts(monkeypatch):
+    """Count the rounds of reads, and the runs."""
+    found = {"rounds": 0, "runs": 0}
+
+    def counting(name, function):
+        def counted(*arguments, **options):
+            found[name] += 1
+            return function(*arguments, **options)
+
+        return counted
+
+    monkeypatch.setattr(ReadSet, "_ask", counting("rounds", ReadSet._ask))
+    monkeypatch.setattr(Run, "execute", counting("runs", Run.execute))
+    return found
+
+
+def run_all(site, scripts):
+    client = site.client()
+    client.send(b"".join(request("EVAL", script, "1", "b") for script in scripts))
+    return [client.reply() for _ in scripts]
+
+
+def fill(site):
+    script = f"""for i = 1, 200 do
+        redis.call('set', 'text' .. i, i - 1) redis.call('hset', 'hash' .. i, 'n', i - 1, 'data', '{LONG}')
+        redis.call('hset', 'table', i, i - 1, -i, '{LONG}') redis.call('xadd', 'stream', i, 'id', i)
+        redis.call('rpush', 'list', i) redis.call('zadd', 'zset', i, i)
+    end redis.call('rpush', 'list', ('x'):rep(9000)) redis.call('xgroup', 'create', 'stream', 'g', 0)"""
+    assert run_all(site, [script]) == [b"$-1\r\n"]
+
+
+LOADS = {
+    "create strings": (NEXT + "redis.call('set', 'new' .. id, 1) return id", 2, 1),
+    "create hashes": (NEXT + "redis.call('hset', 'new' .. id, 'f', 1) return id", 2, 1),
+    "create expiring keys": (NEXT + "redis.call('setex', 'new' .. id, 9, 1) return id", 2, 2),
+    "change strings": (NEXT + "return redis.call('incr', 'text' .. id)", 2, 2),
+    "change hashes": (NEXT + WORK, 2, 2),
+    "change a large hash": (NEXT + "return redis.call('hincrby', 'table', id, 1)", 3, 3),
+    "push and trim": (
+        NEXT + "redis.call('lpush', 'list', 1) redis.call('ltrim', 'list', 0, 200) return id",
+        3,
+        3,
+    ),
+    "pop from a list": ("local id = redis.call('lpop', 'list')" + WORK, 4, 4),
+    "pop from a sorted set": ("local id = redis.call('zpopmin', 'zset')[1]" + WORK, 4, 4),
+    "peek and remove": (
+        "local id = redis.call('zrange', 'zset', 0, 0)[1] redis.call('zrem', 'zset', id)" + WORK,
+        4,
+        4,
+    ),
+    "consume a stream": (
+        "local id = redis.call('xreadgroup', 'group', 'g', 'c', 'count', 1, 'streams', 'stream', '>')"
+        "[1][2][1][2][2]" + WORK,
+        5,
+        5,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", LOADS)
+def test_hundred_jobs_need_few_rounds_of_reads(site, counts, name):
+    script, rounds, runs = LOADS[name]
+    fill(site)
+    counts.update(rounds=0, runs=0)
+    clients = [site.client() for _ in range(JOBS)]
+    for each in clients:
+        each.sock.sendall(request("EVAL", script, "1", "b"))
+    site.cycle()
+    assert [each.reply() for each in clients] == [b":%d\r\n" % (at + 1) for at in range(JOBS)]
+    assert counts == {"rounds": rounds, "runs": runs}
+
+
+COMMANDS = (
+    "lpop list", "rpop list 3", "lpush list #", "lrange list # 90", "lindex list -#", "ltrim list 1 -2",
+    "lrem list 1 #", "lmove list other left right", "zpopmax zset 2", "zpopmin zset", "zadd zset # #",
+    "zrem zset #", "zrank zset #", "zcount zset # 150", "zrange zset # 70", "zscore zset #",
+    "zrevrangebyscore zset # 0 limit 2 3", "zremrangebyrank zset 0 1", "hdel table #", "hget table #",
+    "hsetnx table 1# 1", "hgetall hash#", "rename hash# hash#", "del text#", "incr text#", "xdel stream #",
+    "xrange stream # + count 2", "xreadgroup group g c count 2 streams stream >", "xack stream g #",
+    "xtrim stream minid #",
+)  # fmt: skip
+
+
+@checks(transaction_rules.GUESSES_VERIFIED)
+@pytest.mark.parametrize("seed", range(4))
+def test_jobs_get_the_same_replies_as_beside_replicas(seed):
+    rng = random.Random(seed)
+
+    def call(command):
+        words = [word.replace("#", str(rng.randint(1, 80))) for word in command.split()]
+        return f"redis.pcall({', '.join(map(repr, words))})"
+
+    chosen = [rng.sample(COMMANDS, 8) for _ in range(4)]
+    batches = [[f"return {{{','.join(map(call, rng.sample(own, 3)))}}}" for _ in range(20)] for own in chosen]
+    with Site() as near, Site() as far:
+        without_replicas(far)
+        fill(near)
+        fill(far)
+        for scripts in batches:
+            assert run_all(far, scripts) == run_all(near, scripts)
+
+
+def test_script_that_chases_pointers_stops_guessing(site, counts):
+    run_all(site, ["for i = 1, 200 do redis.call('set', i, i + 1) end"])
+    counts.update(rounds=0, runs=0)
+    chase = "local at = 1 for i = 1, 200 do at = redis.call('get', at) end return at + 0"
+    assert run_all(site, [chase]) == [b":201\r\n"]
+    assert counts == {"rounds": 202, "runs": guesses.RUNS_MAX + 1}
+
+
+@checks(transaction_rules.GUESSES_VERIFIED)
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        "error('wrong')",
+        "while true do end",
+        "for i = 1, 1e9 do redis.call('get', i) end",
+        "string.rep('x', 2e9)",
+        "redis.call('publish', 'news', 'wrong')",
+        "redis.log(redis.LOG_WARNING, 'wrong')",
+        "redis.pcall('flushall')",
+        "redis.call('dbsize')",
+    ],
+)
+def test_wrong_guess_leaves_no_trace(site, caplog, mistake):
+    client, admin, subscriber = site.client(), site.client(), site.client()
+    admin.ask("ACL", "SETUSER", "app", "on", "nopass", "~*", "&*", "+@all", "-flushall")
+    client.ask("AUTH", "app", "any")
+    subscriber.ask("SUBSCRIBE", "news")
+    script = f"redis.log(redis.LOG_WARNING, 'once') if not redis.call('get', 'a') then {mistake} end return 7"
+    client.ask("SCRIPT", "LOAD", script)
+    if "while" in mistake:
+        let_time_run(site)
+    site.node.submitted = []
+    caplog.clear()
+    with caplog.at_level(logging.WARNING):
+        client.send(request("EVAL", script, "1", "b"))
+        site.tick()
+        assert client.reply() == b":7\r\n"
+    assert caplog.messages == ["script: 'once'"]
+    assert not any(write for _group, _data, _count, write in site.node.submitted)
+    assert (subscriber.read(), admin.ask("ACL", "LOG")) == (b"", b"*0\r\n")
+    assert b"cmdstat_get:calls=1," in admin.ask("INFO", "commandstats")
+
+
+@checks(transaction_rules.GUESSES_VERIFIED)
+def test_library_does_not_remember_a_wrong_guess(site):
+    client, body = site.client(), "function() kept = kept or redis.call('exists', 'a') return kept end"
+    client.ask("FUNCTION", "LOAD", f"#!lua name=l\nlocal kept redis.register_function('f', {body})")
+    assert client.ask("FCALL", "f", "1", "b") == b":1\r\n"
+
+
+@checks(transaction_rules.MISSES_NEVER_FAIL)
+def test_lost_group_fails_only_the_jobs_that_really_need_it(site):
+    execute = site.node.execute
+    site.node.execute = lambda each: each.fail(CLUSTERDOWN) if each.group == 2 else execute(each)
+    scripts = [f"return redis.call('get', '{key}') or redis.call('get', 'c')" for key in ("a", "{a}absent")]
+    assert run_all(site, scripts) == [b"$1\r\n1\r\n", CLUSTERDOWN]
+
+
+@checks(transaction_rules.GUESSED_TIME_UNUSED)
+@pytest.mark.parametrize("skew_ms", [-200, 200])
+def test_key_expires_by_the_clock_of_its_own_group(site, monkeypatch, skew_ms):
+    begin = Context.begin
+
+    def skewed(context, *, now_ms, **others):
+        begin(context, now_ms=now_ms + skew_ms * (context is site.node.contexts[2]), **others)
+
+    monkeypatch.setattr(Context, "begin", skewed)
+    expiry = "'px', 100" if skew_ms > 0 else f"'pxat', '{site.node.unix_ms - 100}'"
+    run_all(site, [f"redis.call('set', 'c', 1, {expiry})"])
+    assert site.client().ask("PTTL", "c") == b":100\r\n"
+
+
+def test_nothing_is_guessed_beside_nodes_of_release_0_6(site):
+    site.node.semantics, site.node.submitted = RELEASE_0_6, []
+    assert run_all(site, ["return redis.call('incr', 'a')"]) == [b":2\r\n"]
+    assert not any(b"Gather" in data for _group, data, _count, _write in site.node.submitted)

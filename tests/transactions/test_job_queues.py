@@ -1,0 +1,106 @@
+"""Jobs on groups with different voters share batches, and neither a conflict nor a lost group spreads.
+
+The keys "b", "c" and "a" are in the groups 1, 2 and 3.  The node leads group 1, and does not host group 3.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.transactions import coordinator
+from tests.rules import checks, transaction_rules
+from tests.support.server.harness import Site, request
+from tests.support.server.lost_quorum import fail_group, locks
+
+ONE, TWO = b":1\r\n", b":2\r\n"
+BOTH = "redis.call('incr', KEYS[2]) return redis.call('incr', KEYS[1])"
+
+
+@pytest.fixture
+def site(monkeypatch):
+    monkeypatch.setattr(coordinator, "SHARED_QUEUE_GROUPS_MAX", 0)
+    with Site() as site:
+        site.node.led_by = {1: 1, 2: 2, 3: 3}
+        del site.node.replicas[3]
+        site.client().ask("SCRIPT", "LOAD", BOTH)
+        site.node.submitted = []
+        yield site
+
+
+def script(keys, body=BOTH):
+    return request("EVAL", body, "2", *keys.split())
+
+
+def send_together(site, *pipelines):
+    clients = [site.client() for _ in pipelines]
+    for client, data in zip(clients, pipelines, strict=True):
+        client.sock.sendall(data)
+    site.cycle()
+    return clients
+
+
+def prepared(site):
+    return sorted(group for group, data, _count, _write in site.node.submitted if b"PREPARE" in data)
+
+
+def test_scripts_on_different_groups_share_one_transaction(site):
+    clients = send_together(site, script("{a}1 {b}1"), script("{b}2 {c}2"), script("{c}3 {a}3"))
+    assert [each.reply() for each in clients] == [ONE] * 3
+    assert prepared(site) == [1, 2, 3]
+
+
+def test_commands_that_combine_keys_share_one_transaction(site):
+    site.client().ask("SET", "a", "1")
+    lines = "RENAME a b", "MSETNX {b}1 1 {c}1 1", "RENAMENX c {a}2"
+    clients = send_together(site, *(request(*line.split()) for line in lines))
+    assert [each.reply() for each in clients] == [b"+OK\r\n", ONE, b"-ERR no such key\r\n"]
+    assert prepared(site) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("step", [b"FETCH", b"PREPARE"])
+def test_silent_group_holds_up_only_its_own_jobs(site, step):
+    fail_group(site, step)
+    stuck, spared = send_together(site, script("{a}1 {b}1"), script("{b}2 {c}2"))
+    for _ in range(6):
+        site.tick(140)
+    assert (spared.reply(), stuck.read()) == (ONE, b"")
+    assert locks(site, 1) == ([[b"{b}1"]] if step == b"PREPARE" else [])
+
+
+@checks(transaction_rules.DEPENDENT_JOBS_SHARE_OUTCOME)
+@pytest.mark.parametrize("look", ["'get', 'b'", "'exists', 'b'", "'sort', 'c', 'by', 'no', 'get', '*'"])
+def test_job_that_has_seen_an_undecided_one_is_not_answered(site, look):
+    site.client().ask("RPUSH", "c", "b")
+    fail_group(site, b"PREPARE")
+    looking = script("{b}2 {c}2", f"redis.call({look}) {BOTH}")
+    clients = send_together(site, script("a b"), looking, script("{b}3 {c}3"))
+    for _ in range(6):
+        site.tick(140)
+    assert [each.read() for each in clients] == [b"", b"", ONE]
+
+
+@checks(transaction_rules.DEPENDENT_JOBS_SHARE_OUTCOME)
+@pytest.mark.parametrize("step", [b"FETCH", b"PREPARE"])
+def test_pipeline_keeps_its_order_behind_a_silent_group(site, step):
+    fail_group(site, step)
+    send_together(site, script("{a}1 {b}1") + script("b c"), script("{b}3 {c}3"))
+    for _ in range(6):
+        site.tick(140)
+    assert site.node.contexts[2].keyspace.key_count == 1
+
+
+def test_jobs_on_a_hot_key_go_on_without_a_lost_group(site, monkeypatch):
+    site.front.coordinator.steps.contended.add([b"b"])
+    fail_group(site, b"FETCH")
+    stuck, spared = send_together(site, script("b a"), script("b c"))
+    monkeypatch.setattr(site.node, "has_leader", lambda group: group != 3)
+    for _ in range(3):
+        site.tick(140)
+    assert (spared.reply(), stuck.read()) == (ONE, b"")
+    assert send_together(site, script("b a"), script("b c"))[1].reply() == TWO
+
+
+def test_rarely_used_keys_do_not_choose_the_leader(site):
+    contended = site.front.coordinator.steps.contended
+    contended.add([b"job", b"queue"])
+    assert contended.among([b"job"] + [b"queue"] * 50) == [b"queue"]
