@@ -162,6 +162,10 @@ class Command:
     blocks: Blocking | None = None
     only_adds: bool = False
     """Whether the command never reads or removes an element that a blocked client may be waiting for."""
+    trims: bool = False
+    """Whether the command removes a range of members, and visits no others."""
+    has_unbounded_reply: bool = False
+    """Whether the reply can be much larger than the values that the command reads."""
     returns_values: bool = False
     """Whether this write command returns stored values, so that small requests can have large replies."""
     has_patterns: bool = False

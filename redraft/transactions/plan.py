@@ -63,11 +63,12 @@ LIGHT_READS: Final = frozenset(
     if row.kind is CommandKind.READ and (row.divides_by_key or row.cost.is_light) and not row.no_multi
 )
 """The names of the read commands that are cheap enough to share a batched lookup with other clients."""
-MIXABLE: Final = (LIGHT_READS - {b"hrandfield", b"srandmember", b"zrandmember", b"lcs"}) | {
+MIXABLE: Final = frozenset(
     row.name
     for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
-    if row.kind is CommandKind.WRITE and not (row.no_multi or "blocking" in row.flags)
-}
+    if row.kind is CommandKind.WRITE or row.name in LIGHT_READS
+    if not (row.no_multi or row.is_blocking or row.has_unbounded_reply)
+)
 """The names of the commands that a mixed transaction takes.  The stored values bound its reads' replies."""
 _PROTO, _REQUEST = attrgetter("proto"), attrgetter("request")
 

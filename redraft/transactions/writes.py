@@ -60,8 +60,7 @@ _EDITING: Final = frozenset(
     row.name for row in COMMANDS if row.edits_at or row.group in {"bitmap", "hyperloglog"}
 )
 """The names of the commands whose write sets are much larger than their requests."""
-_TRIMS: Final = {b"ltrim", b"xtrim", b"zremrangebylex", b"zremrangebyrank", b"zremrangebyscore"}
-_SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | _TRIMS
+_SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in COMMANDS if row.trims}
 """The names of the commands that are short on a busy key, from which a trim has little to remove."""
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""

@@ -207,9 +207,9 @@ LOST_QUORUM_BLOCKS_NO_OTHERS = Rule(
     mutations=("read-votes", "locks-kept-without-quorum"),
 )
 MIXED_BATCH_SPARES_OTHERS = Rule(
-    "A batch of reads that need different quorums gives up on a late group, and its other clients go on "
+    "A batch whose commands need different quorums gives up on a late group, and its other clients go on "
     "without an error.",
-    without_it="Any group that loses its quorum holds up the reads of every node's batch.",
+    without_it="Any group that loses its quorum holds up every node's batch.",
 )
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "

@@ -39,6 +39,7 @@ from redraft.transactions import (
     coordinator,
     delegation,
     lookups,
+    mixed_commit,
     optimistic,
     read_set,
     writes,
@@ -191,6 +192,14 @@ on_six_nodes = partial(
 )
 SCATTERED_READS = tuple(" | ".join(f"GET a{{own}}{{{group}}}" for group in each) for each in ("1234", "4213"))
 PAIRS = ["{1} 1 a{own}{2}", "{2} 1 a{own}{3}", "{3} 1 a{own}{4}", "{4} 1 a{own}{1}", "{1} 1 a{own}{3}"]
+SCATTERED_WRITES = on_six_nodes(
+    tuple(f"MSET a{{own}}{each} 1 | MSET b{{own}}{each.replace('a', 'b')} 1" for each in PAIRS) * 3,
+    hop_us=2000,
+    pause_us=3000,
+)
+SCATTERED_DELETES = SCATTERED_WRITES._replace(
+    clients=tuple("DEL a{own}" + each.replace(" 1", "") for each in PAIRS) * 3, pause_us=4500
+)
 BOTH_ENDS = "EVAL return({{redis.call('LINDEX',KEYS[1],0),redis.call('LINDEX',KEYS[1],199)}}) 1 a{own}{1}"
 READING_SCRIPTS = "RPUSH a{own}{1}" + f" {'x' * 100}" * 200 + f" | {BOTH_ENDS}" * 200
 
@@ -322,6 +331,21 @@ HEURISTICS = {
         on_six_nodes(tuple("MGET a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
         "calls",
         1.3,
+    ),
+    "mixed-writes": Heuristic(
+        setting(coordinator, MIXED_WRITES=inf),
+        SCATTERED_DELETES._replace(profiled=(6,), pause_us=0, measured_rounds=15),
+        "calls",
+        1.3,
+    ),
+    "writes-await-wave": Heuristic(
+        returning(writes, "_await_wave"), SCATTERED_DELETES, "entries", 1.1, overloaded
+    ),
+    "commit-joins-wave": Heuristic(
+        setting(mixed_commit, COMMIT_WAVE_SHARE=0), SCATTERED_WRITES, "entries", 1.1, overloaded
+    ),
+    "forget-joins-wave": Heuristic(
+        setting(commit, FORGET_WAVES=0), SCATTERED_WRITES, "entries", 1.03, overloaded
     ),
     "known-indexes": Heuristic(
         no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3

@@ -103,7 +103,7 @@ _COMMANDS = (
         tips="nondeterministic_output", handler=hash_commands.hscan, newer_options=NAMES_ONLY_OPTIONS,
     ),
     _hash(
-        "hrandfield", -2, "readonly", ONE_KEY, "RO access",
+        "hrandfield", -2, "readonly", ONE_KEY, "RO access", has_unbounded_reply=True,
         since="6.2.0", summary="Returns random fields of a hash", usage="key [count [WITHVALUES]]",
         complexity="O(N) where N is the number of fields returned", tips="nondeterministic_output",
         handler=hash_commands.hrandfield,

@@ -138,7 +138,7 @@ _COMMANDS = (
         complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True, cost=costs.SHIFTS_ELEMENTS,
     ),
     _list(
-        "ltrim", 4, "write", ONE_KEY, "RW delete",
+        "ltrim", 4, "write", ONE_KEY, "RW delete", trims=True,
         since="1.0.0", summary="Removes the elements outside a range of indexes from a list",
         usage="key start stop", complexity="O(N) where N is the number of elements deleted",
         handler=list_commands.ltrim, verbatim=True,

@@ -59,7 +59,7 @@ _COMMANDS = (
         returns_values=True,
     ),
     _set(
-        "srandmember", -2, "readonly", ONE_KEY, "RO access",
+        "srandmember", -2, "readonly", ONE_KEY, "RO access", has_unbounded_reply=True,
         since="1.0.0", summary="Returns random members of a set", usage="key [count]",
         complexity="O(N) where N is the number of members returned", tips="nondeterministic_output",
         handler=set_commands.srandmember,

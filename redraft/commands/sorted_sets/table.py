@@ -132,7 +132,7 @@ _COMMANDS = (
         handler=sorted_set_commands.zmpop,
     ),
     _sorted(
-        "zrandmember", -2, "readonly", ONE_KEY, "RO access",
+        "zrandmember", -2, "readonly", ONE_KEY, "RO access", has_unbounded_reply=True,
         since="6.2.0", summary="Returns random members of a sorted set", usage="key [count [WITHSCORES]]",
         complexity="O(N) where N is the number of members returned", tips="nondeterministic_output",
         handler=sorted_set_commands.zrandmember,
@@ -197,17 +197,17 @@ _COMMANDS = (
         handler=partial(range_commands.zrange, by=RangeType.LEX, reverse=True),
     ),
     _sorted(
-        "zremrangebyrank", 4, "write", ONE_KEY, "RW delete",
+        "zremrangebyrank", 4, "write", ONE_KEY, "RW delete", trims=True,
         since="2.0.0", summary="Removes the members in a range of ranks", usage="key start stop",
         complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.RANK), verbatim=True,
     ),
     _sorted(
-        "zremrangebyscore", 4, "write", ONE_KEY, "RW delete",
+        "zremrangebyscore", 4, "write", ONE_KEY, "RW delete", trims=True,
         since="1.2.0", summary="Removes the members in a range of scores", usage="key min max",
         complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.SCORE), verbatim=True,
     ),
     _sorted(
-        "zremrangebylex", 4, "write", ONE_KEY, "RW delete",
+        "zremrangebylex", 4, "write", ONE_KEY, "RW delete", trims=True,
         since="2.8.9", summary="Removes the members in a lexicographical range", usage="key min max",
         complexity=_RANGE, handler=partial(range_commands.zremrange, by=RangeType.LEX),
     ),

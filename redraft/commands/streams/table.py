@@ -147,7 +147,7 @@ _COMMANDS = (
         usage="key pid iid stream-id", handler=idempotence.xidmprecord,
     ),
     _stream(
-        "xtrim", -4, "write", ONE_KEY, "RW delete",
+        "xtrim", -4, "write", ONE_KEY, "RW delete", trims=True,
         summary="Deletes the oldest entries of a stream", usage=f"key {_TRIM} {_RULE}",
         complexity=_BY_DELETED, tips="nondeterministic_output", handler=stream_commands.xtrim,
         newer_options=_NEWER_TRIM,

@@ -207,7 +207,7 @@ _COMMANDS = (
         semantics=RELEASE_0_3, event=b"set", keeps_expiry=_msetex_keeps_expiry,
     ),
     _string(
-        "lcs", -3, "readonly", (1, 2, 1), "RO access",
+        "lcs", -3, "readonly", (1, 2, 1), "RO access", has_unbounded_reply=True,
         since="7.0.0", summary="Returns the longest common subsequence of two strings",
         usage="key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
         complexity="O(N*M) where N and M are the lengths of the values", handler=lcs.lcs,

@@ -26,8 +26,10 @@ from typing import Final
 
 import msgspec
 
-from redraft.accel.request_division import Needs
 from redraft.storage.keyspace.group_votes import Branch, Owners, Tally
+
+Needs = tuple[set[int], set[int]]
+"""A write's own groups, and those of the earlier writes that it follows."""
 
 decode_needs: Final = msgspec.msgpack.Decoder(dict[int, Needs]).decode
 
