@@ -116,10 +116,10 @@ class GuessingReads(ReadSet):
         `uses_time` says whether the run depends on the time of some groups, as any unfinished run may.
         """
         self.is_guessing = False
+        for group in self.clocks.keys() - self._replicas.keys():
+            del self.clocks[group]  # A script that waits must pass checkpoints, which commands in C skip.
         if self.misses:
             self._verify(uses_time)
-        for group in self.clocks.keys() - self._replicas.keys():
-            del self.clocks[group]
         held, self._held, self._pending_bytes = self._held, [], 0
         for action in held:
             action()
@@ -146,9 +146,10 @@ class GuessingReads(ReadSet):
     # ---- misses ----
 
     def _guesses_in(self, group: int) -> bool:
-        if self._pending_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX:
+        is_full = self._pending_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX
+        if is_full or group in self._unguessed:
             self.settle()
-        return self.is_guessing and group not in self._unguessed
+        return self.is_guessing
 
     def _miss(self, group: int, size: int) -> _Misses:
         self.has_guessed = True
@@ -240,7 +241,7 @@ class GuessingReads(ReadSet):
         }
         guessed = {group: views.pop(group) for group in misses if views[group].index == _NO_INDEX}
         for group in guessed:
-            del self.clocks[group]
+            self.clocks.pop(group, None)
         sent_ms, self.misses = now_ms(), {}
         self._run_ms += sent_ms - self._resumed_ms
         for group, found in (answers := self._fetch_available(queries)).items():

@@ -53,11 +53,12 @@ class JobQueues(Generic[JobT]):
             self.batches.add(queue, own, len(own))
 
     def _queue_of(self, job: JobT, keys: list[bytes]) -> Hashable:
-        groups = frozenset(map(self._node.group_of_slot.__getitem__, slots_of_keys(keys)))
+        slots = set(slots_of_keys(keys))
+        groups = frozenset(map(self._node.group_of_slot.__getitem__, slots))
         shared: Hashable = groups
         if self._steps.has_one_quorum:
             shared = groups if len(groups) <= 1 and self._kind.has_queue_per_group else None
-        elif job.may_mix and (len(keys) > 1 or self._steps.contended.keys):
+        elif job.may_mix and (len(slots) > 1 or self._steps.contended.keys):
             shared = self._shared_by(job, keys, groups)
         return shared, job.writes, job.has_priority
 

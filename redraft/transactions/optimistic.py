@@ -29,7 +29,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from enum import Enum, auto
 from functools import partial
-from itertools import accumulate, groupby
+from itertools import accumulate, groupby, takewhile
 from math import inf
 from operator import attrgetter
 from typing import Final, Generic
@@ -308,6 +308,8 @@ class Batch(Generic[JobT]):
             except ConflictError as conflict:
                 attempt.release()
                 read = reads.wanted
+                if has_barrier and self._hot and reads.has_guessed:  # Every fetch ends the barrier.
+                    tries.optimistic_tries = 0
                 self._conflict(tries, conflict, read)
                 has_ended = not self._jobs or (tries.conflicts == 1 and self._payload() is not None)
             except AbortError as failure:
@@ -338,7 +340,7 @@ class Batch(Generic[JobT]):
         needed_ms = min(timeout_ms / 10 + 1.5 * self._running.history.commit_ms, timeout_ms / 2)
         oldest_ms = self._node.request_clock_ms() - timeout_ms + needed_ms
         if self._jobs[0].queued_ms < oldest_ms:
-            late = [job for job in self._jobs if job.queued_ms < oldest_ms]
+            late = list(takewhile(lambda job: job.queued_ms < oldest_ms, self._jobs))
             self._hand_back(_delegations_of(late), partial(Delegation.refuse, outcome=TOO_LATE))
             if self._hot and not self._has_begun:  # Once it has begun, a local pipeline may take long.
                 self._answer(0, [TOO_LATE] * sum(job.delegation is None for job in late))

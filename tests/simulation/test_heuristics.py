@@ -39,6 +39,7 @@ from redraft.transactions import (
     coordinator,
     delegation,
     guesses,
+    job_queues,
     lookups,
     mixed_commit,
     optimistic,
@@ -201,6 +202,11 @@ SCATTERED_WRITES = on_six_nodes(
 SCATTERED_DELETES = SCATTERED_WRITES._replace(
     clients=tuple("DEL a{own}" + each.replace(" 1", "") for each in PAIRS) * 3, pause_us=4500
 )
+BOTH = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INCR',KEYS[2])) 2 "
+HOT_PAIRS = tuple(f"{BOTH}count{{1}} a{{own}}{{{group}}}" for group in (2, 3, 2, 3))
+HOT_PAIRS_AND_WRITES = at_one_node(
+    (*HOT_PAIRS * 2, "@2 " + INCR), (1, 2, 3), warm_up_rounds=30, measured_rounds=40
+)
 BOTH_ENDS = "EVAL return({{redis.call('LINDEX',KEYS[1],0),redis.call('LINDEX',KEYS[1],199)}}) 1 a{own}{1}"
 READING_SCRIPTS = "RPUSH a{own}{1}" + f" {'x' * 100}" * 200 + f" | {BOTH_ENDS}" * 200
 
@@ -275,7 +281,23 @@ HEURISTICS = {
     ),
     "queue-for-all-groups": Heuristic(QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2),
     "queue-per-session-group": Heuristic(
-        no_queue_per_session_group, Load(OVERLAPPING, (1, 1, 1)), "rounds", 1.5, given=QUEUE_PER_GROUPS
+        no_queue_per_session_group, Load(HOT_PAIRS, (1, 2, 3)), "rounds", 1.5, QUEUE_PER_GROUPS
+    ),
+    "locks-on-hot-keys-only": Heuristic(
+        setting(optimistic, HOT_LOCK_TRIES=0), HOT_PAIRS_AND_WRITES, "slowest_rounds", 1.3, QUEUE_PER_GROUPS
+    ),
+    "locks-from-the-start": Heuristic(
+        setting(optimistic, LOCKING_COMMITS_MAX=0),
+        HOT_PAIRS_AND_WRITES,
+        "slowest_rounds",
+        1.3,
+        QUEUE_PER_GROUPS,
+    ),
+    "mixed-jobs": Heuristic(
+        setting(job_queues, MIXED_TRIES=0),
+        on_six_nodes(tuple(BOTH + "a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
+        "calls",
+        1.3,
     ),
     "batches-of-reads": Heuristic(
         setting(lookups, LOOKUP_TRIES=0),
