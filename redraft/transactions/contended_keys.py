@@ -61,8 +61,10 @@ class ContendedKeys:
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, and count them as used."""
+        if not self.keys:
+            return []
         uses, found = self.keys, {}
-        for key in filter(uses.__contains__, keys if uses else ()):
+        for key in filter(uses.__contains__, keys):
             found[key] = uses[key] = uses[key] + 1
         hot = sorted(most_used(found) if len(found) > 1 else found)
         self._used.update(hot)

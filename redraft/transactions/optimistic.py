@@ -92,7 +92,7 @@ class BatchPhase(Enum):
     """The batch decides where the jobs run.  It holds neither locks nor latches."""
     DELEGATED = auto()
     LINING_UP = auto()
-    """The batch waits until an attempt is likely to succeed.  Jobs can join only in this phase."""
+    """The batch waits until an attempt is likely to succeed.  Jobs that arrive meanwhile join it."""
     RUNNING = auto()
     COMMITTING = auto()
     """The jobs have run, and the attempt may already have taken effect."""
@@ -157,7 +157,7 @@ class Batch(Generic[JobT]):
 
         # What the batch has learned.  Each of these changes at most once.
         self._has_begun = False
-        """Whether an attempt has begun, so that no more jobs may join."""
+        """Whether an attempt has begun, after which jobs join only while it waits for its first locks."""
         self._has_conflicted = jobs[0].chance_conflicts > 0
         self._stays = False
         """Whether the jobs must run here, because they have come back from the leader."""
@@ -358,7 +358,8 @@ class Batch(Generic[JobT]):
         round_ms, self._has_begun = node.latches.round_ms, True
         attempt = Attempt(self._steps, tries, self._latch)
         delegations = _delegations_of(self._jobs)
-        self._hand_back([each for each in delegations if not each.is_wanted])
+        if delegations:
+            self._hand_back([each for each in delegations if not each.is_wanted])
         if delegations or self._requeue or any(map(_HAS_FALLBACK, self._jobs)):
             attempt.until_ms = tries.patient_until_ms
         attempt.has_barrier = has_barrier
@@ -448,9 +449,12 @@ class Batch(Generic[JobT]):
         if reads.locked is None or reads.locked:
             attempt.lock(reads.locked)
             tries.hot_locks += 1
+            if self._hot and self._requeue and not tries.conflicts and (late := self._running.take_waiting()):
+                kind.prepare(late)
+                self._jobs += late
         self._fetch_declared(reads)
         while jobs := self._jobs[:count]:
-            for each in _delegations_of(jobs):
+            for each in set(filter(None, map(_DELEGATION, jobs))):
                 each.effects.clear()
             with closing(Workspace(node, reads, tries.seed, kind.member_bytes)) as workspace:
                 if self.is_mixed and len(jobs) > 1:
