@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import repeat
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -129,7 +130,9 @@ class Attempt:
                 _confirm(reads)
                 latest_ms = {}
             commit = locks or self._new_commit()
-            has_all_locks = not any(reads.unlocked(view.records) for view in views.values())
+            has_all_locks = locks is not None and not any(
+                reads.unlocked(view.records) for view in views.values()
+            )
             commit.vote(
                 _branches(workspace, writes, delegated), frees_reads=has_all_locks, latest_ms=latest_ms
             )
@@ -204,8 +207,8 @@ def _branches(
         }
     for group in dict.fromkeys([*reads.views, *delegated]):
         view, written, delegations = reads.views.get(group), writes.get(group, ()), delegated.get(group, ())
-        watched = tuple([(key, view.index) for key in reads.unlocked(view.records)]) if view else ()
-        keys, requests = [key for key, _ in watched], []
+        keys, requests = reads.unlocked(view.records) if view else [], []
+        watched = tuple(zip(keys, repeat(view.index))) if view else ()
         if group in writes or delegations:
             keys = list(dict.fromkeys(keys + [write.key for write in written]))
             events, expired = workspace.events.get(group, ()), workspace.take_expired_fields()

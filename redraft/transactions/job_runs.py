@@ -34,12 +34,12 @@ class Run(Generic[JobT]):
         self.is_complete = False
         """Whether the run has ended between two jobs."""
 
-    def execute(self, jobs: Sequence[JobT], *, has_barrier: bool) -> None:
+    def execute(self, jobs: Sequence[JobT], now_ms: float, *, has_barrier: bool) -> None:
         """Run jobs and close the host.  Raises WrongGuessError, or a failure of the job after `outcomes`."""
         workspace = self._workspace
         try:
             try:
-                self._run_jobs(jobs, has_barrier=has_barrier)
+                self._run_jobs(jobs, now_ms, has_barrier=has_barrier)
             except JOB_FAILURES:
                 workspace.reads.settle()
                 raise
@@ -51,10 +51,10 @@ class Run(Generic[JobT]):
         finally:
             self._host.close()
 
-    def _run_jobs(self, jobs: Sequence[JobT], *, has_barrier: bool) -> None:
+    def _run_jobs(self, jobs: Sequence[JobT], time_ms: float, *, has_barrier: bool) -> None:
         """Stop at the size or time limit, or after a job that has seen an element for a blocked client."""
         task, now_ms, workspace, host = current_task(), self._node.now_ms, self._workspace, self._host
-        time_ms, reads = now_ms(), workspace.reads
+        reads = workspace.reads
         end_ms = time_ms + SCRIPT_BATCH_MS * self._node.overload.slowdown
         reads.begin_run(time_ms, is_alone=len(jobs) == 1)
         for job in jobs:

@@ -123,6 +123,10 @@ class Tries(Retries):
     uses: Mapping[bytes, int]
     """How often the scripts of the last run have used each key."""
 
+    @property
+    def elapsed_ms(self) -> float:
+        return self.waited_ms + self._ran_ms
+
 
 class Batch(Generic[JobT]):
     """Runs and commits jobs of one kind that agree in whether they have priority."""
@@ -279,13 +283,8 @@ class Batch(Generic[JobT]):
         node, steps, kind = self._node, self._steps, self._kind
         self._expects_writes |= kind.prepare(self._jobs)
         tries = Tries(node, self._optimistic_tries, self._has_priority)
-        tries.jobs_max, tries.seed, tries.hot_locks, tries.uses = (
-            self._jobs_max,
-            random.getrandbits(63),
-            0,
-            {},
-        )
-        began_ms = node.now_ms()
+        tries.jobs_max, tries.seed = self._jobs_max, random.getrandbits(63)
+        tries.patient_until_ms, tries.hot_locks, tries.uses = inf, 0, {}
         # A dict keeps the keys in a deterministic order.  None means all keys.
         to_lock: dict[bytes, None] | None = {}
         read: list[bytes] = []
@@ -317,15 +316,15 @@ class Batch(Generic[JobT]):
             assert has_ended or attempt.decided is None, "committed jobs must not run again"
             attempt.release()
         if self._hot:
-            self._learn(tries, node.now_ms() - began_ms)
+            self._learn(tries)
 
     def _locks_hot(self, tries: Tries) -> bool:
         return bool(self._hot) and tries.hot_locks < HOT_LOCK_TRIES
 
-    def _learn(self, tries: Tries, commit_ms: float) -> None:
+    def _learn(self, tries: Tries) -> None:
         """Have ever more commits begin with locks, for as long as the optimistic ones end up taking them."""
         history = self._running.history
-        history.commit_ms = commit_ms
+        history.commit_ms = tries.elapsed_ms
         if history.locking_commits:
             history.locking_commits -= 1
         elif tries.waits_for_locks:
@@ -350,17 +349,15 @@ class Batch(Generic[JobT]):
         if self._hot or self._jobs[0].delegation is not None:
             self._refuse_late_jobs()
         node = self._node
-        if self._hot or not tries.conflicts:
-            patience_ms = (
-                LOCK_WAIT_MS_MAX * min(node.overload.slowdown, STARVED_SLOWDOWN) + node.latches.patience_ms()
-            )
-            tries.patient_until_ms = node.request_clock_ms() + patience_ms
         round_ms, self._has_begun = node.latches.round_ms, True
         attempt = Attempt(self._steps, tries, self._latch)
         delegations = _delegations_of(self._jobs)
         if delegations:
             self._hand_back([each for each in delegations if not each.is_wanted])
         if delegations or self._requeue or any(map(_HAS_FALLBACK, self._jobs)):
+            if self._hot or tries.patient_until_ms == inf:
+                patience_ms = LOCK_WAIT_MS_MAX * min(node.overload.slowdown, STARVED_SLOWDOWN)
+                tries.patient_until_ms = node.request_clock_ms() + patience_ms + node.latches.patience_ms()
             attempt.until_ms = tries.patient_until_ms
         attempt.has_barrier = has_barrier
         self._running.allow_for(round_ms if has_barrier else 0)
@@ -462,7 +459,7 @@ class Batch(Generic[JobT]):
                 run = Run(node, workspace, kind.new_host(self._jobs, workspace, attempt.denial))
                 began_ms, tries.uses = node.now_ms(), workspace.usage.uses
                 try:
-                    run.execute(jobs, has_barrier=attempt.has_barrier)
+                    run.execute(jobs, began_ms, has_barrier=attempt.has_barrier)
                 except WrongGuessError:
                     count = len(run.outcomes) if run.is_complete else count
                     continue
@@ -530,7 +527,8 @@ class Batch(Generic[JobT]):
             return True
         if undeclared := self._running.history.undeclared:
             undeclared[:] = filter(set(workspace.reads.wanted).__contains__, undeclared)
-        self._hand_back(delegations, Delegation.confirm)
+        if delegations:
+            self._hand_back(delegations, Delegation.confirm)
         self._count(workspace)
         for action in workspace.deferred:
             action()

@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from itertools import starmap
+from itertools import filterfalse, starmap
 from typing import Any
 
 from msgspec import Struct, field
@@ -138,7 +138,7 @@ class ReadSet:
     def unlocked(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that this attempt has not locked."""
         locked = self.locked
-        return [] if locked is None else [key for key in keys if key not in locked]
+        return [] if locked is None else list(filterfalse(locked.__contains__, keys))
 
     def _by_group(self, keys: Sequence[bytes]) -> dict[int, list[bytes]]:
         by_group: defaultdict[int, list[bytes]] = defaultdict(list)
