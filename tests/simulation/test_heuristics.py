@@ -339,13 +339,17 @@ HEURISTICS = {
         1.3,
     ),
     "writes-await-wave": Heuristic(
-        returning(writes, "_await_wave"), SCATTERED_DELETES, "entries", 1.1, overloaded
+        returning(writes, "_await_wave"),
+        SCATTERED_DELETES._replace(hop_us=10_000),
+        "entries",
+        1.1,
+        overloaded,
     ),
     "commit-joins-wave": Heuristic(
         setting(mixed_commit, COMMIT_WAVE_SHARE=0), SCATTERED_WRITES, "entries", 1.1, overloaded
     ),
     "forget-joins-wave": Heuristic(
-        setting(commit, FORGET_WAVES=0), SCATTERED_WRITES, "entries", 1.03, overloaded
+        setting(commit, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
     ),
     "known-indexes": Heuristic(
         no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3
