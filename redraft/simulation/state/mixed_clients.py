@@ -21,7 +21,7 @@ from redraft.topology.slots import SLOTS
 from redraft.transactions.plan import plan_writes
 from redraft.transactions.step_results import Result, StepAnswer, tally_of
 
-WRITES_MAX = 5
+WRITES_MAX = 6
 
 
 @dataclass
@@ -70,9 +70,11 @@ class MixedClients(Clients):
         for key, group in owners.items():
             slot_map[key_slot(key)] = group.group
         watching_share = rng.choice((0.0, 0.0, 0.4))
+        home = rng.choice([None, *shares.values()])  # Writes in one group form chains by their keys.
         for write in range(rng.randint(1, WRITES_MAX)):
             used = []
-            for share in rng.sample(list(shares.values()), min(len(shares), rng.randint(1, 2))):
+            drawn = rng.sample(list(shares.values()), min(len(shares), rng.choice((1, 2, 2))))
+            for share in [home] if home and write and rng.random() < 0.8 else drawn:
                 keys = [key for key, group in owners.items() if group is share.group]
                 seen = self._watch(share.group, [rng.choice(keys)]) if rng.random() < watching_share else None
                 share.watched |= {write: seen} if seen else {}
