@@ -372,11 +372,8 @@ class MergedLogs:
                     del self._transactions[event.transaction]
                 add(_Step(transaction, is_vote=False), event.effects)
             elif isinstance(event, Tallied):
-                if event.transaction in group.prepared:
-                    add(
-                        _Step(group.prepared[event.transaction], is_vote=False, tally=event.tally),
-                        event.effects,
-                    )
+                if joint := group.prepared.get(event.transaction):
+                    add(_Step(joint, is_vote=False, tally=event.tally), chain(*event.effects))
                 self._note_tally(number, event)
             else:
                 add(event, event if isinstance(event, list) else ())

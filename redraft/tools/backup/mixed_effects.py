@@ -8,7 +8,7 @@ therefore kept by write, and a tally takes those that it commits from all groups
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from itertools import compress
+from itertools import chain, compress
 from operator import not_
 
 from redraft.replica.state.tallies import decide, decode_needs
@@ -21,9 +21,9 @@ class _Part:
     unknown: list[int]
     """The groups whose votes this group still waits for."""
     needs: bytes = b""
-    effects: list[Effect] = field(default_factory=list)
+    effects: list[list[Effect]] = field(default_factory=list)
     writes: list[int] = field(default_factory=list)
-    """The write that each of the effects belongs to."""
+    """The write that each list of effects belongs to."""
 
 
 @dataclass(slots=True)
@@ -60,11 +60,10 @@ class MixedEffects:
         """Remove each group's effects of the writes that a tally commits.  Its voters must cover it."""
         taken = []
         for _group, part in sorted(self.parts.items()):
-            needs = decode_needs(part.needs) if tally.unknown and part.writes else {}
-            stays = list(map(decide(needs.items(), tally)[1].__contains__, part.writes))
-            taken.append(list(compress(part.effects, map(not_, stays))))
-            part.effects, part.writes = (
-                list(compress(part.effects, stays)),
-                list(compress(part.writes, stays)),
-            )
+            effects, writes, part.effects, part.writes = part.effects, part.writes, [], []
+            if tally.unknown and writes:
+                stays = list(map(decide(decode_needs(part.needs).items(), tally)[1].__contains__, writes))
+                part.effects, part.writes = list(compress(effects, stays)), list(compress(writes, stays))
+                effects = list(compress(effects, map(not_, stays)))
+            taken.append(list(chain(*effects)))
         return taken

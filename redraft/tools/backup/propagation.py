@@ -13,8 +13,7 @@ depend.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from itertools import compress, repeat
 from operator import ne
 from typing import Any, Final, NamedTuple
@@ -76,9 +75,10 @@ class Tallied(NamedTuple):
     """All that the group now knows of the votes."""
     has_ended: bool = True
     needs: bytes = b""
-    effects: Sequence[Effect] = ()
+    effects: Sequence[list[Effect]] = ()
+    """The effects of each executed request."""
     writes: Sequence[int] = ()
-    """The write that each of the effects belongs to."""
+    """The write that each of these requests belongs to."""
 
 
 class Handover(NamedTuple):
@@ -169,7 +169,8 @@ class Propagation:
 
     def _commit_writes(self, ctx: Context, command: Command, words: list[bytes], vote: Vote) -> bytes:
         """Execute a COMMIT of a mixed transaction, and record the effects write by write."""
-        name, requests = TransactionId.decode(words[3]), _Requests()
+        name = TransactionId.decode(words[3])
+        requests: _Requests = []
         self._requests, self._effects = requests, []
         try:
             reply = self._execute_part(ctx, command, words)
@@ -225,20 +226,14 @@ class Propagation:
             if reply == OK and slots:
                 self._effects.append(Effect(database if sent[0].lower() == b"flushdb" else None, sent, slots))
         elif written and (changes := self._differences(written)):
-            with self._reading(ctx):
+            # The reader sees expired keys, and doesn't use the entry's work budget.
+            before = keyspace.now_ms, keyspace.writing, keyspace.budget
+            keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, RequestBudget()
+            self._reader.clock_offset_ms = ctx.clock_offset_ms
+            try:
                 self._effects += self._translate(command, sent, reply, changes)
-
-    @contextmanager
-    def _reading(self, ctx: Context) -> Iterator[None]:
-        """Within the block, let `_reader` see expired keys and read without using the entry's work budget."""
-        keyspace = self._keyspace
-        before = keyspace.now_ms, keyspace.writing, keyspace.budget
-        keyspace.now_ms, keyspace.writing, keyspace.budget = -1, False, RequestBudget()
-        self._reader.clock_offset_ms = ctx.clock_offset_ms
-        try:
-            yield
-        finally:
-            keyspace.now_ms, keyspace.writing, keyspace.budget = before
+            finally:
+                keyspace.now_ms, keyspace.writing, keyspace.budget = before
 
     def _differences(self, journal: Journal) -> list[tuple[int, KeyDifference]]:
         """Return the keys that were written, with their slots."""
@@ -325,19 +320,16 @@ class Propagation:
 
 def _tallied(name: TransactionId, before: Vote, after: Vote, requests: _Requests) -> Tallied:
     """Assign the requests of a COMMIT to their writes.  Those that failed before they ran are missing."""
-    (branch,), effects, writes = before.branches, list[Effect](), list[int]()
+    (branch,) = before.branches
     assert branch.owners is not None
     assert after.tally is not None
-    is_new = map(
-        ne, decode_replies(after.reply), decode_replies(before.reply) if before.tally else repeat(b"")
-    )
-    due = compress(zip(branch.owners.requests, branch.requests, strict=True), is_new)
-    for words, own in requests:
-        write, request = next(due)
-        while split_request(request) != words:
-            write, request = next(due)
-        effects += own
-        writes += [write] * len(own)
+    writes, effects = branch.owners.requests, [own for _words, own in requests]
+    if len(requests) < len(writes):
+        earlier = decode_replies(before.reply) if before.tally else repeat(b"")
+        due = compress(
+            zip(writes, branch.requests, strict=True), map(ne, decode_replies(after.reply), earlier)
+        )
+        writes = [next(write for write, each in due if split_request(each) == words) for words, _ in requests]
     return Tallied(name, after.tally, after.phase is Phase.COMMITTED, branch.owners.needs, effects, writes)
 
 

@@ -38,6 +38,12 @@ for _group, _keys in KEYS.items():
 SKEW_MS = 40
 
 
+def appending(name, keys):
+    """Return a write that appends its name to lists.  Its GET has no effect, and fails on a list."""
+    commands = [[b"GET", keys[0]], *([b"RPUSH", key, name] for key in keys)]
+    return encode_request(encode_exec([(len(commands), 2, b"".join(map(encode_request, commands)))], ()))
+
+
 def lists_of(replays):
     """Return the lists that the groups have stored, whether or not they are locked."""
     found, reader = {}, hiredis.Reader()
@@ -61,7 +67,7 @@ class MixedLogs:
         """Maps each committed write to the earliest time at which its client may have had a reply."""
         self.cuts = defaultdict(list, {False: [self.indexes]})
         """The log indexes at moments without locks, by whether a group had yet to get a PREPARE."""
-        self._skews = {group: rng.randint(0, skew_ms) for group in KEYS}
+        self.skews_ms = {group: rng.randint(0, skew_ms) for group in KEYS}
         self._numbers, self._unsent = count(1), 0
 
     @property
@@ -85,7 +91,7 @@ class MixedLogs:
         self.now_ms += 1
         index = len(self.entries[group]) + 1
         batch = encode_batch(1, 1, index, index, True, [mark(1, 2)], [encode_request(words)])
-        payload = encode_payload(self.now_ms + self._skews[group], 0, False, [batch], NEWEST)
+        payload = encode_payload(self.now_ms + self.skews_ms[group], 0, False, [batch], NEWEST)
         self.entries[group].append(Entry(1, index, EntryKind.BATCHES, payload))
         return self.groups[group].applier.apply_entries(self.entries[group][-1:])[0].replies[0]
 
@@ -119,11 +125,7 @@ class MixedLogs:
         rng = self.rng
         keys = [rng.choice(KEYS[group]) for group in rng.choices(list(KEYS), k=rng.choice((2, 2, 3)))]
         name = self._name(len(keys))
-        commands = [[b"RPUSH", key, name] for key in keys]
-        commands.insert(0, [rng.choice((b"LLEN", b"GET")), keys[0]])  # It has no effect, and may fail.
-        return name, encode_request(
-            encode_exec([(len(commands), 2, b"".join(map(encode_request, commands)))], ())
-        )
+        return name, appending(name, keys)
 
     def _transact(self):
         rng, name = self.rng, b"1.1.%d" % next(self._numbers)

@@ -18,7 +18,7 @@ from redraft.tools.backup.merged_logs import MergedLogs, SavedMerge
 from redraft.tools.backup.point_in_time import Replay
 from tests.rules import checks, transaction_rules
 from tests.support import campaign
-from tests.support.backup.mixed_logs import KEYS, SKEW_MS, MixedLogs, lists_of
+from tests.support.backup.mixed_logs import KEYS, SKEW_MS, MixedLogs, appending, lists_of
 
 TOPOLOGY = SimpleNamespace(migrations=(), next_group_id=0)
 
@@ -44,6 +44,23 @@ def merge_of(replays, saved=None):
 def supply(logs, replays, indexes):
     for group, replay in replays.items():
         replay.follow(iter(logs.entries[group][replay.applier.applied_index : indexes[group]]))
+
+
+def restored(logs, cut, to_ms):
+    archived = {
+        group: SimpleNamespace(entries=own[cut[group] :].__iter__) for group, own in logs.entries.items()
+    }
+    state = SimpleNamespace(
+        groups=logs.replays(cut), unix_ms=0, new_groups=list, dropped_groups=list, slots_by_group=dict
+    )
+    replay = Replay(state, SimpleNamespace(logs=archived))
+    replay._apply_through(to_ms)
+    replay.settle()
+    return lists_of(state.groups)
+
+
+def commit(**tally):
+    return encode_step(b"COMMIT", b"1.1.1", *Tally(**tally).encode())
 
 
 def append(lists, unit):
@@ -85,17 +102,8 @@ def test_a_merge_has_each_write_once_whole_and_in_order(seed):
 def test_a_restore_has_whole_writes_and_all_answered_ones(seed):
     for logs, cut in histories(seed):
         last = lists_of(logs.groups)
-        archived = {
-            group: SimpleNamespace(entries=own[cut[group] :].__iter__) for group, own in logs.entries.items()
-        }
         for to_ms in logs.rng.sample(range(1000, logs.now_ms + SKEW_MS), 4):
-            state = SimpleNamespace(
-                groups=logs.replays(cut), unix_ms=0, new_groups=list, dropped_groups=list, slots_by_group=dict
-            )
-            replay = Replay(state, SimpleNamespace(logs=archived))
-            replay._apply_through(to_ms)
-            replay.settle()
-            lists = lists_of(state.groups)
+            lists = restored(logs, cut, to_ms)
             names = list(chain(*lists.values()))
             assert logs.are_whole(names)
             assert all(own == last[key][: len(own)] for key, own in lists.items())
@@ -123,13 +131,35 @@ def test_a_merge_goes_on_without_a_late_vote(skips):
     keyspace.interceptor = skip
     logs.log(1, steps[1])
     logs.log(2, steps[2])
-    logs.log(2, encode_step(b"COMMIT", b"1.1.1", *Tally(unknown=[3]).encode()))
+    logs.log(2, commit(unknown=[3]))
     logs.log(2, [b"DEL", b"{2}1"])
-    logs.log(1, encode_step(b"COMMIT", b"1.1.1"))
+    logs.log(1, commit())
     assert written() == [[b"{1}1", b"{2}1"], [b"{2}1"]]
     logs.log(3, steps[3])
-    logs.log(3, encode_step(b"COMMIT", b"1.1.1"))
+    logs.log(3, commit())
     assert written() == [[b"{3}0"] if skips else [b"{1}0", b"{3}0"]]
+
+
+def test_a_restore_fetches_the_votes_of_a_partial_commit():
+    logs = MixedLogs(random.Random(0), skew_ms=0)
+    cut, logs.skews_ms[2] = logs.indexes, SKEW_MS
+    writes = [appending(b"x", [b"{1}0", b"{3}0"]), appending(b"y", [b"{1}1", b"{2}1"])]
+    steps = logs.prepares(b"1.1.1", writes)[1]
+    for group, step in ((1, steps[1]), (2, steps[2]), (1, commit(unknown=[3]))):
+        logs.log(group, step)
+    assert [key for key, own in restored(logs, cut, logs.now_ms).items() if own] == [b"{1}1", b"{2}1"]
+
+
+def test_a_merge_takes_no_forgotten_vote_for_a_refusal():
+    """A slow recovery does, and the merge may read its COMMIT before the other group's vote."""
+    logs = MixedLogs(random.Random(0), skew_ms=0)
+    merge = merge_of(replays := logs.replays(logs.indexes))
+    steps = logs.prepares(b"1.1.1", [appending(b"x", [b"{1}0", b"{2}0"])])[1]
+    for group, step in (*steps.items(), (1, commit()), (2, commit()), (1, commit(refused=[2]))):
+        logs.log(group, step)
+    supply(logs, replays, logs.indexes)
+    merge.apply_ahead({1: 10})
+    assert list(map(len, merge.units(logs.indexes))) == [2]
 
 
 def test_a_merge_that_release_0_6_has_saved_goes_on():
