@@ -6,9 +6,11 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 from click import UsageError
+from msgspec import structs
 
 from redraft.base import rare_states
 from redraft.cli import simulate as command
@@ -23,6 +25,7 @@ from redraft.simulation.scenarios.sweep import Sweep, Trial
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.transactions import recovery
 from redraft.transactions.read_set import ReadSet
+from redraft.transactions.step_results import tally_of
 from tests.simulation.steady_load import INCR, MULTI, SCRIPT, Load, measure
 
 
@@ -60,8 +63,10 @@ def test_seed_replays_in_another_process(way):
 
 
 @pytest.mark.slow
-def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch):
+@pytest.mark.parametrize("mixes_writes", [False, True])
+def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch, mixes_writes):
     scenario = SCENARIOS["counter-behind-left-out-branch"]
+    scenario = replace(scenario, shape=replace(scenario.shape, mixes_writes=mixes_writes))
     (plain := Trial(1, scenario, None)).execute()
 
     def sweep():
@@ -69,8 +74,9 @@ def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch):
             Trial(1, scenario, None, strike, plain.strikes).execute()
 
     monkeypatch.setattr(recovery, "left_out_by", lambda _votes: [])
+    monkeypatch.setattr(recovery, "tally_of", lambda *each: structs.replace(tally_of(*each), left_out=[]))
     Stage(1, scenario).execute()
-    with pytest.raises(ViolationError, match="commits without the branches"):
+    with pytest.raises(ViolationError, match="commits without the branches|not how the groups have voted"):
         sweep()
 
 

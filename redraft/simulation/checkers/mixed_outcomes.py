@@ -96,9 +96,10 @@ class MixedOutcomes:
     def answered(self, writes: Collection[int]) -> Iterator[str]:
         """Note that the coordinator has reported the success of some writes."""
         is_unanimous = self.yes.keys() == self.keys.keys()
+        with_requests = {write for own in self.requests.values() for write, _ in own if write in writes}
         if not all(map(self.outcomes(self.no | self.yes.keys()).get, writes)):
             yield f"the writes {writes} are answered, but the logged votes don't commit them"
-        elif not (is_unanimous or set().union(*self.executed.values()).issuperset(writes)):
+        elif not is_unanimous and with_requests.difference(*self.executed.values()):
             yield f"the writes {writes} are answered, but no log shows their outcome"
 
     def failed(self, writes: Collection[int]) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import LongReply
@@ -21,7 +21,7 @@ from redraft.transactions.read_set import ReadSet
 def branches_reply_in_resp2() -> Iterator[None]:
     runs = group_transactions.runs_of
 
-    def in_resp2(branches: Sequence[Branch], left_out: Container[int] = ()) -> group_transactions.Runs:
+    def in_resp2(branches: Sequence[Branch], left_out: Collection[int] = ()) -> group_transactions.Runs:
         return [(2, requests) for _proto, requests in runs(branches, left_out)]
 
     with replaced(group_transactions, runs_of=in_resp2), replaced(prediction, runs_of=in_resp2):

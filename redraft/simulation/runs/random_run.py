@@ -247,14 +247,14 @@ class RandomRun(Run):
         mixes: list[list[TransactionKind]] = [
             [of.write, of.write_burst, partial(of.mix, of.write)],
             [of.write_combined, of.write],
-            [of.write_watched] * 3 + [partial(of.mix, of.write_all_watched)],
+            [*[of.write_watched] * 3, partial(of.mix, of.write_all_watched)],
         ]
         kinds: list[TransactionKind] = [of.append, of.read, of.read, of.read_one]
         if self.shape.all_slots:
             kinds += [of.count_all, of.delete_all]
         else:
             mixes += [
-                [of.set_strings, partial(of.mix, of.set_strings)] * 2 + [of.list_strings],
+                [*[of.set_strings] * 3, partial(of.mix, of.set_strings), of.list_strings],
                 [of.watch_expiring] * 3,
                 [of.combine_expiring] * 3,
                 [of.write_with_long_reply, of.write],

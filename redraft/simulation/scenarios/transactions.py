@@ -251,10 +251,11 @@ def counter_behind_left_out_branch(stage: Stage) -> None:
     """Batched transactions increment one counter, and another group rejects one for a locked key."""
     first, second = lists_of(stage)
     _write_until(stage, b"COMMIT")
-    replies = [
-        _send_multi(stage, 1, [b"PERSIST", key], [b"INCRBY", b"total" + first, amount])
-        for key, amount in ((b"free" + second, b"1"), (second, b"10"), (b"free" + second, b"100"))
-    ]
+    with stage.in_one_turn(1):
+        replies = [
+            _send_multi(stage, 1, [b"PERSIST", key], [b"INCRBY", b"total" + first, amount])
+            for key, amount in ((b"free" + second, b"1"), (second, b"10"), (b"free" + second, b"100"))
+        ]
     stage.until(lambda: replies[0] and replies[-1], "the replies to EXEC")
     # The transactions come from different clients, so they may commit in either order.
     counts = [each[0].split()[-1] for each in (replies[0], replies[-1])]
