@@ -76,7 +76,7 @@ def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch, mixe
     monkeypatch.setattr(recovery, "left_out_by", lambda _votes: [])
     monkeypatch.setattr(recovery, "tally_of", lambda *each: structs.replace(tally_of(*each), left_out=[]))
     Stage(1, scenario).execute()
-    with pytest.raises(ViolationError, match="commits without the branches|not how the groups have voted"):
+    with pytest.raises(ViolationError, match=r"commits without the branches|not how the groups have voted"):
         sweep()
 
 
