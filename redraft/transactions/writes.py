@@ -64,6 +64,7 @@ _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in C
 """The names of the commands that are short on a busy key, from which a trim has little to remove."""
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""
+SEPARABLE_KEYS: Final = 4
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -156,10 +157,15 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
 
 
 def by_session_group(steps: Steps, write: Transaction) -> list[Transaction]:
-    """Split a contended bundle if only some of its clients use the contended keys of its session group."""
+    """Split a contended bundle if only some of its clients use the contended keys of its session group.
+
+    A bundle with many contended keys stays whole, because its parts would meet again at different leaders.
+    """
     may_split = write.clients > 1 and not steps.has_one_quorum
     contended = set(steps.contended.among(_keys_of([write]) if may_split else ()))
-    for group in sorted(write.branches) if contended else ():
+    for group in (
+        sorted(write.branches) if 0 < len(contended) <= max(SEPARABLE_KEYS, write.clients // 2) else ()
+    ):
         if keys := contended.intersection(write.branches[group].keys):
             return list(chain(*write.split(mixed_writes.users_of(write, group, keys))))
     return [write]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.base.apply_format import STUCK_VOTE_MS
 from redraft.commands import transaction
 from redraft.replica.state import group_reads
 from redraft.transactions import coordinator
@@ -141,6 +142,17 @@ def test_silent_group_holds_up_only_its_own_writers(site, step, locked):
     assert (locks(site, 1), locks(site, 2), stuck.read(), held.read()) == (locked, [], b"", b"")
     site.tick(site.node.config.request_timeout_ms + 1)
     assert (stuck.reply().split()[0], held.reply().split()[0]) == (b"-TIMEOUT", b"-CLUSTERDOWN")
+
+
+@pytest.mark.parametrize("step", [b"PREPARE", b"COMMIT"])
+def test_freeze_that_waits_for_a_lost_group_stops_barring_other_writers(site, step):
+    fail_group(site, step)
+    send_together(site, "DEL a b")
+    site.tick()
+    context, slots = site.node.contexts[1], list(range(5000))
+    for age_ms, bars in ((STUCK_VOTE_MS + 1, False), (0, True)):
+        context.keyspace.transactions.drain(slots, context.now_ms + age_ms)
+        assert bool(context.keyspace.transactions.claims) is bars
 
 
 def test_conflicting_writers_try_again_together_and_the_others_are_answered(site):

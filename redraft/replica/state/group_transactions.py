@@ -408,7 +408,7 @@ def _commit_writes(ctx: Context, vote: Vote, tally: Tally, ended: Vote, execute:
         reached("a group keeps some writes of a mixed transaction locked")
         (rest,) = tallies.without(vote.branches, set(owners.keys) - undecided)
         ended = replace(vote, slots=rest.slots, keys=rest.keys)
-    return replace(ended, reply=reply, tally=tally)
+    return replace(ended, clock_ms=vote.clock_ms, reply=reply, tally=tally)
 
 
 def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:

@@ -15,7 +15,6 @@ from enum import IntEnum
 
 import msgspec
 
-from redraft.base.apply_format import CLAIM_MS
 from redraft.base.rare_states import reached
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership, SplitPoint
@@ -61,7 +60,7 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
     if step.action is Action.BEGIN:
         if keyspace.transactions.concern(slots):
             reached("a transaction holds up a split")
-            keyspace.transactions.keep_free(slots, point.clock_ms + CLAIM_MS)
+            keyspace.transactions.drain(slots, point.clock_ms)
             return
         outgoing.frozen, outgoing.split = True, point
     ownership.outgoing[step.migration] = outgoing

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from redraft.accel.by_slot import SlotSet
-from redraft.base.apply_format import CLAIM_MS, Format, Local
+from redraft.base.apply_format import CLAIM_MS, STUCK_VOTE_MS, Format, Local
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.long_reply import Reply
 from redraft.topology.slots import decode_ranges, encode_ranges, slots_in
@@ -360,6 +360,13 @@ class GroupVotes:
         name = TransactionId(NOBODY, slots[0], len(slots))  # Requests for other slots need their own ids.
         self.claims.pop(name, None)
         self.claims = {name: Claim(slots, None, until_ms), **self.claims}
+
+    def drain(self, slots: list[int], now_ms: int) -> None:
+        """Keep new transactions off slots that are to be frozen, unless a stuck one would make that last."""
+        wanted, stuck_ms = SlotSet(slots), now_ms - STUCK_VOTE_MS
+        stuck = (vote for vote in self.votes.values() if vote.is_mixed and vote.clock_ms < stuck_ms)
+        if all(wanted.isdisjoint(vote.slot_set) for vote in stuck):
+            self.keep_free(slots, now_ms + CLAIM_MS)
 
     def drop_old_claims(self, now_ms: int) -> None:
         """Remove the expired entries from the lock queue."""

@@ -50,7 +50,6 @@ from typing import Final
 
 import msgspec
 
-from redraft.base.apply_format import CLAIM_MS
 from redraft.base.rare_states import reached
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
@@ -161,7 +160,7 @@ def _freeze(ctx: Context, number: int, args: list[bytes]) -> bytes:
         raise CommandError(GAP)
     if keyspace.transactions.concern(known.slots):
         reached("a transaction holds up a freeze")
-        keyspace.transactions.keep_free(known.slots, ctx.now_ms + CLAIM_MS)
+        keyspace.transactions.drain(known.slots, ctx.now_ms)
         return LOCKED
     if not known.frozen:
         known.frozen = True
