@@ -60,6 +60,7 @@ from redraft.replica.state.prediction import is_worth_predicting
 from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
+from redraft.transactions.backoff import Backoff
 from redraft.transactions.contended_keys import ContendedKeys
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
@@ -107,6 +108,7 @@ class Steps:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
         self.contended = ContendedKeys(node.scheduler)
+        self.backoff = Backoff(node)
         self.delegated_jobs = self.returned_jobs = 0
         """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
         self.has_one_quorum = False

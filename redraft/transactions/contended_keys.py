@@ -10,7 +10,7 @@ therefore ignored, so that all jobs on a hot key choose the same leader.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from operator import itemgetter
 from typing import Final
@@ -22,6 +22,8 @@ PERIOD_MS: Final = 500.0
 BUSY_USES: Final = 16
 SHARING_CLIENTS: Final = 3
 """A key is hot if this many clients of one batch want it."""
+EXPLAINED_SHARE: Final = 0.8
+NOTABLE_SHARE: Final = 1 / 16
 PERIODS_MAX: Final = 120
 KEYS_MAX: Final = 4096
 KEY_BYTES_MAX: Final = 1024
@@ -32,6 +34,14 @@ RARE_SHARE: Final = 1 / 7
 def most_used(uses: Mapping[bytes, int]) -> list[bytes]:
     least = RARE_SHARE * max(uses.values(), default=0)
     return [key for key, count in uses.items() if count >= least]
+
+
+def _explain(hot: Mapping[bytes, int], uses: Collection[tuple[object, bytes]]) -> bool:
+    """Return whether hot keys divide most clients into sets that have none of these keys in common."""
+    shared = sorted([each for each in uses if each[1] in hot], key=lambda each: (hot[each[1]], each[1]))
+    hottest_of = dict(shared)
+    links = {(key, hottest_of[client]) for client, key in shared}
+    return min(len(hot) / len(links), len(hottest_of) / len(dict(uses))) >= EXPLAINED_SHARE
 
 
 class ContendedKeys:
@@ -54,10 +64,18 @@ class ContendedKeys:
         if was_empty and self.keys:
             self._scheduler.call_later(partial(self._end_period, 1), PERIOD_MS)
 
-    def add_shared(self, uses: Iterable[tuple[object, bytes]]) -> None:
-        """Mark the hot keys among a batch's (client, key) pairs."""
-        clients = Counter(map(itemgetter(1), dict.fromkeys(uses)))
-        self.add([key for key in clients.elements() if clients[key] >= SHARING_CLIENTS])
+    def add_shared(self, uses: Iterable[tuple[object, bytes]], *, have_conflicted: bool = False) -> bool:
+        """Mark the hot keys among a batch's (client, key) pairs, and return whether there are any.
+
+        If the clients `have_conflicted`, the keys must explain that.
+        """
+        pairs = list(dict.fromkeys(uses))
+        clients = Counter(map(itemgetter(1), pairs))
+        hot = Counter({key: count for key, count in clients.items() if count >= SHARING_CLIENTS})
+        if have_conflicted and hot and not _explain(hot, pairs):
+            return False
+        self.add(hot.elements())
+        return bool(hot)
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, and count them as used."""
@@ -69,6 +87,10 @@ class ContendedKeys:
         hot = sorted(most_used(found) if len(found) > 1 else found)
         self._used.update(hot)
         return hot
+
+    def stand_out(self, keys: Iterable[bytes]) -> bool:
+        """Return whether any of these contended keys has a notable share of the uses of all."""
+        return max(map(self.keys.__getitem__, keys)) >= NOTABLE_SHARE * sum(self.keys.values())
 
     def _end_period(self, number: int) -> None:
         used, self._used = self._used.union(*self.in_flight.values()), set()

@@ -18,6 +18,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
+from redraft.transactions.backoff import COLLIDING_WRITES_MIN
 from redraft.transactions.batches import Done
 from redraft.transactions.commit import Steps
 from redraft.transactions.mixed_commit import MixedCommit
@@ -28,6 +29,8 @@ from redraft.transactions.transaction import LockedError, Transaction
 
 CHANCE_CONFLICTS_MAX: Final = 8
 """How often a write may conflict by chance without using up its optimistic attempts."""
+DIFFUSE_CONFLICTS_MAX: Final = 16
+"""The same limit while batches collide (`redraft.transactions.backoff`)."""
 CHANCE_SHARE: Final = 0.8
 """Conflicts count as chance if less than this share of a batch's writes has met one."""
 
@@ -103,16 +106,27 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) ->
         for key, group, since in each.watched:
             plan.by_group[group].watched += ((key, since),)
     unanswered, commit = _Unanswered(batch), MixedCommit(steps, latch, plan.by_group, plan.needs)
-    for writes, outcome in commit.verdicts(done, reply_ok=all(each.is_early for each in batch)):
+    backoff, began_ms, conflicts = steps.backoff, steps.node.now_ms(), 0
+
+    def ended(answered: int) -> None:
+        nonlocal began_ms
+        if began_ms and (conflicts or backoff.is_active):
+            backoff.note(len(counts), conflicts, steps.node.now_ms() - began_ms)
+        began_ms = 0
+        done(answered)
+
+    for writes, outcome in commit.verdicts(ended, reply_ok=all(each.is_early for each in batch)):
         parts = unanswered.take(writes)
         if isinstance(outcome, AbortError):
             for client in [client for part in parts for client in part.by_client()]:
                 client.fail(outcome.reply, is_alone=False)
         elif isinstance(outcome, Exception):
-            if not steps.has_one_quorum:
-                steps.contended.add_shared(_uses_of(plan, writes))
+            uses = _uses_of(plan, writes)
+            if not (steps.has_one_quorum or steps.contended.add_shared(uses, have_conflicted=True)):
+                conflicts += len(writes)
+            is_diffuse = conflicts >= COLLIDING_WRITES_MIN or (conflicts > 0 and backoff.is_active)
             for part in parts:
-                _retry(part, is_by_chance=len(writes) < CHANCE_SHARE * len(counts))
+                _retry(part, is_diffuse=is_diffuse, is_rare=len(writes) < CHANCE_SHARE * len(counts))
         else:
             replies = plan.merge({group: iter(own) for group, own in outcome.items()})
             own = compress(
@@ -141,10 +155,10 @@ def _independent(batch: list[Transaction]) -> list[Transaction]:
     return kept
 
 
-def _retry(write: Transaction, *, is_by_chance: bool) -> None:
+def _retry(write: Transaction, *, is_diffuse: bool, is_rare: bool) -> None:
     if write.watched:  # Only a vote of its own tells a changed key from a locked one.
         write.start_alone()
-    elif is_by_chance and write.chance_conflicts < CHANCE_CONFLICTS_MAX:
+    elif write.chance_conflicts < (DIFFUSE_CONFLICTS_MAX if is_diffuse else CHANCE_CONFLICTS_MAX * is_rare):
         write.chance_conflicts += 1
         write.start(write)
     else:

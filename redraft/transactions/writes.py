@@ -64,7 +64,6 @@ _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in C
 """The names of the commands that are short on a busy key, from which a trim has little to remove."""
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""
-SEPARABLE_KEYS: Final = 4
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -149,7 +148,9 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
     keys = _keys_of([write])
     if len(set(keys)) > CONTENDED_KEYS_MAX * (1 if steps.has_one_quorum else write.clients):
         return False
-    if steps.contended.among(keys):
+    if steps.backoff.is_active:  # The writes' rivals have no leader in common.
+        return False
+    if (found := steps.contended.among(keys)) and (steps.has_one_quorum or steps.contended.stand_out(found)):
         return True
     if write.waits_for_locks:
         steps.contended.add(keys)
@@ -157,15 +158,10 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
 
 
 def by_session_group(steps: Steps, write: Transaction) -> list[Transaction]:
-    """Split a contended bundle if only some of its clients use the contended keys of its session group.
-
-    A bundle with many contended keys stays whole, because its parts would meet again at different leaders.
-    """
+    """Split a contended bundle if only some of its clients use the contended keys of its session group."""
     may_split = write.clients > 1 and not steps.has_one_quorum
     contended = set(steps.contended.among(_keys_of([write]) if may_split else ()))
-    for group in (
-        sorted(write.branches) if 0 < len(contended) <= max(SEPARABLE_KEYS, write.clients // 2) else ()
-    ):
+    for group in sorted(write.branches) if contended else ():
         if keys := contended.intersection(write.branches[group].keys):
             return list(chain(*write.split(mixed_writes.users_of(write, group, keys))))
     return [write]
@@ -189,6 +185,9 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     """
     node, first = steps.node, batch[0]
     assert len(batch) == 1 or first.is_mixed or not first.watched, "a changed key would fail all writes"
+    if running is not None and first.is_mixed and steps.backoff.is_active:
+        running.keep_turn()
+        steps.backoff.wait()
     if running is not None and node.overload.wave_ms:
         await_wave(node)
         batch = batch + running.take_waiting()
