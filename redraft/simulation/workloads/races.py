@@ -32,6 +32,8 @@ FORMS = ("plain", "multi", "multi", "watch", "script", "pointer", "function")
 """The ways to send a transaction."""
 DIVIDED_SHARE = 0.35
 """The fraction of runs whose races have only simple writes and no scripts, and so share batches."""
+SCRIPTED_SHARE = 0.2
+"""The fraction of runs that send such writes as scripts with declared keys, which share batches too."""
 ON_ALL_KEYS = ["DBSIZE", "KEYS *", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 1"]
 SWAP = [b"SWAPDB", b"0", b"1"]
 TURNS = 3
@@ -68,10 +70,11 @@ class Races:
         self._cluster, self._rng = cluster, rng
         self._active = True
         self._has_library = False
-        self._is_divided = rng.random() < DIVIDED_SHARE
+        self._is_divided = (share := rng.random()) < DIVIDED_SHARE + SCRIPTED_SHARE
+        self._is_scripted = self._is_divided and share >= DIVIDED_SHARE
         self._reader = 0 if self._is_divided else rng.randrange(3)
         """The node that gets only reads, if any.  A single write would make a whole batch take locks."""
-        self._scripts = Scripts(rng)
+        self._scripts = Scripts(rng, 0.9 if self._is_scripted else 0.5)
         self._races: list[_Race] = []
         self._numbers = count(10)
         """The source of unique values and of logical times."""
@@ -112,7 +115,9 @@ class Races:
             ],
             reads,
             [writes[0], *rng.sample(writes[1:] * 2 + ANY_TYPE, 0 if self._is_divided else rng.randint(0, 3))],
-            ["multi"] if self._is_divided else rng.sample(FORMS, rng.randint(1, 3)),
+            ["script" if self._is_scripted else "multi"]
+            if self._is_divided
+            else rng.sample(FORMS, rng.randint(1, 3)),
             rng.sample(alive, min(len(alive), rng.choice((1, 2, 3, 3, 3)))),
             clients=rng.randint(3, 5),
         )

@@ -43,8 +43,8 @@ LIBRARY = b"#!lua name=simulated\nredis.register_function('run', function(KEYS, 
 class Scripts:
     """A builder of script calls, which switches from EVAL to EVALSHA after the first success."""
 
-    def __init__(self, rng: random.Random) -> None:
-        self._rng = rng
+    def __init__(self, rng: random.Random, declared_share: float = 0.5) -> None:
+        self._rng, self._declared_share = rng, declared_share
         self._source = rng.choice(VERSIONS)
         self._is_stored = False
 
@@ -52,7 +52,12 @@ class Scripts:
         self, commands: Sequence[list[bytes]], pointer: bytes = b"", *, is_function: bool = False
     ) -> list[bytes]:
         """Return an EVAL, EVALSHA or FCALL command that executes `commands`."""
-        keys = [key for words in commands for key in words[1:2] if b"{" in key and self._rng.random() < 0.5]
+        keys = [
+            key
+            for words in commands
+            for key in words[1:2]
+            if b"{" in key and self._rng.random() < self._declared_share
+        ]
         arguments = [word for words in commands for word in (b"%d" % len(words), *words)]
         script = [b"EVALSHA", sha1hex(self._source)] if self._is_stored else [b"EVAL", self._source]
         return [
