@@ -60,7 +60,6 @@ from redraft.replica.state.prediction import is_worth_predicting
 from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
-from redraft.transactions.backoff import Backoff
 from redraft.transactions.contended_keys import ContendedKeys
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS, LockWaits
 from redraft.transactions.scripting.interpreter import AbortError
@@ -108,7 +107,8 @@ class Steps:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
         self.contended = ContendedKeys(node.scheduler)
-        self.backoff = Backoff(node)
+        self.turns_until_ms = 0.0
+        """Until this time, the node's batches of mixed writes take turns with those of other nodes."""
         self.delegated_jobs = self.returned_jobs = 0
         """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
         self.has_one_quorum = False
@@ -123,6 +123,10 @@ class Steps:
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
         self._forget_ms, self._forget_timer = 0.0, 0
+
+    @property
+    def takes_turns(self) -> bool:
+        return self.turns_until_ms > 0 and self.turns_until_ms > self.node.now_ms()
 
     def first_silent(self, groups: Collection[int]) -> int:
         """Return one of these groups that has no leader or is overdue with an answer, or 0."""

@@ -4,17 +4,19 @@ Work on such keys goes to their leader (`redraft.transactions.delegation`), wher
 writes.  That ends the conflicts, so a key counts as contended while it stays in use, for up to a minute.
 
 A conflict doesn't tell which of a job's keys has caused it.  Keys that are used far less than the others are
-therefore ignored, so that all jobs on a hot key choose the same leader.
+therefore ignored, so that all jobs on a hot key choose the same leader.  Hot keys that jobs use together
+share an *anchor*, the one in the lowest group, so that their jobs don't compete at different leaders.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Final
 
+from redraft.accel.words import slots_of_keys
 from redraft.node.runtime.scheduler import Scheduler
 
 PERIOD_MS: Final = 500.0
@@ -51,6 +53,7 @@ class ContendedKeys:
         """Maps each key to its recent uses, whose number is halved in every period."""
         self._used: set[bytes] = set()
         """The keys that were used in the current period."""
+        self._anchors: dict[bytes, bytes] = {}
         self.in_flight: dict[object, list[bytes]] = {}
         """The contended keys of each running batch, which are in use however long it takes."""
 
@@ -88,14 +91,29 @@ class ContendedKeys:
         self._used.update(hot)
         return hot
 
+    def with_anchors(self, hot: list[bytes]) -> list[bytes]:
+        """Return contended keys together with their anchors."""
+        return sorted({*hot, *map(self._anchors.get, hot, hot)}) if self._anchors else hot
+
+    def link(self, hot: list[bytes], slot_map: Sequence[int]) -> int:
+        """Give the contended keys of one job a common anchor, and return its group."""
+        keys = self.with_anchors(hot)
+        group, anchor = min(zip(map(slot_map.__getitem__, slots_of_keys(keys)), keys, strict=True))
+        if len(keys) > 1:
+            self._anchors.update(dict.fromkeys(keys, anchor))
+        return group
+
     def stand_out(self, keys: Iterable[bytes]) -> bool:
         """Return whether any of these contended keys has a notable share of the uses of all."""
-        return max(map(self.keys.__getitem__, keys)) >= NOTABLE_SHARE * sum(self.keys.values())
+        return max(map(self.keys.__getitem__, keys), default=0) >= NOTABLE_SHARE * sum(self.keys.values())
 
     def _end_period(self, number: int) -> None:
         used, self._used = self._used.union(*self.in_flight.values()), set()
         self.keys = {key: count // 2 for key, count in self.keys.items() if key in used or count >= BUSY_USES}
         if number == PERIODS_MAX:
             self.keys.clear()
+        self._anchors = {
+            key: each for key, each in self._anchors.items() if key in self.keys and each in self.keys
+        }
         if self.keys:
             self._scheduler.call_later(partial(self._end_period, number + 1), PERIOD_MS)

@@ -69,7 +69,7 @@ class JobQueues(Generic[JobT]):
         if delegation is not None and delegation.payload.contended:
             return delegation.session_group
         if contended := self._steps.contended.among(keys):
-            return min(map(node.group_of_slot.__getitem__, slots_of_keys(contended)))
+            return self._steps.contended.link(contended, node.group_of_slot)
         is_plain = not (delegation or job.has_fallback or job.has_priority or job.is_wanted)
         may_mix = is_plain and job.chance_conflicts < MIXED_TRIES and node.semantics >= MIXED_WRITES
         return _MIXED if may_mix and len(set(slots_of_keys(keys))) > 1 else groups

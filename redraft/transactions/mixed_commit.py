@@ -83,20 +83,31 @@ class MixedCommit(Commit):
         self._news = Event[None]()
 
     def verdicts(
-        self, done: Callable[[int], None], *, reply_ok: bool, latest_ms: Mapping[int, int] | None = None
+        self,
+        done: Callable[[int], None],
+        *,
+        reply_ok: bool,
+        takes_turn: bool = False,
+        latest_ms: Mapping[int, int] | None = None,
     ) -> Iterator[Verdict]:
         """Commit the writes, and yield one verdict on each.  The caller must take all without waiting.
 
         `reply_ok` says that every request will reply OK.  `done` is called at least once, when the next batch
         may start, with the number of writes that are about to be answered.  `latest_ms` is as for `vote`.
+        With `takes_turn`, the transaction first waits in the lock queue of its lowest group.
         """
         self._enter(CommitPhase.VOTING)
         self._steps.active.add(self._id)
         self._node.latches.send_commits(with_write=True)
+        if takes_turn:
+            patience_ms = self._node.config.capped_leader_wait_ms / 2
+            self._wait_in_queue(min(self._branches), self._node.request_clock_ms() + patience_ms)
         for group, step in self._prepare_steps(SOME, SOME, latest_ms).items():
             self._send(group, step, None)
         self._wait()
         tally = tally_of(self._branches, self._votes)
+        for group in self._claimed.intersection(tally.refused):
+            self._steps.send(group, [b"UNCLAIM", self._word])
         yield from self._aborted(tally)
         if self._open and not (tally.refused or tally.unknown):
             yield from self._early(tally, done, reply_ok=reply_ok)

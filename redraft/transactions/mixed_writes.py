@@ -5,6 +5,9 @@ another merges the replies.  A bundle is split only by outcome, so no Python cod
 
 A write takes no locks while one of its groups has no leader or is overdue with an answer, because it might
 have to keep them for long.  Nor does it once its time is up.
+
+Writes on a hot key go to its leader.  If most writes conflict but no key is hot, the nodes' batches *take
+turns* in the lock queue of their lowest group, because the writes of one batch never conflict.
 """
 
 from __future__ import annotations
@@ -18,8 +21,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
-from redraft.transactions.backoff import COLLIDING_WRITES_MIN
-from redraft.transactions.batches import Done
+from redraft.transactions.batches import RunningBatch
 from redraft.transactions.commit import Steps
 from redraft.transactions.mixed_commit import MixedCommit
 from redraft.transactions.outcomes import Executed, Refused, outcome_of_error
@@ -29,10 +31,11 @@ from redraft.transactions.transaction import LockedError, Transaction
 
 CHANCE_CONFLICTS_MAX: Final = 8
 """How often a write may conflict by chance without using up its optimistic attempts."""
-DIFFUSE_CONFLICTS_MAX: Final = 16
-"""The same limit while batches collide (`redraft.transactions.backoff`)."""
 CHANCE_SHARE: Final = 0.8
 """Conflicts count as chance if less than this share of a batch's writes has met one."""
+COLLIDING_WRITES_MIN: Final = 8
+TURNS_MS: Final = 5000.0
+"""How long a node's batches take turns after most writes of one have conflicted, but on no hot key."""
 
 
 def _plan_of(batch: Sequence[Transaction]) -> tuple[Plan, list[int]]:
@@ -93,7 +96,7 @@ def _may_begin(steps: Steps, write: Transaction) -> bool:
     return False
 
 
-def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> None:
+def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: RunningBatch[Transaction]) -> None:
     """Make one attempt, and answer or retry each client.  The writes' keys must be latched."""
     batch = [each for each in batch if _may_begin(steps, each)]
     if not batch:
@@ -106,27 +109,19 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) ->
         for key, group, since in each.watched:
             plan.by_group[group].watched += ((key, since),)
     unanswered, commit = _Unanswered(batch), MixedCommit(steps, latch, plan.by_group, plan.needs)
-    backoff, began_ms, conflicts = steps.backoff, steps.node.now_ms(), 0
-
-    def ended(answered: int) -> None:
-        nonlocal began_ms
-        if began_ms and (conflicts or backoff.is_active):
-            backoff.note(len(counts), conflicts, steps.node.now_ms() - began_ms)
-        began_ms = 0
-        done(answered)
-
-    for writes, outcome in commit.verdicts(ended, reply_ok=all(each.is_early for each in batch)):
+    if takes_turn := steps.takes_turns:
+        done.keep_turn()
+    for writes, outcome in commit.verdicts(
+        done, reply_ok=all(each.is_early for each in batch), takes_turn=takes_turn
+    ):
         parts = unanswered.take(writes)
         if isinstance(outcome, AbortError):
             for client in [client for part in parts for client in part.by_client()]:
                 client.fail(outcome.reply, is_alone=False)
         elif isinstance(outcome, Exception):
-            uses = _uses_of(plan, writes)
-            if not (steps.has_one_quorum or steps.contended.add_shared(uses, have_conflicted=True)):
-                conflicts += len(writes)
-            is_diffuse = conflicts >= COLLIDING_WRITES_MIN or (conflicts > 0 and backoff.is_active)
+            is_by_chance = _note_conflicts(steps, plan, writes)
             for part in parts:
-                _retry(part, is_diffuse=is_diffuse, is_rare=len(writes) < CHANCE_SHARE * len(counts))
+                _retry(part, is_by_chance=is_by_chance)
         else:
             replies = plan.merge({group: iter(own) for group, own in outcome.items()})
             own = compress(
@@ -134,6 +129,22 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) ->
             )
             for part in parts:
                 part.then(Executed(list(islice(own, sum(part.counts)))))
+
+
+def _note_conflicts(steps: Steps, plan: Plan, writes: set[int]) -> bool:
+    """Find hot keys or begin to take turns, and return whether the writes have conflicted by chance."""
+    node, contended, share = steps.node, steps.contended, len(writes) / len(plan.needs)
+    if steps.has_one_quorum or contended.add_shared(_uses_of(plan, writes), have_conflicted=True):
+        if len(writes) >= COLLIDING_WRITES_MIN:
+            steps.turns_until_ms = 0  # Only the leader of the hot keys can order these writes.
+        return steps.takes_turns or share < CHANCE_SHARE
+    has_collided = 2 * share > 1 and (
+        len(writes) >= COLLIDING_WRITES_MIN or not contended.stand_out(contended.keys)
+    )
+    # A lock that waits for a lost group would hold up all turns.
+    if has_collided and not steps.first_silent([each.group_id for each in node.groups]):
+        steps.turns_until_ms = node.now_ms() + TURNS_MS
+    return steps.takes_turns or share < CHANCE_SHARE
 
 
 def _uses_of(plan: Plan, writes: set[int]) -> Iterator[tuple[int, bytes]]:
@@ -155,10 +166,10 @@ def _independent(batch: list[Transaction]) -> list[Transaction]:
     return kept
 
 
-def _retry(write: Transaction, *, is_diffuse: bool, is_rare: bool) -> None:
+def _retry(write: Transaction, *, is_by_chance: bool) -> None:
     if write.watched:  # Only a vote of its own tells a changed key from a locked one.
         write.start_alone()
-    elif write.chance_conflicts < (DIFFUSE_CONFLICTS_MAX if is_diffuse else CHANCE_CONFLICTS_MAX * is_rare):
+    elif is_by_chance and write.chance_conflicts < CHANCE_CONFLICTS_MAX:
         write.chance_conflicts += 1
         write.start(write)
     else:

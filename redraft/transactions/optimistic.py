@@ -200,6 +200,7 @@ class Batch(Generic[JobT]):
             return None
         keys = keys_of(jobs)
         contended = self._steps.contended.among(keys or self._running.history.undeclared)
+        contended = contended and self._steps.contended.with_anchors(contended)
         slot = delegation.session_slot_of(node, keys, contended)
         if slot is None or not kind.favors_leader(jobs, bool(contended), self._has_conflicted):
             return None

@@ -212,7 +212,7 @@ class Transaction(Retries):
         self.has_fallback = False
         """Whether the transaction stands for a divided write, which runs instead if it is refused."""
         self.stays_divided = False
-        """Whether this write must not be tried on a workspace, as after it was refused there."""
+        """Whether this write was refused on a workspace, and must not be tried there again."""
         self.client: Client | None = None
         self.is_keyspace_read = False
         """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""

@@ -141,14 +141,14 @@ def is_contended(steps: Steps, write: Transaction) -> bool:
     assert plan is not None
     if not (write.conflicts or steps.contended.keys):
         return False
+    if steps.takes_turns and not write.waits_for_locks:
+        return False
     if write.stays_divided or write.absent or write.size > DELEGATED_BYTES_MAX:
         return False
     if not (plan.proto and plan.names <= _SHORT and delegation.is_possible(steps.node)):
         return False
     keys = _keys_of([write])
     if len(set(keys)) > CONTENDED_KEYS_MAX * (1 if steps.has_one_quorum else write.clients):
-        return False
-    if steps.backoff.is_active:  # The writes' rivals have no leader in common.
         return False
     if (found := steps.contended.among(keys)) and (steps.has_one_quorum or steps.contended.stand_out(found)):
         return True
@@ -185,9 +185,6 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
     """
     node, first = steps.node, batch[0]
     assert len(batch) == 1 or first.is_mixed or not first.watched, "a changed key would fail all writes"
-    if running is not None and first.is_mixed and steps.backoff.is_active:
-        running.keep_turn()
-        steps.backoff.wait()
     if running is not None and node.overload.wave_ms:
         await_wave(node)
         batch = batch + running.take_waiting()

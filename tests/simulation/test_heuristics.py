@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from math import inf
+from random import Random
 from statistics import mean
 from typing import NamedTuple
 
@@ -42,6 +43,7 @@ from redraft.transactions import (
     job_queues,
     lookups,
     mixed_commit,
+    mixed_writes,
     optimistic,
     writes,
 )
@@ -145,6 +147,15 @@ def no_known_indexes() -> AbstractContextManager[object]:
 def no_fetching_scripts() -> AbstractContextManager[object]:
     note = ScriptCosts.note
     return replaced(ScriptCosts, note=lambda *given, **found: note(*given, **found | {"has_fetched": False}))
+
+
+def crowded(command: str, keys: int, clients: int) -> Load:
+    """Three nodes use random pairs of a few keys, in groups with different voters."""
+    rng = Random(1)
+    pairs = [
+        " ".join(f"k{rng.randrange(keys)}{{{group}}}" for group in rng.sample("1234", 2)) for _ in range(97)
+    ]
+    return on_six_nodes((" | ".join(f"{command} {each}" for each in pairs),) * clients, nodes=(1, 2, 3))
 
 
 NO_DELEGATION = returning(delegation, "is_possible", False)
@@ -373,6 +384,13 @@ HEURISTICS = {
     ),
     "forget-joins-wave": Heuristic(
         setting(commit, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
+    ),
+    "turns": Heuristic(setting(mixed_writes, TURNS_MS=0), crowded("DEL", 4, 20), "rounds", 1.3),
+    "anchors": Heuristic(
+        setting(ContendedKeys, with_anchors=lambda _self, hot: hot),
+        crowded("EVAL redis.call('INCR',KEYS[1])redis.call('INCR',KEYS[2]) 2", 1, 6),
+        "rounds",
+        1.3,
     ),
     "known-indexes": Heuristic(
         no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3

@@ -42,7 +42,7 @@ To prevent starvation, transactions queue for locked keys:
     REDRAFT TRANSACTION CLAIM id slots key ...  -> YES if the keys may be locked now, else OK
     REDRAFT TRANSACTION KEEPFREE slots          -> OK; briefly bars new locks, for waiting commands
     REDRAFT TRANSACTION CONTEND milliseconds    -> OK; asks coordinators not to delay COMMIT (since 0.4)
-    REDRAFT TRANSACTION UNCLAIM "id ..."        -> OK; ends claims on a standby, whose clock stands still
+    REDRAFT TRANSACTION UNCLAIM "id ..."        -> OK; ends claims, which never expire on a standby
 
 CLAIM joins the end of the queue, or renews the transaction's place, for `CLAIM_MS`.  Without keys, it covers
 the whole slots.
