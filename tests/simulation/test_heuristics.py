@@ -362,7 +362,7 @@ HEURISTICS = {
         1.3,
     ),
     "writes-await-wave": Heuristic(
-        returning(writes, "_await_wave"),
+        returning(writes, "await_wave"),
         SCATTERED_DELETES._replace(hop_us=10_000),
         "entries",
         1.1,
