@@ -122,7 +122,7 @@ class Steps:
         """The group of each unanswered step for which a mixed transaction has stopped waiting."""
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
-        self._forget_ms, self._forget_timer = 0.0, 0
+        self._forget_ms, self._forget_timer = FORGET_MS, 0
 
     @property
     def takes_turns(self) -> bool:

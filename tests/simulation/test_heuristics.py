@@ -159,6 +159,7 @@ def crowded(command: str, keys: int, clients: int) -> Load:
 
 
 NO_DELEGATION = returning(delegation, "is_possible", False)
+UNMIXED = setting(coordinator, MIXED_WRITES=inf)
 QUEUE_PER_GROUPS = setting(coordinator, SHARED_QUEUE_GROUPS_MAX=0)
 
 INCR_2 = "INCR count{2}"
@@ -290,7 +291,9 @@ HEURISTICS = {
     "overlapping-batches": Heuristic(
         setting(optimistic, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
     ),
-    "queue-for-all-groups": Heuristic(QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2),
+    "queue-for-all-groups": Heuristic(
+        QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2, given=UNMIXED
+    ),
     "queue-per-session-group": Heuristic(
         no_queue_per_session_group, Load(HOT_PAIRS, (1, 2, 3)), "rounds", 1.5, QUEUE_PER_GROUPS
     ),
@@ -367,7 +370,7 @@ HEURISTICS = {
         1.3,
     ),
     "mixed-writes": Heuristic(
-        setting(coordinator, MIXED_WRITES=inf),
+        UNMIXED,
         SCATTERED_DELETES._replace(profiled=(6,), pause_us=0, measured_rounds=15),
         "calls",
         1.3,
