@@ -68,7 +68,15 @@ def test_silent_group_holds_up_only_its_own_jobs(site, step):
 
 
 @checks(transaction_rules.DEPENDENT_JOBS_SHARE_OUTCOME)
-@pytest.mark.parametrize("look", ["'get', 'b'", "'exists', 'b'", "'sort', 'c', 'by', 'no', 'get', '*'"])
+@pytest.mark.parametrize(
+    "look",
+    [
+        "'get', 'b'",
+        "'exists', 'b'",
+        "'sort', 'c', 'by', 'no', 'get', '*'",
+        "'georadius', '{c}4', 0, 0, 1, 'km', 'store', '{c}5', 'store', 'b'",
+    ],
+)
 def test_job_that_has_seen_an_undecided_one_is_not_answered(site, look):
     site.client().ask("RPUSH", "c", "b")
     fail_group(site, b"PREPARE")

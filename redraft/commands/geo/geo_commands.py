@@ -429,6 +429,8 @@ def _georadius(
             b"ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
         )
     _check_any(search)
+    if search.store is not None and ctx.prefetch is not None:
+        ctx.prefetch([search.store])  # The command table finds only the first of several STORE options.
     return _execute_search(ctx, key, search)
 
 
