@@ -216,3 +216,10 @@ def test_nothing_is_guessed_beside_nodes_of_release_0_6(site):
     site.node.semantics, site.node.submitted = RELEASE_0_6, []
     assert run_all(site, ["return redis.call('incr', 'a')"]) == [b":2\r\n"]
     assert not any(b"Gather" in data for _group, data, _count, _write in site.node.submitted)
+
+
+def test_script_that_polls_the_time_keeps_only_one_reading(site, monkeypatch):
+    readings = []
+    monkeypatch.setattr(guesses.GuessingReads, "wall_ms", lambda _reads: readings.append(0) or 0)
+    run_all(site, ["for i = 1, 9 do redis.call('time') end"])
+    assert len(readings) == 1

@@ -272,8 +272,9 @@ class ScriptHost(Host[Job]):
             self._count_uses(command, words)
             return self._workspace.execute(command, words, proto, in_script=True)
         if command.name == b"time":
-            microseconds = int(self._workspace.reads.wall_ms() * 1000)
-            self._time = self._time or bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
+            if not self._time:
+                microseconds = int(self._workspace.reads.wall_ms() * 1000)
+                self._time = bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
             return self._time
         if command.name in _PUBLISHING:
             self._after_commit(partial(self._caller.publish, words), words)
