@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct, field
@@ -145,9 +145,17 @@ class GuessingReads(ReadSet):
 
     # ---- misses ----
 
+    def prefetch(self, keys: Sequence[bytes], *, needs_all: bool = True) -> None:
+        """Stop guessing before a command rather than within it, where each further key would take a round."""
+        if self.is_guessing and self._is_full(sum(map(len, keys)) + PENDING_OVERHEAD_BYTES * len(keys)):
+            self.settle()
+        super().prefetch(keys, needs_all=needs_all)
+
+    def _is_full(self, more_bytes: int = 0) -> bool:
+        return self._pending_bytes + more_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX
+
     def _guesses_in(self, group: int) -> bool:
-        is_full = self._pending_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX
-        if is_full or group in self._unguessed:
+        if self._is_full() or group in self._unguessed:
             self.settle()
         return self.is_guessing
 

@@ -223,3 +223,11 @@ def test_script_that_polls_the_time_keeps_only_one_reading(site, monkeypatch):
     monkeypatch.setattr(guesses.GuessingReads, "wall_ms", lambda _reads: readings.append(0) or 0)
     run_all(site, ["for i = 1, 9 do redis.call('time') end"])
     assert len(readings) == 1
+
+
+@pytest.mark.parametrize("limit", ["PENDING_BYTES_MAX", "FETCHED_BYTES_MAX"])
+def test_command_with_too_many_keys_to_guess_fetches_them_together(site, counts, monkeypatch, limit):
+    site.client().ask("RPUSH", "b", *map(str, range(100)))
+    monkeypatch.setattr(guesses, limit, 100)
+    assert run_all(site, ["return #redis.call('sort', 'b', 'by', '{b}weight*')"]) == [b":100\r\n"]
+    assert counts["rounds"] == 2
