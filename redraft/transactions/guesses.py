@@ -71,7 +71,7 @@ class GuessingReads(ReadSet):
     """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
 
     has_guessed = _may_guess = _is_wrong = _is_alone = False
-    _runs = _pending_bytes = _miss_count = _times_shown = 0
+    runs = _pending_bytes = _miss_count = _times_shown = 0
     _began_ms = _resumed_ms = _run_ms = _saved_ms = 0.0
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -89,7 +89,7 @@ class GuessingReads(ReadSet):
     def begin_run(self, now_ms: float, *, is_alone: bool) -> None:
         """Forget what the last run has read, but not what it has fetched.  `is_alone` means a single job."""
         assert not self.misses
-        if self._runs:
+        if self.runs:
             self._saved_ms -= self._run_ms
             self.wanted, self._held, self._is_wrong = [], [], False
             self.size = self._times_shown = self._pending_bytes = 0
@@ -97,10 +97,10 @@ class GuessingReads(ReadSet):
                 view.records.clear()
         else:
             self._began_ms, self.wanted = now_ms, []
-        self._runs += 1
+        self.runs += 1
         self._resumed_ms, self._run_ms, self._is_alone = now_ms, 0.0, is_alone
         self._may_guess = (
-            self._runs <= RUNS_MAX and self._saved_ms >= 0 and self._node.semantics >= GATHERED_READS
+            self.runs <= RUNS_MAX and self._saved_ms >= 0 and self._node.semantics >= GATHERED_READS
         )
         self.resume()
 

@@ -473,7 +473,7 @@ class Batch(Generic[JobT]):
                     self._set_aside(len(run.outcomes), failure)
                     return False
                 finally:
-                    tries.ran(node.now_ms() - began_ms)
+                    tries.ran(node.now_ms() - began_ms, is_rerun=reads.runs > 1)
                     if self._hot:
                         self._running.keep_turn()
                 if workspace.has_seen_push:

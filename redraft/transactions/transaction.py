@@ -100,12 +100,12 @@ class Retries:
         """Whether the immediate retries are used up, so that the next attempt waits for a tick."""
         return self.conflicts > self.optimistic_tries + QUICK_TRIES_MAX
 
-    def ran(self, duration_ms: float) -> None:
+    def ran(self, duration_ms: float, *, is_rerun: bool) -> None:
         """Record the time that an attempt spent running commands.
 
         The total is limited, because a script that blocks inside Lua may lose its locks on every attempt.
         """
-        self._runs += 1
+        self._runs += not is_rerun
         self._ran_ms += duration_ms
 
     def wait_for_next(self, conflict: ConflictError) -> None:

@@ -13,9 +13,12 @@ import pytest
 from redraft.commands.context import Context
 from redraft.commands.semantics import RELEASE_0_6
 from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import guesses
+from redraft.transactions.attempt import Attempt
 from redraft.transactions.job_runs import Run
 from redraft.transactions.read_set import ReadSet
+from redraft.transactions.workspace import Workspace
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.script_clock import let_time_run
@@ -231,3 +234,35 @@ def test_command_with_too_many_keys_to_guess_fetches_them_together(site, counts,
     monkeypatch.setattr(guesses, limit, 100)
     assert run_all(site, ["return #redis.call('sort', 'b', 'by', '{b}weight*')"]) == [b":100\r\n"]
     assert counts["rounds"] == 2
+
+
+def slow_down(site, monkeypatch, name, duration_ms):
+    """Make a command take time, and return a list with an item for each of its calls."""
+    execute, calls = Workspace.execute, []
+
+    def slowly(workspace, command, *arguments, **options):
+        if command.name == name:
+            calls.append(name)
+            site.node.clock_ms += duration_ms
+        return execute(workspace, command, *arguments, **options)
+
+    monkeypatch.setattr(Workspace, "execute", slowly)
+    return calls
+
+
+def test_wrong_guesses_do_not_use_up_the_attempts_of_a_long_script(site, monkeypatch):
+    run_all(site, ["redis.call('mset', 1, 2, 2, 3, 3, 4)"])
+    slow_down(site, monkeypatch, b"sort", site.node.config.capped_leader_wait_ms + 1)
+    commit = Attempt.commit
+
+    def conflict_once(*_arguments):
+        monkeypatch.setattr(Attempt, "commit", commit)
+        raise ConflictError
+
+    monkeypatch.setattr(Attempt, "commit", conflict_once)
+    script = "local at = 1 for i = 1, 3 do at = redis.call('get', at) + 0 end return redis.call('sort', 'b')"
+    client = site.client()
+    client.send(request("EVAL", script, "1", "b"))
+    for _ in range(3):
+        site.tick(0)
+    assert client.read() == b"*0\r\n"
