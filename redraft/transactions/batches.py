@@ -47,6 +47,8 @@ class QueueHistory(Struct):
     locking_commits: int = 0
     """How many more commits lock their contended keys at once, because optimistic attempts keep failing."""
     backoff: int = 0
+    guessing_debt_ms: float = 0.0
+    """The time that wrong guesses have wasted (`redraft.transactions.guesses`)."""
 
 
 class RunningBatch(Generic[Item]):

@@ -11,7 +11,9 @@ rounds thus depends on the depth of the jobs' dependent reads, and not on the nu
 3. A guessed time is right only if the group's clock has reached it, and the run has neither shown nor stored
    a time.
 
-Guessing stops once the discarded runs have cost more than it can have saved, or at a limit.
+Guessing stops once the discarded runs have cost more than it can have saved, or at a limit.  A wrong guess
+may lead to expensive work every time, such as filling a cache.  The loss therefore becomes a debt of the
+queue, whose batches don't guess until their round trips have taken several times as long.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from msgspec import Struct, field
 
 from redraft.base.limits import MIB, SCRIPT_CLOCK_LAG_MS_MAX
 from redraft.commands.gates import GATHERED_READS
+from redraft.node.runtime.questions import Answer
 from redraft.replica.state.stored_reads import (
     ConflictError,
     Gather,
@@ -35,6 +38,7 @@ from redraft.replica.state.stored_reads import (
     Query,
     Records,
 )
+from redraft.transactions.batches import QueueHistory
 from redraft.transactions.fetched_members import EVERYTHING, FetchedMembers
 from redraft.transactions.read_set import GroupView, ReadSet
 
@@ -44,6 +48,9 @@ FETCHED_BYTES_MAX: Final = 4 * MIB
 PENDING_BYTES_MAX: Final = MIB
 """A run verifies its guesses when they and its held traces reach this size."""
 PENDING_OVERHEAD_BYTES: Final = 64
+DEBT_MS_MAX: Final = 500.0
+REPAID_SHARE: Final = 0.25
+"""The part of each round trip's duration by which a queue's debt shrinks."""
 _NO_INDEX: Final = sys.maxsize
 """The index of a guessed view, which no local replica has reached."""
 
@@ -71,11 +78,12 @@ class GuessingReads(ReadSet):
     """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
 
     has_guessed = _may_guess = _is_wrong = _is_alone = False
-    runs = _pending_bytes = _miss_count = _times_shown = 0
-    _began_ms = _resumed_ms = _run_ms = _saved_ms = 0.0
+    runs = _pending_bytes = _miss_count = _member_reads = _times_shown = 0
+    _began_ms = _resumed_ms = _run_ms = _saved_ms = _discarded_ms = _round_ms = 0.0
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    def __init__(self, *arguments: Any, history: QueueHistory | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        self._history = history or QueueHistory()
         self.misses: dict[int, _Misses] = {}
         self._members: dict[bytes, FetchedMembers] = {}
         self._answers: dict[Read, Any] = {}
@@ -91,6 +99,7 @@ class GuessingReads(ReadSet):
         assert not self.misses
         if self.runs:
             self._saved_ms -= self._run_ms
+            self._discarded_ms, self._member_reads = now_ms - self._began_ms, 0
             self.wanted, self._held, self._is_wrong = [], [], False
             self.size = self._times_shown = self._pending_bytes = 0
             for view in self.views.values():
@@ -106,8 +115,8 @@ class GuessingReads(ReadSet):
 
     def resume(self) -> None:
         """Guess from now on, if this run may."""
-        self.is_guessing = self._may_guess
-        for group, view in self.views.items() if self._may_guess else ():
+        self.is_guessing = self._may_guess and self._history.guessing_debt_ms <= 0
+        for group, view in self.views.items() if self.is_guessing else ():
             self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
 
     def settle(self, uses_time: Callable[[Collection[int]], bool] = bool) -> None:
@@ -123,6 +132,12 @@ class GuessingReads(ReadSet):
         held, self._held, self._pending_bytes = self._held, [], 0
         for action in held:
             action()
+
+    def note_loss(self) -> None:
+        """After the last run, compare the discarded ones with a round trip for each of its reads."""
+        loss_ms = self._discarded_ms - (len(self.wanted) + self._member_reads) * self._round_ms
+        if loss_ms > 0:
+            self._history.guessing_debt_ms = min(loss_ms, DEBT_MS_MAX)
 
     def abandon_job(self) -> None:
         """Note that a job has not finished, so that the run can't stand."""
@@ -179,6 +194,7 @@ class GuessingReads(ReadSet):
         return None
 
     def _fetch_answer(self, group: int, kind: type[Any], key: bytes, *arguments: Any) -> Any:
+        self._member_reads += 1
         record = self.views[group].records[key]
         if kind is not HasChanged and record is not None and key not in self._members:
             self._members[key] = FetchedMembers(record)
@@ -224,6 +240,14 @@ class GuessingReads(ReadSet):
             self._verify()
         return super().fetch(queries)
 
+    def _ask(self, queries: Mapping[int, Query], *, is_patient: bool) -> dict[int, Answer]:
+        if self._history.guessing_debt_ms <= 0:
+            return super()._ask(queries, is_patient=is_patient)
+        sent_ms = self._node.now_ms()
+        answers = super()._ask(queries, is_patient=is_patient)
+        self._history.guessing_debt_ms -= REPAID_SHARE * (self._node.now_ms() - sent_ms)
+        return answers
+
     def _records_query(self, keys: list[bytes]) -> Records:
         is_gathered = keys and self._node.semantics >= GATHERED_READS
         return (Gather if is_gathered else Records)(keys, self.unlocked(keys))
@@ -259,7 +283,7 @@ class GuessingReads(ReadSet):
         self._unguessed |= misses.keys() - answers.keys()
         self._resumed_ms = now_ms()
         self._saved_ms += self._miss_count * (self._resumed_ms - sent_ms)
-        self._miss_count = 0
+        self._miss_count, self._round_ms = 0, max(self._round_ms, self._resumed_ms - sent_ms)
         if (
             self._is_wrong
             or not all(group in answers and self._were_right(group, own) for group, own in misses.items())

@@ -45,6 +45,8 @@ class Run(Generic[JobT]):
                 raise
             self.is_complete = True
             workspace.reads.settle(workspace.uses_time_of)
+            if workspace.reads.has_guessed:
+                workspace.reads.note_loss()
         except WrongGuessError:
             self._host.discard()
             raise

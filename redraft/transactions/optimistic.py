@@ -378,6 +378,7 @@ class Batch(Generic[JobT]):
             uses_leases=may_skip_round and has_leases and self._kind.seem_to_read(self._jobs),
             waits_for_leaders=attempt.until_ms == inf,
             has_priority=tries.has_priority,
+            history=self._running.history,
         )
 
     def _conflict(self, tries: Tries, conflict: ConflictError, read: list[bytes]) -> None:

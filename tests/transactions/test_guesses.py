@@ -18,6 +18,7 @@ from redraft.transactions import guesses
 from redraft.transactions.attempt import Attempt
 from redraft.transactions.job_runs import Run
 from redraft.transactions.read_set import ReadSet
+from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.workspace import Workspace
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
@@ -266,3 +267,28 @@ def test_wrong_guesses_do_not_use_up_the_attempts_of_a_long_script(site, monkeyp
     for _ in range(3):
         site.tick(0)
     assert client.read() == b"*0\r\n"
+
+
+@pytest.mark.parametrize(
+    "call", [("EVAL", "return redis.call('get', 'a') or redis.call('sort', 'b')"), ("FCALL", "f")]
+)
+def test_queue_rarely_repeats_a_guess_that_costs_more_than_it_saves(site, monkeypatch, call):
+    """A round takes 1 ms, and filling the cache or loading the library takes 10 ms."""
+    client, body = site.client(), "function() return redis.call('get', 'a') end"
+    client.ask("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function('f', {body})")
+    wasted = slow_down(site, monkeypatch, b"sort", 10)
+    execute, load = site.node.execute, Interpreter.load_library
+
+    def execute_slowly(each):
+        site.node.clock_ms += 1
+        execute(each)
+
+    def load_slowly(*arguments):
+        wasted.append(b"load")
+        site.node.clock_ms += 10
+        return load(*arguments)
+
+    site.node.execute = execute_slowly
+    monkeypatch.setattr(Interpreter, "load_library", load_slowly)
+    assert {client.ask(*call, "1", "b") for _ in range(20)} == {b"$1\r\n1\r\n"}
+    assert len(wasted) == 2

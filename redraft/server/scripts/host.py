@@ -113,7 +113,7 @@ class ScriptHost(Host[Job]):
         self.script = RunningScript(long_scripts, workspace.reads)
         self._notes: list[tuple[Call, float, bool, bool]] = []
         self.trace = workspace.reads.trace
-        self._misled: set[bytes] = set()
+        self._misled: dict[bytes, bytes] = {}
         """The libraries whose variables may hold a guess."""
         self.costs: ScriptCosts | None = None
         """Where to note what the calls cost, or None if no other node could run them."""
@@ -181,7 +181,7 @@ class ScriptHost(Host[Job]):
             return refused.reply
         finally:
             if reads.has_guessed and program.function is not None:
-                self._misled.add(program.sha)
+                self._misled[program.sha] = program.source
             if costs:
                 has_written = self._workspace.engine.written_bytes != written
                 has_fetched = reads.has_guessed or reads.fetches != fetches
@@ -196,7 +196,7 @@ class ScriptHost(Host[Job]):
     def discard(self) -> None:
         self._notes.clear()
         if self._interpreter is not None:
-            self._interpreter.reload_libraries(self._misled)
+            self._interpreter.reload_libraries(self._misled, pause_if_due)
 
     def close(self) -> None:
         """Note the calls' costs, and return the interpreter to the pool."""

@@ -21,6 +21,7 @@ import logging
 import math
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from importlib.resources import files
 from typing import Any, Final, NoReturn, Protocol, TypeVar, cast
@@ -168,9 +169,13 @@ class Interpreter:
         ]
         return tuple(sorted(functions, key=lambda each: each.name))
 
-    def reload_libraries(self, digests: set[bytes]) -> None:
-        """Load these libraries again before their next use, which resets their variables."""
-        self._libraries -= digests
+    def reload_libraries(self, sources: dict[bytes, bytes], checkpoint: Callable[[], None]) -> None:
+        """Release the host, and reset the variables of some libraries, given by their digests."""
+        self.release()
+        self._libraries -= sources.keys()
+        with suppress(CommandError, AbortError):  # The next call tries again, and reports the failure.
+            for source in sources.values():
+                self.load_library(source, checkpoint)
 
     def serve(self, host: Host, checkpoint: Callable[[], None]) -> None:
         """Set the host for the next scripts.
