@@ -10,7 +10,7 @@ A mixed batch makes one optimistic attempt.  A job that meets a conflict or a la
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -36,7 +36,7 @@ _NO_WRITE: Final = -1
 
 
 class MixedBatch(Batch[JobT]):
-    """A shared batch of local jobs.  They commit as usual if they only read, or have one write or group."""
+    """A shared batch of local jobs.  They commit as usual if they have one write or group."""
 
     is_mixed = True
 
@@ -76,22 +76,26 @@ class MixedBatch(Batch[JobT]):
 
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         reads, jobs, footprints = workspace.reads, self._jobs, workspace.footprints
-        if footprints is None or reads.locked is None or reads.leased or not workspace.has_written:
+        groups = sum(bool(view.records) for view in reads.views.values())
+        if footprints is None or reads.locked is None or reads.leased or groups < 2:
             return super()._commit(tries, attempt, workspace, outcomes)
         writes, write_of = _number_writes(jobs, footprints, reads)
         try:
-            stored = workspace.write_sets() if len(set(writes)) > 1 and len(reads.views) > 1 else {}
+            stored = workspace.write_sets() if len(set(writes)) > 1 else None
         except AbortError:
-            stored = {}
-        if not stored:
+            stored = None
+        if stored is None or (stored and not workspace.has_written):
             return super()._commit(tries, attempt, workspace, outcomes)
-        branches, needs = _branches(workspace, stored, write_of, max(writes) + 1)
+        if stored:
+            branches, needs = _branches(workspace, stored, write_of, max(writes) + 1)
+            commit = MixedCommit(self._steps, self._latch, branches, needs)
+            verdicts = commit.verdicts(self._running, reply_ok=True, latest_ms=reads.latest_clocks_ms())
+        else:
+            verdicts = self._validate(reads, write_of)
         workspace.close()
         self._enter(BatchPhase.COMMITTING)
         self._jobs = []
         self._count(workspace)
-        commit = MixedCommit(self._steps, self._latch, branches, needs)
-        verdicts = commit.verdicts(self._running, reply_ok=True, latest_ms=reads.latest_clocks_ms())
         for verdict in chain([Verdict({_NO_WRITE}, {})], verdicts):
             own = [at for at, write in enumerate(writes) if write in verdict.writes]
             failure = _failure_of(verdict)
@@ -105,6 +109,15 @@ class MixedBatch(Batch[JobT]):
             self._kind.deliver([jobs[at] for at in ran], results)
             super()._queue_again([jobs[at] for at in own[len(ran) :]], may_mix=not self._stays)
         return True
+
+    def _validate(self, reads: GuessingReads, write_of: Mapping[bytes, int]) -> Iterator[Verdict]:
+        """Yield the verdicts on jobs that have changed nothing, and so need no votes."""
+        failed = set(map(write_of.__getitem__, reads.unconfirmed_keys()))
+        valid = set(write_of.values()) - failed
+        self._running(len(valid))
+        yield Verdict(valid, {})
+        if failed:
+            yield Verdict(failed, ConflictError())
 
 
 def _failure_of(verdict: Verdict) -> bytes:

@@ -112,3 +112,20 @@ def test_rarely_used_keys_do_not_choose_the_leader(site):
     contended = site.front.coordinator.steps.contended
     contended.add([b"job", b"queue"])
     assert contended.among([b"job"] + [b"queue"] * 50) == [b"queue"]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_reader_whose_keys_are_not_confirmed_runs_again_alone(site, is_silent):
+    body = "return redis.call('exists', unpack(KEYS))"
+    site.client().ask("SCRIPT", "LOAD", body)
+    execute, checks = site.node.execute, fail_group(site, 1)
+    failed, spared = send_together(site, script("a b", body), script("{b}2 c", body))
+    site.node.execute = execute
+    site.client().ask("SET", "a", "1")
+    site.node.submitted.clear()
+    if not is_silent:
+        execute(*checks)
+    for _ in range(6):
+        site.tick(140)
+    assert (failed.reply(), spared.reply()) == (ONE, b":0\r\n")
+    assert 2 not in [group for group, *_ in site.node.submitted]
