@@ -379,6 +379,7 @@ class Batch(Generic[JobT]):
             uses_leases=may_skip_round and has_leases and self._kind.seem_to_read(self._jobs),
             waits_for_leaders=attempt.until_ms == inf,
             has_priority=tries.has_priority,
+            history=self._running.history,
         )
 
     def _conflict(self, tries: Tries, conflict: ConflictError, read: list[bytes]) -> None:
@@ -474,7 +475,7 @@ class Batch(Generic[JobT]):
                     self._set_aside(len(run.outcomes), failure)
                     return False
                 finally:
-                    tries.ran(node.now_ms() - began_ms)
+                    tries.ran(node.now_ms() - began_ms, is_rerun=reads.runs > 1)
                     if self._hot:
                         self._running.keep_turn()
                 if workspace.has_seen_push:

@@ -13,9 +13,13 @@ import pytest
 from redraft.commands.context import Context
 from redraft.commands.semantics import RELEASE_0_6
 from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import guesses
+from redraft.transactions.attempt import Attempt
 from redraft.transactions.job_runs import Run
 from redraft.transactions.read_set import ReadSet
+from redraft.transactions.scripting.interpreter import Interpreter
+from redraft.transactions.workspace import Workspace
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.script_clock import let_time_run
@@ -216,3 +220,75 @@ def test_nothing_is_guessed_beside_nodes_of_release_0_6(site):
     site.node.semantics, site.node.submitted = RELEASE_0_6, []
     assert run_all(site, ["return redis.call('incr', 'a')"]) == [b":2\r\n"]
     assert not any(b"Gather" in data for _group, data, _count, _write in site.node.submitted)
+
+
+def test_script_that_polls_the_time_keeps_only_one_reading(site, monkeypatch):
+    readings = []
+    monkeypatch.setattr(guesses.GuessingReads, "wall_ms", lambda _reads: readings.append(0) or 0)
+    run_all(site, ["for i = 1, 9 do redis.call('time') end"])
+    assert len(readings) == 1
+
+
+@pytest.mark.parametrize("limit", ["PENDING_BYTES_MAX", "FETCHED_BYTES_MAX"])
+def test_command_with_too_many_keys_to_guess_fetches_them_together(site, counts, monkeypatch, limit):
+    site.client().ask("RPUSH", "b", *map(str, range(100)))
+    monkeypatch.setattr(guesses, limit, 100)
+    assert run_all(site, ["return #redis.call('sort', 'b', 'by', '{b}weight*')"]) == [b":100\r\n"]
+    assert counts["rounds"] == 2
+
+
+def slow_down(site, monkeypatch, name, duration_ms):
+    """Make a command take time, and return a list with an item for each of its calls."""
+    execute, calls = Workspace.execute, []
+
+    def slowly(workspace, command, *arguments, **options):
+        if command.name == name:
+            calls.append(name)
+            site.node.clock_ms += duration_ms
+        return execute(workspace, command, *arguments, **options)
+
+    monkeypatch.setattr(Workspace, "execute", slowly)
+    return calls
+
+
+def test_wrong_guesses_do_not_use_up_the_attempts_of_a_long_script(site, monkeypatch):
+    run_all(site, ["redis.call('mset', 1, 2, 2, 3, 3, 4)"])
+    slow_down(site, monkeypatch, b"sort", site.node.config.capped_leader_wait_ms + 1)
+    commit = Attempt.commit
+
+    def conflict_once(*_arguments):
+        monkeypatch.setattr(Attempt, "commit", commit)
+        raise ConflictError
+
+    monkeypatch.setattr(Attempt, "commit", conflict_once)
+    script = "local at = 1 for i = 1, 3 do at = redis.call('get', at) + 0 end return redis.call('sort', 'b')"
+    client = site.client()
+    client.send(request("EVAL", script, "1", "b"))
+    for _ in range(3):
+        site.tick(0)
+    assert client.read() == b"*0\r\n"
+
+
+@pytest.mark.parametrize(
+    "call", [("EVAL", "return redis.call('get', 'a') or redis.call('sort', 'b')"), ("FCALL", "f")]
+)
+def test_queue_rarely_repeats_a_guess_that_costs_more_than_it_saves(site, monkeypatch, call):
+    """A round takes 1 ms, and filling the cache or loading the library takes 10 ms."""
+    client, body = site.client(), "function() return redis.call('get', 'a') end"
+    client.ask("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function('f', {body})")
+    wasted = slow_down(site, monkeypatch, b"sort", 10)
+    execute, load = site.node.execute, Interpreter.load_library
+
+    def execute_slowly(each):
+        site.node.clock_ms += 1
+        execute(each)
+
+    def load_slowly(*arguments):
+        wasted.append(b"load")
+        site.node.clock_ms += 10
+        return load(*arguments)
+
+    site.node.execute = execute_slowly
+    monkeypatch.setattr(Interpreter, "load_library", load_slowly)
+    assert {client.ask(*call, "1", "b") for _ in range(20)} == {b"$1\r\n1\r\n"}
+    assert len(wasted) == 2
