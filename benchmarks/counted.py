@@ -78,8 +78,7 @@ def count(case: Case, duration_ms: float = 40) -> Work:
         world.run(WARMUP_MS)
         cores = world.cores.values()
         for core in cores:
-            core.counts.clear()
-            core.calls.clear()
+            core.begin_counting(WARMUP_MS)
         entries_before = _entries(world.cluster)
         world.run(duration_ms)
         total = sum((core.counts for core in cores), Counter[str]())

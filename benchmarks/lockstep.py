@@ -149,6 +149,13 @@ class Core:
         client = self._clients[ours.fileno()] = Client(ours, next_commands)
         self._world.call_at(self._cluster.now + self._world.rng.random(), partial(self._request, client))
 
+    def begin_counting(self, warmup_ms: float) -> None:
+        """Clear the counts.  A second's samples of commands are spread as if the load had run that long."""
+        self.counts.clear()
+        self.calls.clear()
+        meter = self._front.stats.traffic.cross_slot
+        meter._offered_before = round(meter._offered * 1000 / warmup_ms)
+
     def _request(self, client: Client) -> None:
         client.send()
         self._wake(self._cluster.now)

@@ -107,6 +107,8 @@ class Steps:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
         self.contended = ContendedKeys(node.scheduler)
+        self.conflicted_ms = -math.inf
+        """When a batch of divided writes last met a conflict."""
         self.turns_until_ms = 0.0
         """Until this time, the node's batches of mixed writes take turns with those of other nodes."""
         self.delegated_jobs = self.returned_jobs = 0

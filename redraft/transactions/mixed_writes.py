@@ -134,6 +134,7 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: RunningB
 def _note_conflicts(steps: Steps, plan: Plan, writes: set[int]) -> bool:
     """Find hot keys or begin to take turns, and return whether the writes have conflicted by chance."""
     node, contended, share = steps.node, steps.contended, len(writes) / len(plan.needs)
+    steps.conflicted_ms = node.now_ms()
     if steps.has_one_quorum or contended.add_shared(_uses_of(plan, writes), have_conflicted=True):
         if len(writes) >= COLLIDING_WRITES_MIN:
             steps.turns_until_ms = 0  # Only the leader of the hot keys can order these writes.

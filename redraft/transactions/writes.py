@@ -4,8 +4,8 @@ Writes from many clients share one transaction, in which each has its own outcom
 (`redraft.transactions.mixed_writes`).  A write that has used up its optimistic attempts goes to its keys'
 leader.  If that fails too, it joins a batch that waits for its locks, and commits as a whole.  After
 LOCK_WAIT_MS_MAX, that batch separates the writes whose own keys are locked from the rest, so that a long-held
-lock delays only the writes that need it.  Beside release 0.6, no batch is mixed: each client or bundle has a
-branch of its own, which the groups leave out if its keys are locked.
+lock delays only the writes that need it.  In a batch that isn't mixed, as beside release 0.6, each client or
+bundle has a branch of its own, which the groups leave out if its keys are locked.
 
 A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
 client is blocked therefore never shares a batch with a write that could push it.
@@ -64,6 +64,9 @@ _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in C
 """The names of the commands that are short on a busy key, from which a trim has little to remove."""
 CONTENDED_KEYS_MAX: Final = 256
 """A write with more keys gains more from running in C than it loses by waiting for locks."""
+MIXING_MS: Final = 1000.0
+"""How long batches are mixed after a conflict, even if all groups lose their quorums together."""
+_NAMES: Final = attrgetter("plan.names")
 _CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
@@ -194,13 +197,29 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
         if late := running.take_waiting():
             latch.take(_keys_of(late))
         batch = batch + late
-        is_alone = steps.has_one_quorum and len(batch) == first.count == 1
-        (mixed_writes.execute if first.is_mixed and not is_alone else _write)(latch, steps, batch, running)
+        (mixed_writes.execute if _mixes(steps, batch) else _write)(latch, steps, batch, running)
     elif _has_changed(node, first.watched):
         first.then(WatchedKeyChanged())
     else:
         _write(latch, steps, batch, lambda _answered: None)
     latch.release()
+
+
+def _mixes(steps: Steps, batch: list[Transaction]) -> bool:
+    """Return whether a batch needs separate outcomes, which cost more."""
+    first = batch[0]
+    if not (first.is_mixed and steps.has_one_quorum):
+        return first.is_mixed
+    if len(batch) == first.count == 1:
+        return False
+    are_short = not first.watched and all(map(SHORT_WRITES.issuperset, map(_NAMES, batch)))
+    return not are_short or steps.node.now_ms() < steps.conflicted_ms + MIXING_MS
+
+
+def _after_conflict(steps: Steps, write: Transaction) -> Sequence[Transaction]:
+    """Return the parts in which to retry a write.  A mixed transaction can find the conflict in a bundle."""
+    steps.conflicted_ms = steps.node.now_ms()
+    return [write] if write.is_mixed else write.by_client()
 
 
 def await_wave(node: NodeApi) -> None:
@@ -237,10 +256,15 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     except (AbortError, ConflictError) as failure:
         done(0)
         is_overdue = steps.node.request_clock_ms() >= commit.until_ms
-        clients = [client for each in batch for client in each.by_client()]
+        is_conflict = isinstance(failure, LockedError)
+        clients = [
+            client
+            for each in batch
+            for client in (_after_conflict(steps, each) if is_conflict else each.by_client())
+        ]
         for each in clients:
             # A group could lock none of the branches, so the retry should wait for its locks.
-            if len(clients) == len(batch) and isinstance(failure, LockedError):
+            if is_conflict and sum(map(_CLIENTS, batch)) == len(batch):
                 each.conflicts = max(each.conflicts, each.optimistic_tries - 1)
             if is_overdue:
                 each.is_stuck = any(
@@ -252,7 +276,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     committed = []
     for at, each in enumerate(batch):
         if at in left_out:
-            for client in each.by_client():
+            for client in _after_conflict(steps, each):
                 client.retry(LockedError())
             continue
         committed.append(each)

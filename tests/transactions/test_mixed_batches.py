@@ -155,6 +155,15 @@ def test_freeze_that_waits_for_a_lost_group_stops_barring_other_writers(site, st
         assert bool(context.keyspace.transactions.claims) is bars
 
 
+def test_distant_group_is_not_late(site):
+    site.node.overload.round_ms = 300
+    fail_group(site, 0)
+    send_together(site, "DEL a b")
+    site.tick(400)
+    site.tick(400)
+    assert not asked(site, b"COMMIT")
+
+
 def test_conflicting_writers_try_again_together_and_the_others_are_answered(site):
     fail_group(site, 0)
     send_together(site, "DEL a b")

@@ -82,9 +82,9 @@ class Latches:
         self.round_ms = 0.0
         """The length of a round in the slowest group that has recently had requests."""
 
-    def wait_for_write(self, delay_ms: float = COMMIT_DELAY_MS_MAX) -> None:
-        """Block the task until just before the node's next write, for at most `delay_ms`."""
-        self._timers.start(self.send_commits, self._now_ms() + delay_ms)
+    def wait_for_write(self, more_ms: float = 0.0) -> None:
+        """Block until just before the node's next write, for at most COMMIT_DELAY_MS_MAX plus `more_ms`."""
+        self._timers.start(self.send_commits, self._now_ms() + COMMIT_DELAY_MS_MAX + more_ms)
         wait(self.next_write)
 
     def send_commits(self, *, with_write: bool = False) -> None:

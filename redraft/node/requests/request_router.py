@@ -113,7 +113,8 @@ class RequestRouter:
         if is_due := has_news or self._context.now_ms() - swept_ms >= REMOTE_SWEEP_MS:
             self._swept = self._context.now_ms(), work.leaders.version
             rounds_ms = (self._gateways[gateway.group_id].writes.round.ms for gateway in work.unanswered)
-            self.holds.latches.round_ms = min(max(rounds_ms), self._context.config.heartbeat_ms)
+            round_ms = self._context.overload.round_ms = max(rounds_ms)
+            self.holds.latches.round_ms = min(round_ms, self._context.config.heartbeat_ms)
         # Copy the set, because a reply may trigger a new request to another gateway.
         for gateway in list(work.unanswered):
             may_rest = gateway.replica is None and gateway.route is not None and not has_news

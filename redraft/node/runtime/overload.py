@@ -25,7 +25,9 @@ SLOWED_SHARE: Final = 0.5
 SLOWDOWN_MAX: Final = 16.0
 STARVED_SLOWDOWN: Final = 4.0
 LATE_GROUP_MS: Final = 200.0
-"""A group is late with an answer after this long, plus the time of two waves."""
+"""A group is late with an answer after this long, plus the time of two waves and of two rounds."""
+ROUND_MS_MAX: Final = 500.0
+"""A longer round is taken for an outage."""
 SMOOTHING: Final = 0.25
 """The weight of the latest sample in the moving averages, so that one long command changes little."""
 
@@ -39,6 +41,7 @@ class Overload:
         "_running",
         "_totals",
         "return_ms",
+        "round_ms",
         "slowdown",
         "submit_wave",
         "wave_ms",
@@ -56,6 +59,8 @@ class Overload:
         """The longest that a wave may wait.  It is 0 while the node keeps up, or hosts every group."""
         self.waves = 0
         """The number of waves that were submitted after a wait."""
+        self.round_ms = 0.0
+        """The length of a round in the slowest group that has recently had requests."""
         self.return_ms = 0.0
         """The time by which the clients that were answered since the last wave should have sent again."""
         self.submit_wave: Callable[[], None] = lambda: None
@@ -69,7 +74,7 @@ class Overload:
     @property
     def late_ms(self) -> float:
         """How long a batch waits for a group before it lets the clients of its other groups go on."""
-        return LATE_GROUP_MS + 2 * self.slowdown * WAVE_CPU_MS
+        return LATE_GROUP_MS + 2 * (self.slowdown * WAVE_CPU_MS + min(self.round_ms, ROUND_MS_MAX))
 
     def measure(self, *, forwards: bool) -> None:
         """Sample the load.  `forwards` says whether some group has no replica on this node."""
