@@ -207,7 +207,7 @@ def execute_step(
     if step == b"PREPARE":
         return _vote(ctx, transaction_id, words, is_denied, admit)
     if step == b"COMMIT":
-        return _commit(ctx, transaction_id, Tally.decode(words[4:]), execute)
+        return _commit(ctx, transaction_id, Tally.decode(words[4:]) if words[4:] else Tally(), execute)
     if step == b"LOCK":
         return _lock(ctx, transaction_id, _decode_branches(words[4]), execute)
     if step == b"CLAIM":
