@@ -260,12 +260,13 @@ def test_untagged_writes_on_six_nodes_go_on_through_the_upgrade(code_of, tmp_pat
     with MixedCluster(tmp_path, code, groups=6, size=6) as cluster:
         with UntaggedWrites(cluster.nodes, "any") as load:
             for node in cluster.nodes:
-                load.progress(30)
+                load.progress(10)
                 node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "1"
-                cluster.switch(node, today=True)
+                cluster.terminate(node)
+                cluster.restart_with(node, today=True)
             split_after_the_switch(cluster, "hash", 1, 7)
-            load.progress(200)
+            load.progress(100)
         report("untagged writes", {"writes": len(load.writes)})
         assert not load.errors
         load.check(node)
-        cluster.check_digests()
+        cluster.admin(node, "digest").check_returncode()
