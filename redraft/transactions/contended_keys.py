@@ -54,6 +54,8 @@ class ContendedKeys:
         self._used: set[bytes] = set()
         """The keys that were used in the current period."""
         self._anchors: dict[bytes, bytes] = {}
+        self._jobs = Counter[bytes]()
+        """The number of jobs that have been queued with each key."""
         self.in_flight: dict[object, list[bytes]] = {}
         """The contended keys of each running batch, which are in use however long it takes."""
 
@@ -91,16 +93,21 @@ class ContendedKeys:
         self._used.update(hot)
         return hot
 
+    def _recurring(self, hot: list[bytes]) -> list[bytes]:
+        return [key for key in hot if self._jobs[key] >= SHARING_CLIENTS]
+
     def with_anchors(self, hot: list[bytes]) -> list[bytes]:
-        """Return contended keys together with their anchors."""
-        return sorted({*hot, *map(self._anchors.get, hot, hot)}) if self._anchors else hot
+        """Return the contended keys that choose a leader: those of several jobs and their anchors, if any."""
+        recurring = self._recurring(hot) if self._jobs else []
+        return sorted({*recurring, *map(self._anchors.get, recurring, recurring)}) or hot
 
     def link(self, hot: list[bytes], slot_map: Sequence[int]) -> int:
-        """Give the contended keys of one job a common anchor, and return its group."""
+        """Give a job's contended keys a common anchor, and return its group.  The job's own keys get none."""
+        self._jobs.update(hot)
         keys = self.with_anchors(hot)
         group, anchor = min(zip(map(slot_map.__getitem__, slots_of_keys(keys)), keys, strict=True))
         if len(keys) > 1:
-            self._anchors.update(dict.fromkeys(keys, anchor))
+            self._anchors.update(dict.fromkeys(self._recurring(keys), anchor))
         return group
 
     def stand_out(self, keys: Iterable[bytes]) -> bool:
@@ -112,6 +119,7 @@ class ContendedKeys:
         self.keys = {key: count // 2 for key, count in self.keys.items() if key in used or count >= BUSY_USES}
         if number == PERIODS_MAX:
             self.keys.clear()
+        self._jobs = Counter({key: count for key, count in self._jobs.items() if key in self.keys})
         self._anchors = {
             key: each for key, each in self._anchors.items() if key in self.keys and each in self.keys
         }

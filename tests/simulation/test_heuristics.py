@@ -391,7 +391,9 @@ HEURISTICS = {
     "turns": Heuristic(setting(mixed_writes, TURNS_MS=0), crowded("DEL", 4, 20), "rounds", 1.3),
     "anchors": Heuristic(
         setting(ContendedKeys, with_anchors=lambda _self, hot: hot),
-        crowded("EVAL redis.call('INCR',KEYS[1])redis.call('INCR',KEYS[2]) 2", 1, 6),
+        crowded("EVAL redis.call('INCR',KEYS[1])redis.call('INCR',KEYS[2]) 2", 1, 6)._replace(
+            hop_us=5000, sync_us=10_000, warm_up_rounds=120
+        ),
         "rounds",
         1.3,
     ),

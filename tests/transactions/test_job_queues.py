@@ -129,3 +129,11 @@ def test_reader_whose_keys_are_not_confirmed_runs_again_alone(site, is_silent):
         site.tick(140)
     assert (failed.reply(), spared.reply()) == (ONE, b":0\r\n")
     assert 2 not in [group for group, *_ in site.node.submitted]
+
+
+def test_keys_of_single_jobs_do_not_draw_a_hot_key_to_their_leader(site):
+    """Each node would keep the leader of its own first job."""
+    contended, slot_map = site.front.coordinator.steps.contended, site.node.group_of_slot
+    assert [contended.link([b"a", b"{b}%d" % job], slot_map) for job in range(4)] == [1, 1, 3, 3]
+    assert [contended.link([b"a", b"c"], slot_map) for _ in range(3)] == [3, 3, 2]
+    assert contended.link([b"a"], slot_map) == 2
