@@ -80,6 +80,7 @@ class ContendedKeys:
         if have_conflicted and hot and not _explain(hot, pairs):
             return False
         self.add(hot.elements())
+        self._jobs.update({key: count for key, count in hot.items() if key in self.keys})
         return bool(hot)
 
     def among(self, keys: Iterable[bytes]) -> list[bytes]:
@@ -94,7 +95,7 @@ class ContendedKeys:
         return hot
 
     def _recurring(self, hot: list[bytes]) -> list[bytes]:
-        return [key for key in hot if self._jobs[key] >= SHARING_CLIENTS]
+        return [key for key in hot if self._jobs[key] > 1]
 
     def with_anchors(self, hot: list[bytes]) -> list[bytes]:
         """Return the contended keys that choose a leader: those of several jobs and their anchors, if any."""

@@ -392,7 +392,7 @@ HEURISTICS = {
     "anchors": Heuristic(
         setting(ContendedKeys, with_anchors=lambda _self, hot: hot),
         crowded("EVAL redis.call('INCR',KEYS[1])redis.call('INCR',KEYS[2]) 2", 1, 6)._replace(
-            hop_us=5000, sync_us=10_000, warm_up_rounds=120
+            hop_us=1000, sync_us=2000, warm_up_rounds=250
         ),
         "rounds",
         1.3,

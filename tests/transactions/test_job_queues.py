@@ -134,6 +134,6 @@ def test_reader_whose_keys_are_not_confirmed_runs_again_alone(site, is_silent):
 def test_keys_of_single_jobs_do_not_draw_a_hot_key_to_their_leader(site):
     """Each node would keep the leader of its own first job."""
     contended, slot_map = site.front.coordinator.steps.contended, site.node.group_of_slot
-    assert [contended.link([b"a", b"{b}%d" % job], slot_map) for job in range(4)] == [1, 1, 3, 3]
-    assert [contended.link([b"a", b"c"], slot_map) for _ in range(3)] == [3, 3, 2]
+    assert [contended.link([b"a", b"{b}%d" % job], slot_map) for job in range(4)] == [1, 3, 3, 3]
+    assert [contended.link([b"a", b"c"], slot_map) for _ in range(3)] == [3, 2, 2]
     assert contended.link([b"a"], slot_map) == 2
