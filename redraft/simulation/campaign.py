@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import gc
 import traceback
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from dataclasses import dataclass, field
 from enum import Enum
@@ -29,6 +29,8 @@ from redraft.simulation.state.run import StateRun
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError
 
+SEEDS_PER_PROCESS = 32
+"""Processes are replaced after about this many seeds, because each run leaves some megabytes behind."""
 QUEUED_SEEDS = 4
 """The number of seeds submitted at a time for each worker process."""
 HOUR_MS = 3_600_000.0
@@ -155,11 +157,16 @@ def run_seed(seed: int, subject: Subject) -> Summary | Failure:
 
 def run_seeds(seeds: Iterable[int], subject: Subject, *, jobs: int) -> Generator[Summary | Failure]:
     """Run seeds in `jobs` processes; yield results as they are ready.  Close the generator to stop early."""
-    run = partial(run_seed, subject=subject)
+    run, waiting = partial(run_seed, subject=subject), iter(seeds)
     if jobs == 1:
-        yield from map(run, seeds)
-        return
-    waiting = iter(seeds)
+        yield from map(run, islice(waiting, SEEDS_PER_PROCESS))
+    while some := list(islice(waiting, jobs * SEEDS_PER_PROCESS)):
+        yield from _in_new_processes(run, iter(some), jobs)
+
+
+def _in_new_processes(
+    run: Callable[[int], Summary | Failure], waiting: Iterator[int], jobs: int
+) -> Generator[Summary | Failure]:
     with ProcessPoolExecutor(jobs, mp_context=get_context("fork")) as pool:
         running: set[Future[Summary | Failure]] = set()
         try:

@@ -124,3 +124,16 @@ def test_steady_traffic_reaches_no_rare_state(monkeypatch):
 def test_way_is_refused_with_options_that_it_would_ignore(arguments):
     with pytest.raises(UsageError, match=r"only with|can't be swept"):
         simulate("--way", *arguments.split())
+
+
+def process_of(seed, **_options):
+    return seed, os.getpid()
+
+
+@pytest.mark.parametrize("jobs", [1, 2])
+def test_long_campaign_keeps_replacing_its_processes(monkeypatch, jobs):
+    """Otherwise it would run out of memory."""
+    monkeypatch.setattr(campaign, "run_seed", process_of)
+    seeds, processes = zip(*campaign.run_seeds(range(200), "", jobs=jobs), strict=True)
+    assert sorted(seeds) == list(range(200))
+    assert max(map(processes.count, processes)) <= jobs * campaign.SEEDS_PER_PROCESS
