@@ -100,11 +100,13 @@ def queries_under_transactions(stage: Stage) -> None:
     writers, shelf = stage.searches.writers, _indexed_shelf(stage)
     writers.edits = [writers.put_all]
     stage.network.conditions.latency_us = (1000, 4000)
-    writers.start(6, think_ms=0, tags=shelf.tags)
-    stage.wait(20)
-    with replaced(searches, TIMEOUT_MS=600):
-        stage.searches.query(stage.process(3), "count", must_succeed=True)
-    stage.until(lambda: stage.searches.counts["query_count"], "the query")
+    # A transaction with more keys than this limit forces a scan, and queries may fail while those go on.
+    with replaced(key_watch, STALE_KEYS_MAX=searches.ALL):
+        writers.start(6, think_ms=0, tags=shelf.tags)
+        stage.wait(20)
+        with replaced(searches, TIMEOUT_MS=600):
+            stage.searches.query(stage.process(3), "count", must_succeed=True)
+        stage.until(lambda: stage.searches.counts["query_count"], "the query")
 
 
 @scenario(TWO_GROUPS)
