@@ -111,6 +111,7 @@ def test_long_campaign_fails_if_it_misses_a_rare_state(seeds, missed, options, c
     assert "a leader removes itself" in names
     summary = Summary(1, rare_states=Counter(names[missed:]))
     monkeypatch.setattr(campaign, "run_seed", lambda *_seed, **_subject: summary)
+    monkeypatch.setattr(campaign, "SEEDS_PER_PROCESS", seeds)
     assert simulate("--seeds", f"1-{seeds}", *options) == code
     assert (f" {0 if missed else seeds}  {names[0]}\n" in capsys.readouterr().out) == (not options)
 
