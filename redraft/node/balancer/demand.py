@@ -116,13 +116,9 @@ def gain(cluster: ClusterState, demand: Demand) -> float:
 
 def why_no_gain(cluster: ClusterState, demand: Demand) -> str:
     """Return why spreading is not expected to raise the rate, or "" if it is."""
-    if cluster.facts.has_older_nodes:
-        demand = demand._replace(write_share=1 - demand.cluster_share, read_share=0.0)
     limits, is_divided = cluster.thresholds, cluster.is_large and cluster.layout.leader
     if gain(cluster, demand) >= (limits.large_gain if is_divided else limits.spread_gain):
         return ""
-    if cluster.facts.has_older_nodes:
-        return "the share of commands that span slots is unknown until the upgrade is complete"
     return (
         f"spreading would not help, since {demand.write_share + demand.read_share:.0%} of the commands span "
         f"slots and the busiest slot gets {demand.hot_share:.0%} of the accesses"

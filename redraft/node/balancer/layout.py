@@ -371,6 +371,7 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     if (
         len(cluster.main_groups) == 1
         or cluster.is_changing
+        or cluster.facts.has_older_nodes  # One of them could hide the load, and the slots would spread again.
         or gain(cluster, demand) > limits.gather_gain
         or why_not_again(cluster, demand, spreads=False)
     ):

@@ -543,7 +543,9 @@ def described(model: Model) -> str:
         (QUEUE, {}, "100% of the commands span slots"),
         (replace(TAGGED, cross_writes=2700), {}, "30% of the commands span slots"),
         (replace(TAGGED, cross_reads=2700), {}, ""),
-        (TAGGED, {"has_older_nodes": True}, "unknown until the upgrade"),
+        (TAGGED, {"has_older_nodes": True}, ""),
+        (Traffic(9000, scripts=9000), {"has_older_nodes": True}, ""),
+        (QUEUE, {"has_older_nodes": True}, "100% of the commands span slots"),
         (replace(TAGGED, cluster=9000), {"has_older_nodes": True}, ""),
     ],
 )
@@ -556,6 +558,15 @@ def test_saturated_cluster_is_spread_only_if_that_should_help(
     assert is_spread(model) == (not why_not)
     assert why_not in described(model)
     assert (b"trial" in encode_topology(model.topology)) == (not why_not and not model.has_older_nodes)
+
+
+def test_older_leader_that_samples_no_scripts_does_not_make_the_layout_oscillate() -> None:
+    model = six_nodes()
+    model.has_older_nodes = True
+    assert "gather" not in serve(model, 60, Traffic(9000, scripts=9000), QUEUE)
+    assert is_spread(model)
+    model.has_older_nodes = False
+    assert "gather" in serve(model, 16, QUEUE)
 
 
 @pytest.mark.parametrize(("speed", "is_undone"), [(0.3, False), (2, True)])
