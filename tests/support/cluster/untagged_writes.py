@@ -86,5 +86,5 @@ class UntaggedWrites(ExitStack):
         for each in self.writes:
             effects = {int(values[key] or 0) for key in each.keys}
             effects |= {queued[each.keys[0]]} if each.kind.startswith("job") else set()
-            is_refused = "not executed" in str(each.error).lower()
+            is_refused = any(text in str(each.error).lower() for text in ("not executed", "maxmemory"))
             assert effects in ([{1}] if each.error is None else [{0}] if is_refused else [{0}, {1}]), each
