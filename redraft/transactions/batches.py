@@ -21,6 +21,7 @@ from msgspec import Struct
 
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
+from redraft.node.runtime.overload import STARVED_SLOWDOWN
 
 BATCH_CLIENTS_MAX: Final = 2048
 READ_BATCH_CLIENTS_MAX: Final = 256
@@ -29,7 +30,7 @@ BATCH_BYTES_MAX: Final = 256 * 1024
 BUSY_MS_MAX: Final = 500.0
 """A batch seems stuck after this long.  The time is longer at a node that is short of CPU time."""
 CONTENDED_BUSY_MS_MAX: Final = 2000.0
-"""The same limit for one step of a batch on contended keys, and the most that a slow node allows."""
+"""The most to which that time grows.  A batch on contended keys has at least this long for each step."""
 ROUND_SHARE: Final = 0.25
 
 Item = TypeVar("Item")
@@ -40,6 +41,8 @@ Done = Callable[[int], None]
 class QueueHistory(Struct):
     """What a queue's batches of jobs have learned, as it will probably hold for the next one too."""
 
+    slowdown: float = 1.0
+    """The node's slowdown when the last batch began, if that was on contended keys."""
     undeclared: list[bytes] = []
     """Contended keys that the last batch used without naming them."""
     commit_ms: float = 0.0
@@ -49,6 +52,16 @@ class QueueHistory(Struct):
     backoff: int = 0
     guessing_debt_ms: float = 0.0
     """The time that wrong guesses have wasted (`redraft.transactions.guesses`)."""
+
+    @property
+    def size_max(self) -> float:
+        """The bytes of a full batch.  A slow node needs smaller ones to commit them in time."""
+        return BATCH_BYTES_MAX / min(self.slowdown, STARVED_SLOWDOWN)
+
+    def wait_ms_max(self, node: NodeApi) -> float:
+        """Return for how long a job may queue, so that a commit can still answer it in time."""
+        timeout_ms = node.config.capped_request_timeout_ms
+        return max(0.9 * timeout_ms - 1.5 * self.commit_ms, timeout_ms / 2)
 
 
 class RunningBatch(Generic[Item]):
@@ -66,12 +79,18 @@ class RunningBatch(Generic[Item]):
         """Move waiting commands from the queue into this batch until it is full, and return them."""
         queue = self._queue
         items: list[Item] = []
-        while queue.items and self._clients < queue.clients_max and self._size < BATCH_BYTES_MAX:
+        size_max = queue.history.size_max
+        while queue.items and self._clients < queue.clients_max and self._size < size_max:
             own, clients, size = queue.items.popleft()
             items += own
             self._clients, self._size = self._clients + clients, self._size + size
             queue.clients, queue.size = queue.clients - clients, queue.size - size
         return items
+
+    @property
+    def waiting(self) -> int:
+        """The number of pipelines and messages that wait for the next batch."""
+        return len(self._queue.items)
 
     def keep_turn(self) -> None:
         """Note that the batch has made progress on contended keys, so that a rival would only hinder it."""
@@ -87,7 +106,7 @@ class RunningBatch(Generic[Item]):
             queue.delay.answered(min(answered, self._clients))
         if queue.running is self:
             queue.running = None
-            if queue.items:
+            if queue.items or queue.backlog:
                 queue.delay.retry_soon()
 
     def allow_for(self, round_ms: float) -> None:
@@ -111,19 +130,32 @@ class _Queue(Generic[Item]):
         self.size = self.clients = 0
         self.items: deque[tuple[Sequence[Item], int, int]] = deque()
         """The waiting commands as they were added, with their numbers of clients and bytes."""
+        self.backlog: deque[Callable[[], None]] = deque()
+        """The callbacks that will add commands when there is room, in the order of their arrival."""
         self.history = QueueHistory()
         self.delay = BatchDelay(window, self._start_if_due)
         self.started_ms = window.now_ms()
 
     def _start_if_due(self) -> None:
-        if self.items and self.running is None and self.delay.is_over(self.clients):
+        if (self.items or self.backlog) and self.running is None and self.delay.is_over(self.clients):
             self.start()
 
+    @property
+    def has_room(self) -> bool:
+        return self.size < self.history.size_max
+
     def start(self) -> None:
-        assert self.items
         batch = self.running = RunningBatch(self)
         self.started_ms = self.window.now_ms()
-        self._execute(batch.take_waiting(), batch)
+        if backlog := self.backlog:
+            self.backlog, batch.is_contended = deque(), True
+            while backlog and self.has_room:
+                backlog.popleft()()
+            self.backlog = backlog + self.backlog
+        if self.items:
+            self._execute(batch.take_waiting(), batch)
+        else:
+            self.running = None
 
 
 class Batches(Generic[Item]):
@@ -143,6 +175,9 @@ class Batches(Generic[Item]):
         if queue is None:
             queue = self.queues[name] = _Queue(name, self._window, self._execute, self._clients_max)
             self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
+        elif queue.backlog:
+            queue.backlog.append(partial(self.add, name, items, clients, size))
+            return
         is_first = not queue.items
         queue.items.append((items, clients, size))
         queue.clients += clients
@@ -154,16 +189,24 @@ class Batches(Generic[Item]):
         elif is_first and queue.running is None:
             queue.delay.retry_soon()
 
+    def when_room(self, name: Hashable, then: Callable[[], None]) -> None:
+        """Call `then` once the next batch of a queue on contended keys has room for what it may add."""
+        queue = self.queues.get(name)
+        if queue is None or (queue.has_room and not queue.backlog):
+            then()
+        else:
+            queue.backlog.append(then)
+
     def _watch(self, name: Hashable) -> None:
         """Start a batch that has waited too long for its predecessor, or remove the queue if it is idle."""
         queue = self.queues[name]
         busy_ms = min(BUSY_MS_MAX * self._overload.slowdown, CONTENDED_BUSY_MS_MAX)
         if queue.running and queue.running.is_contended:
-            busy_ms = CONTENDED_BUSY_MS_MAX
+            busy_ms = max(BUSY_MS_MAX * queue.history.slowdown, CONTENDED_BUSY_MS_MAX)
         left_ms = queue.started_ms + busy_ms - self._scheduler.now_ms()
         if left_ms > 0:
             self._scheduler.call_later(partial(self._watch, name), min(left_ms, BUSY_MS_MAX))
-        elif queue.items:
+        elif queue.items or queue.backlog:
             self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
             queue.start()
         else:

@@ -29,6 +29,7 @@ from redraft.node.node_api import NodeApi
 from redraft.replica.request import Request, refuse_all
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.transactions.folded_transactions import split_requests
+from redraft.transactions.jobs import TOO_LATE
 from redraft.transactions.outcomes import Executed, Outcome, Then, reply_to_failed_exec
 from redraft.transactions.plan import ClientCommand, Plan, plan_requests
 from redraft.transactions.transaction import Transaction
@@ -131,6 +132,8 @@ def _answer(node: NodeApi, request: Request, outcome: Outcome) -> None:
     """Answer a request, or retry its commands separately if just one of them may have caused a failure."""
     if isinstance(outcome, Executed):
         request.complete(outcome.replies)
+    elif outcome == TOO_LATE:  # Separate retries would only add to the overload.
+        request.fail(outcome.reply)
     elif request.count > 1 and (outcome.reply.startswith(_WITHOUT_EFFECT) or not request.write):
         refuse_all([request], node.clients.refused)
     else:

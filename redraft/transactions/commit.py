@@ -130,6 +130,10 @@ class Steps:
     def takes_turns(self) -> bool:
         return self.turns_until_ms > 0 and self.turns_until_ms > self.node.now_ms()
 
+    @property
+    def has_lost_group(self) -> bool:
+        return not all(self.node.has_leader(each.group_id) for each in self.node.groups)
+
     def first_silent(self, groups: Collection[int]) -> int:
         """Return one of these groups that has no leader or is overdue with an answer, or 0."""
         silent = chain(filterfalse(self.node.has_leader, groups), filter(groups.__contains__, self.overdue))

@@ -6,6 +6,9 @@ writes.  That ends the conflicts, so a key counts as contended while it stays in
 A conflict doesn't tell which of a job's keys has caused it.  Keys that are used far less than the others are
 therefore ignored, so that all jobs on a hot key choose the same leader.  Hot keys that jobs use together
 share an *anchor*, the one in the lowest group, so that their jobs don't compete at different leaders.
+
+A batch on hot keys commits as a whole, so a lost group can lock them all.  Hot keys therefore share batches
+only if they have the same *reach*: the groups that their jobs have needed.
 """
 
 from __future__ import annotations
@@ -29,6 +32,8 @@ NOTABLE_SHARE: Final = 1 / 16
 PERIODS_MAX: Final = 120
 KEYS_MAX: Final = 4096
 KEY_BYTES_MAX: Final = 1024
+REACH_GROUPS_MAX: Final = 3
+"""Jobs that have needed more groups count as needing any."""
 RARE_SHARE: Final = 1 / 7
 """A key is ignored if it has less than this share of another key's uses."""
 
@@ -54,6 +59,7 @@ class ContendedKeys:
         self._used: set[bytes] = set()
         """The keys that were used in the current period."""
         self._anchors: dict[bytes, bytes] = {}
+        self._reach: dict[bytes, frozenset[int] | None] = {}
         self._jobs = Counter[bytes]()
         """The number of jobs that have been queued with each key."""
         self.in_flight: dict[object, list[bytes]] = {}
@@ -111,6 +117,14 @@ class ContendedKeys:
             self._anchors.update(dict.fromkeys(self._recurring(keys), anchor))
         return group
 
+    def reach(self, hot: list[bytes], groups: frozenset[int]) -> frozenset[int] | None:
+        """Add a job's groups to the reach of its contended keys, and return it.  None means any group."""
+        known = {self._reach.get(key, groups) for key in hot}
+        joined = groups.union(*filter(None, known))
+        reach = None if None in known or len(joined) > REACH_GROUPS_MAX else joined
+        self._reach.update(dict.fromkeys(filter(self.keys.__contains__, hot), reach))
+        return reach
+
     def stand_out(self, keys: Iterable[bytes]) -> bool:
         """Return whether any of these contended keys has a notable share of the uses of all."""
         return max(map(self.keys.__getitem__, keys), default=0) >= NOTABLE_SHARE * sum(self.keys.values())
@@ -121,6 +135,7 @@ class ContendedKeys:
         if number == PERIODS_MAX:
             self.keys.clear()
         self._jobs = Counter({key: count for key, count in self._jobs.items() if key in self.keys})
+        self._reach = {key: each for key, each in self._reach.items() if key in self.keys}
         self._anchors = {
             key: each for key, each in self._anchors.items() if key in self.keys and each in self.keys
         }

@@ -262,8 +262,11 @@ class Coordinator:
             self.steps.contended.add(payload.contended)
         if payload.jobs[0].caller:
             self.run_scripts(delegation)
-            return
-        jobs = []
+        else:
+            self._on_workspace.receive(delegation, partial(self._admit, delegation))
+
+    def _admit(self, delegation: Delegation) -> None:
+        payload, jobs = delegation.payload, []
         for sent in payload.jobs:
             commands = [ClientCommand(request, proto) for request, proto, _database in sent.commands]
             job = Transaction(
@@ -329,5 +332,7 @@ class Coordinator:
     @property
     def drained(self) -> bool:
         """Whether no client commands are queued for a batch, and no attempt of this node holds locks."""
-        waiting = (queue.items for batches in self.batches for queue in batches.queues.values())
+        waiting = (
+            queue.items or queue.backlog for batches in self.batches for queue in batches.queues.values()
+        )
         return not (self.steps.active or self.steps.lined_up or any(waiting))

@@ -13,7 +13,8 @@ group's leader is the *delegate*.  These rules keep the promises of a job that r
    a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
    reports every failure, SCRIPT KILL works there, and no job can harm one leader after another.
 4. The origin runs a recalled script only if the delegate has shown that it didn't hang in it.  Otherwise the
-   script's client gets -TRYAGAIN.  Jobs that have come back are never sent again.
+   script's client gets -TRYAGAIN.  Jobs that have come back are sent again only if the delegate is alive and
+   has a successor, because all origins would otherwise compete after each change of leader.
 5. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
 6. The delegate *refuses* jobs that have queued for too long.  Declined ones would compete with it.
 """
@@ -137,6 +138,7 @@ class PendingDelegation:
         self._node, self._payload, self._answered = node, payload, Event[Answer]()
         self._gateway = gateway = node.gateways[node.group_of_slot[payload.session_slot]]
         self._route, self._sent_ms = gateway.route, node.now_ms()
+        self._link_id = node.questions.link_id(gateway.route.leader if gateway.route else 0)
         recall = Question(gateway.group_id, _RECALL, self._answered.set, write=True, uses_reserve=True)
         gateway.writes.delegate(msgpack.encode(payload), recall)
 
@@ -146,6 +148,13 @@ class PendingDelegation:
         if not answer.is_done:
             return Results([Failed(answer.reply)] * len(self._payload.jobs))
         return Results() if answer.reply == OK else _decode_results(answer.bulk)
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether another node now leads the group, while the link to the delegate has stayed up."""
+        delegate = self._route.leader if self._route else 0
+        is_linked = self._node.questions.link_id(delegate) == self._link_id
+        return is_linked and self._node.leader_of(self._gateway.group_id) not in (0, delegate)
 
     def suspects(self) -> list[int]:
         """Return the positions of the scripts that may have hung the delegate.  This may wait.
@@ -172,6 +181,7 @@ class Delegation:
         self._writes = node.gateways[session_group].writes
         self._link_id = node.questions.link_id(origin)
         self.session_group, self.size = session_group, len(message.payload)
+        self.arrived_ms = node.request_clock_ms()
         self.payload = _decode_payload(message.payload)
         self.receipt = Receipt(origin, message.incarnation, message.sequence, message.acknowledged_below)
         self.effects: list[Effect] = []

@@ -109,7 +109,7 @@ def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: RunningB
         for key, group, since in each.watched:
             plan.by_group[group].watched += ((key, since),)
     unanswered, commit = _Unanswered(batch), MixedCommit(steps, latch, plan.by_group, plan.needs)
-    if takes_turn := steps.takes_turns:
+    if takes_turn := steps.takes_turns and not steps.has_lost_group:
         done.keep_turn()
     for writes, outcome in commit.verdicts(
         done, reply_ok=all(each.is_early for each in batch), takes_turn=takes_turn

@@ -78,6 +78,8 @@ UNDECLARED_MAX: Final = 64
 HOT_LOCK_TRIES: Final = 2
 """The attempts that lock only the contended keys.  Locking all keys takes a round per group."""
 LOCKING_COMMITS_MAX: Final = 31
+JOINING_SHARE: Final = 0.25
+"""A batch on hot keys begins anew if it can grow by this share after its first reads."""
 MIXED_RERUNS_MAX: Final = 2
 """How often a mixed batch runs again without a job that has met a conflict, before all its jobs leave."""
 
@@ -158,13 +160,16 @@ class Batch(Generic[JobT]):
         self._phase = BatchPhase.ROUTING
         self._hot: list[bytes] = []
         """The contended keys of a batch that writes, unless its queue is also that of uncontended jobs."""
+        self._stays = False
+        """Whether the jobs must run here, because they have come back from the leader."""
+        self._returned: delegation.PendingDelegation | None = None
+        """Their delegation, if they are contended and have done the leader no harm."""
 
         # What the batch has learned.  Each of these changes at most once.
         self._has_begun = False
-        """Whether an attempt has begun, after which jobs join only while it waits for its first locks."""
+        """Whether an attempt has begun, after which jobs join only through `_gather`."""
+        self._has_gathered = False
         self._has_conflicted = jobs[0].chance_conflicts > 0
-        self._stays = False
-        """Whether the jobs must run here, because they have come back from the leader."""
         self._expects_writes = False
         """Whether a job is likely to write, so that an attempt may skip the initial linearizable read."""
         self._needs_round = False
@@ -196,6 +201,8 @@ class Batch(Generic[JobT]):
     def _payload(self) -> Payload | None:
         """Return the leading jobs that should go to another node, or None if they should run here."""
         node, kind, jobs = self._node, self._kind, self._jobs
+        if self._returned and self._returned.has_successor:
+            self._stays = False
         if self._stays or jobs[0].delegation is not None:
             return None
         keys = keys_of(jobs)
@@ -230,7 +237,9 @@ class Batch(Generic[JobT]):
         else:
             self._stays = True
             self._steps.returned_jobs += len(payload.jobs)
-            for answered, position in enumerate(sent.suspects()):
+            suspects = sent.suspects()
+            self._returned = sent if payload.contended and not suspects else None
+            for answered, position in enumerate(suspects):
                 self._answer(position - answered, [outcome_of_error(error(LEADER_WENT_SILENT))])
 
     def _line_up(self, tries: Tries, read: list[bytes], *, locks_all: bool) -> bool:
@@ -246,7 +255,8 @@ class Batch(Generic[JobT]):
         self._hot = [] if self._steps.has_one_quorum or self.is_mixed else contended
         if self._hot:
             running.keep_turn()
-            if running.history.locking_commits and not tries.conflicts:
+            running.history.slowdown = node.overload.slowdown
+            if running.history.locking_commits and not (tries.conflicts or self._steps.has_lost_group):
                 tries.optimistic_tries = 0
         if locks_all or tries.waits_for_locks:
             return False
@@ -311,7 +321,8 @@ class Batch(Generic[JobT]):
                 if has_barrier and self._hot and reads.has_guessed:  # Every fetch ends the barrier.
                     tries.optimistic_tries = 0
                 self._conflict(tries, conflict, read)
-                has_ended = not self._jobs or (tries.conflicts == 1 and self._payload() is not None)
+                may_go = tries.conflicts == 1 or self._stays
+                has_ended = not self._jobs or (may_go and self._payload() is not None)
             except AbortError as failure:
                 self._fail_all(outcome_of_error(failure.reply))
             assert has_ended or attempt.decided is None, "committed jobs must not run again"
@@ -336,9 +347,7 @@ class Batch(Generic[JobT]):
 
     def _refuse_late_jobs(self) -> None:
         """Refuse the jobs that have queued for so long that a commit might not answer them in time."""
-        timeout_ms = self._node.config.capped_request_timeout_ms
-        needed_ms = min(timeout_ms / 10 + 1.5 * self._running.history.commit_ms, timeout_ms / 2)
-        oldest_ms = self._node.request_clock_ms() - timeout_ms + needed_ms
+        oldest_ms = self._node.request_clock_ms() - self._running.history.wait_ms_max(self._node)
         if self._jobs[0].queued_ms < oldest_ms:
             late = list(takewhile(lambda job: job.queued_ms < oldest_ms, self._jobs))
             self._hand_back(_delegations_of(late), partial(Delegation.refuse, outcome=TOO_LATE))
@@ -416,7 +425,7 @@ class Batch(Generic[JobT]):
         if not (is_overdue and isinstance(conflict, LockedError)):
             return False
         # Elsewhere the jobs would wait for the same hot keys.
-        return not (self._locks_hot(tries) and all(node.has_leader(each.group_id) for each in node.groups))
+        return self._steps.has_lost_group or not self._locks_hot(tries)
 
     def _mark_contended(self, tries: Tries, read: list[bytes]) -> bool:
         """Mark the keys of a conflict as contended.  Return True unless a declared key already was."""
@@ -438,20 +447,31 @@ class Batch(Generic[JobT]):
         if lost := reads.silent | self._failures.keys() if self._requeue else None:
             self._leave([job for job in self._jobs if not lost.isdisjoint(self._groups_of(job.keys))])
 
+    def _gather(self, tries: Tries) -> bool:
+        """Add the waiting jobs to a shared batch on hot keys, once, and return whether there were any."""
+        if self._has_gathered or tries.conflicts or not (self._hot and self._requeue):
+            return False
+        self._has_gathered = True
+        if late := self._running.take_waiting():
+            self._kind.prepare(late)
+            self._jobs += late
+        return bool(late)
+
     def _try(self, tries: Tries, attempt: Attempt, reads: GuessingReads) -> bool:
         """Run the leading jobs until no guess is wrong, and commit them.
 
-        Return False if the attempt must be redone with fewer jobs.
+        Return False if the attempt must be redone with other jobs.
         """
         node, kind, count, reruns = self._node, self._kind, tries.jobs_max, 0
         assert 0 < count <= self._jobs_max
         if reads.locked is None or reads.locked:
             attempt.lock(reads.locked)
             tries.hot_locks += 1
-            if self._hot and self._requeue and not tries.conflicts and (late := self._running.take_waiting()):
-                kind.prepare(late)
-                self._jobs += late
+            self._gather(tries)
         self._fetch_declared(reads)
+        # Otherwise the clients would alternate in two sets.  Those that join need views from after they came.
+        if reads.fetches and JOINING_SHARE * len(self._jobs) <= self._running.waiting and self._gather(tries):
+            return False
         while jobs := self._jobs[:count]:
             for each in set(filter(None, map(_DELEGATION, jobs))):
                 each.effects.clear()

@@ -197,7 +197,10 @@ def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transa
         if late := running.take_waiting():
             latch.take(_keys_of(late))
         batch = batch + late
-        (mixed_writes.execute if _mixes(steps, batch) else _write)(latch, steps, batch, running)
+        if _mixes(steps, batch):
+            mixed_writes.execute(latch, steps, _still_uncontended(steps, batch), running)
+        else:
+            _write(latch, steps, batch, running)
     elif _has_changed(node, first.watched):
         first.then(WatchedKeyChanged())
     else:
@@ -214,6 +217,17 @@ def _mixes(steps: Steps, batch: list[Transaction]) -> bool:
         return False
     are_short = not first.watched and all(map(SHORT_WRITES.issuperset, map(_NAMES, batch)))
     return not are_short or steps.node.now_ms() < steps.conflicted_ms + MIXING_MS
+
+
+def _still_uncontended(steps: Steps, batch: list[Transaction]) -> list[Transaction]:
+    """Restart the writes whose keys have become contended while they queued, and return the others."""
+    kept = []
+    for each in batch:
+        if steps.contended.keys and is_contended(steps, each):
+            each.start(each)
+        else:
+            kept.append(each)
+    return kept
 
 
 def _after_conflict(steps: Steps, write: Transaction) -> Sequence[Transaction]:

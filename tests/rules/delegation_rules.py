@@ -50,7 +50,7 @@ LONG_SCRIPTS_RUN_AT_ORIGIN = Rule(
 )
 SCRIPT_HANGS_ONE_NODE = Rule(
     "An origin runs a recalled script only if the delegate answers again, or its link closed promptly. Jobs "
-    "that have come back are never delegated again.",
+    "that have come back are delegated again only to the successor of a live delegate.",
     without_it="One script hangs the leader and then its origin, and the group has no quorum.",
     mutations=("hung-script-rerun", "late-close-trusted", "returned-jobs-sent-again"),
 )

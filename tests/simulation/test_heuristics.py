@@ -297,6 +297,13 @@ HEURISTICS = {
     "queue-per-session-group": Heuristic(
         no_queue_per_session_group, Load(HOT_PAIRS, (1, 2, 3)), "rounds", 1.5, QUEUE_PER_GROUPS
     ),
+    "jobs-join-after-first-reads": Heuristic(
+        setting(optimistic, JOINING_SHARE=inf),
+        on_six_nodes((BOTH + "count{1} count{4}",), nodes=(1, 2, 3, 4), pause_us=200, measured_rounds=150),
+        "entries",
+        1.15,
+        setting(Commit, may_answer_early=False),
+    ),
     "locks-on-hot-keys-only": Heuristic(
         setting(optimistic, HOT_LOCK_TRIES=0), HOT_PAIRS_AND_WRITES, "slowest_rounds", 1.3, QUEUE_PER_GROUPS
     ),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
 from redraft.transactions.batches import (
     BATCH_BYTES_MAX,
@@ -67,6 +69,34 @@ def test_batch_on_contended_keys_has_no_rival_while_it_makes_progress() -> None:
     assert queues.turn(after_ms=CONTENDED_BUSY_MS_MAX) == ["bc"]
     queues.done["bc"](0)
     assert queues.turn() == ["de"]
+
+
+def test_backlog_is_admitted_in_order_when_a_batch_has_room() -> None:
+    queues, asked = Queues(), []
+
+    def admit(command):
+        asked.append(command)
+        if command != "x":
+            queues.batches.add(1, [command], 0, BATCH_BYTES_MAX // 2)
+
+    queues.turn("a")
+    queues.done["a"].keep_turn()
+    for command in "bcxd":
+        queues.batches.when_room(1, partial(admit, command))
+    queues.turn("e")
+    queues.done["a"](0)
+    assert (queues.turn(), asked) == (["bc"], ["b", "c"])
+    queues.done["bc"](0)
+    assert queues.turn() == ["de"]
+
+
+def test_slow_node_takes_smaller_batches_and_gives_them_more_time() -> None:
+    queues = Queues()
+    queues.turn("a")
+    queues.done["a"].keep_turn()
+    queues.done["a"].history.slowdown = 8
+    queues.turn("bc", size=BATCH_BYTES_MAX // 4)
+    assert [queues.turn(after_ms=CONTENDED_BUSY_MS_MAX) for _ in range(2)] == [[], ["b"]]
 
 
 def test_write_that_follows_from_a_read_waits_for_no_tick() -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import DELEGATED_BYTES_MAX
-from redraft.node.transport.node_messages import BatchReply, ForwardBatch
+from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch
 from redraft.replica.state.receipts import UNDECIDED
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.delegated_calls import ScriptCosts
@@ -521,3 +521,16 @@ def test_cost_of_a_script_rises_slowly_and_falls_at_once():
         return costs.favor_leader([call] * 50, has_replicas=False, is_contended=False, has_conflicted=False)
 
     assert [goes_after(ms) for ms in (0.2, 15, 15, 15, 0.2, 50)] == [True, True, True, False, True, False]
+
+
+@checks(delegation_rules.SCRIPT_HANGS_ONE_NODE)
+def test_contended_jobs_follow_a_leader_that_hands_over(site):
+    client = site.client(ORIGIN)
+    call = known(client, COUNT)
+    site.fronts[ORIGIN].coordinator.steps.contended.add([b"b"] * 1000)
+    held = hold(site, ORIGIN, LEADER, lambda each: isinstance(each, Delegate))
+    client.post(*call)
+    assert held
+    with delegations(COMMITTED):
+        site.cluster.nodes[LEADER].leader_balance.transfer(site.cluster.map.groups[0], 2)
+        assert client.next() == 1

@@ -8,6 +8,8 @@ from __future__ import annotations
 import pytest
 
 from redraft.transactions import coordinator
+from redraft.transactions.batches import QueueHistory
+from redraft.transactions.jobs import TOO_LATE
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.lost_quorum import fail_group, locks
@@ -137,3 +139,13 @@ def test_keys_of_single_jobs_do_not_draw_a_hot_key_to_their_leader(site):
     assert [contended.link([b"a", b"{b}%d" % job], slot_map) for job in range(4)] == [1, 3, 3, 3]
     assert [contended.link([b"a", b"c"], slot_map) for _ in range(3)] == [3, 2, 2]
     assert contended.link([b"a"], slot_map) == 2
+
+
+def test_bundle_that_has_queued_too_long_is_refused_once_and_takes_no_lock(site, monkeypatch):
+    """Retrying each of its clients would cost more than serving them."""
+    site.front.coordinator.steps.contended.add([b"b"])
+    limits_ms = iter([-1])
+    monkeypatch.setattr(QueueHistory, "wait_ms_max", lambda *_: next(limits_ms, 4000))
+    clients = send_together(site, *(request("DEL", "b", f"{{c}}{number}") for number in range(3)))
+    assert [each.reply() for each in clients] == [TOO_LATE.reply] * 3
+    assert prepared(site) == []

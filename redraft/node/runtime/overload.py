@@ -23,6 +23,8 @@ WAVE_CPU_MS: Final = 32.0
 SLOWED_SHARE: Final = 0.5
 """A node that is busy for less of the time doesn't count as slowed down, however long it waits for a core."""
 SLOWDOWN_MAX: Final = 16.0
+SLOWDOWN_DECAY: Final = 0.95
+"""The least part of a slowdown that outlasts a sample, as a slow node seems fast while it awaits others."""
 STARVED_SLOWDOWN: Final = 4.0
 LATE_GROUP_MS: Final = 200.0
 """A group is late with an answer after this long, plus the time of two waves and of two rounds."""
@@ -82,11 +84,12 @@ class Overload:
         passed_ms, busy_ms, cpu_ms = map(sub, self._totals, before)
         self._busy += SMOOTHING * (min(1.0, busy_ms / max(1.0, passed_ms)) - self._busy)
         self._running += SMOOTHING * (min(1.0, cpu_ms / max(1.0, passed_ms)) - self._running)
-        self.slowdown = 1.0
+        slowdown = 1.0
         if self._busy > SLOWED_SHARE:
-            self.slowdown = max(1.0, self._busy / max(self._running, self._busy / SLOWDOWN_MAX))
+            slowdown = max(1.0, self._busy / max(self._running, self._busy / SLOWDOWN_MAX))
+        self.slowdown = max(slowdown, self.slowdown * SLOWDOWN_DECAY)
         excess = min(1.0, max(0.0, self._busy - CALM_SHARE) / (OVERLOADED_SHARE - CALM_SHARE))
-        self.wave_ms = excess * self.slowdown * WAVE_CPU_MS if forwards else 0.0
+        self.wave_ms = excess * slowdown * WAVE_CPU_MS if forwards else 0.0
 
     def _read_clocks(self) -> tuple[float, float, float]:
         return self._clock.now_ms(), self._clock.busy_ms(), self._clock.cpu_ms()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -12,6 +13,7 @@ from redraft.base.denial import Denial
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
+from redraft.node.runtime.scheduler import sleep
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.diagnostics.cross_slot import CrossSlotMeter
 from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job
@@ -73,16 +75,20 @@ class ScriptRunner:
     def receive(self, count_receivers: CountReceivers, delegation: Delegation) -> None:
         """Run the script jobs that another node has sent, unless they would wait behind a long script."""
 
+        def is_occupied() -> bool:
+            return not all(each.awaits_other_nodes for each in self.long_scripts.running)
+
         def admit() -> None:
             jobs = received_jobs(delegation, count_receivers)
             self.catalog.resolve(calls := _calls_of(jobs))
-            is_occupied = not all(each.awaits_other_nodes for each in self.long_scripts.running)
-            if is_occupied or any(map(_FAILURE, calls)):
+            if is_occupied() and delegation.payload.contended:
+                sleep()  # The script may only have waited for a core, and declined jobs would compete.
+            if is_occupied() or any(map(_FAILURE, calls)):
                 delegation.decline()
             else:
                 self._queues.add(jobs, 0, delegation.size)
 
-        self.node.scheduler.spawn(admit, may_write=True)
+        self._queues.receive(delegation, partial(self.node.scheduler.spawn, admit, may_write=True))
 
     # ---- for the batches ----
 
