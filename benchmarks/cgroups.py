@@ -7,6 +7,8 @@ processes itself: name an empty one, or the root.
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
@@ -56,6 +58,15 @@ class MemoryLimits:
         return ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(path / "cgroup.procs")]
 
 
+def _set_quota(path: Path, share: float) -> None:
+    quota_us = round(share * PERIOD_US)
+    if (path / "cpu.cfs_period_us").exists():
+        (path / "cpu.cfs_period_us").write_text(str(PERIOD_US))
+        (path / "cpu.cfs_quota_us").write_text(str(quota_us))
+    else:
+        (path / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
+
+
 class CpuQuotas:
     """Turns processes into slow machines.  A context manager; the processes must end before it does."""
 
@@ -72,20 +83,24 @@ class CpuQuotas:
         for path in self._made:
             path.rmdir()
 
+    @contextmanager
+    def lifted(self) -> Iterator[None]:
+        """Give each machine a whole core for a while."""
+        for path in self._made:
+            _set_quota(path, 1)
+        yield
+        for path in self._made:
+            _set_quota(path, self.share)
+
     def limit(self, *pids: int) -> None:
         """Make running processes share one new quota."""
         if not self.share:
             return
         path = self._parent / f"redraft-cpu-{os.getpid()}-{len(self._made)}"
-        quota_us = round(self.share * PERIOD_US)
         try:
             path.mkdir()
             self._made.append(path)
-            if (path / "cpu.cfs_period_us").exists():
-                (path / "cpu.cfs_period_us").write_text(str(PERIOD_US))
-                (path / "cpu.cfs_quota_us").write_text(str(quota_us))
-            else:
-                (path / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
+            _set_quota(path, self.share)
             for pid in pids:
                 (path / "cgroup.procs").write_text(str(pid))
         except OSError as error:

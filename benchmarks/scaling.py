@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 import click
@@ -20,7 +21,7 @@ from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.cgroups import CpuQuotas
-from benchmarks.load import Route, divided_load, timed_load
+from benchmarks.load import LoadError, Route, divided_load, timed_load
 from benchmarks.programs import PROGRAMS, Program, running
 from benchmarks.results import short_rate, write_json
 from benchmarks.slow_machines import SlowCluster, SlowValkeyCluster
@@ -122,7 +123,13 @@ def _rate_of_load(plan: Plan, load: Load, entrances: Sequence[Route], clients: i
         return timed_load(entrances[0], options, load.words, plan.seconds, warmup_s).rps
     if load.spreads and plan.layout == CHOSEN and not plan.warmup:
         warmup_s += SPREADING_S_PER_NODE * max(0, len(entrances) - NODES)
-    return divided_load(entrances, clients, OPTIONS, load.words, plan.seconds, warmup_s).rps
+    try:
+        return divided_load(entrances, clients, OPTIONS, load.words, plan.seconds, warmup_s).rps
+    except LoadError as error:
+        if plan.layout != GROWN:
+            raise
+        click.echo(f"{load} failed, and counts as 0: {error}", err=True)
+        return 0.0
 
 
 def _rate_of_queues(plan: Plan, program: Program, cluster: SlowCluster) -> float:
@@ -161,10 +168,13 @@ def _rates(plan: Plan, size: Size) -> Iterator[tuple[str, float]]:
     loads = [each for each in LOADS if plan.only in str(each) and not plan.queues]
     if plan.layout != SPREAD:  # The cluster mode of valkey-benchmark needs several fixed primaries.
         loads = [each for each in loads if not each.knows_slots]
+    if plan.layout == GROWN:
+        loads = [each for each in loads if "{" not in "".join(each.words[2:])]  # They have no hash tags.
     if loads:
         with _cluster(plan, size) as cluster:
             cluster.slow_down()
             for load in loads:
+                cluster.settle()
                 yield str(load), _rate_of_load(plan, load, cluster.entrances, clients)
     for program in PROGRAMS if plan.queues else ():
         if program.name in QUEUE_PROGRAMS and plan.only in program.name:
@@ -197,6 +207,7 @@ def _numbers(_context: click.Context, _option: click.Parameter, text: str) -> li
 @click.option("--share", default=0.1, help="Of a core, for each process.  0 means no quota.")
 @click.option("--clients", default=50, help="For each quota, or without quotas for each machine.")
 @click.option("--seconds", default=5, help="The length of each measurement.")
+@click.option("--rounds", default=1, help="Report the medians of this many runs, each on new clusters.")
 @click.option("--warmup", type=int, help="Seconds of each row first.  [default: 4, or 10 for the controller]")
 @click.option("--only", default="", help="Only the rows whose name contains this.")
 @click.option("--queues", is_flag=True, help=f"Run {QUEUES} queues of BullMQ and of Celery instead.")
@@ -205,27 +216,27 @@ def _numbers(_context: click.Context, _option: click.Parameter, text: str) -> li
 @click.option("--cgroup", type=Path, help="The parent of the quotas.  [default: this process's cgroup]")
 @click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="For the data.")
 @click.option("--json", "json_path", type=Path, help="Write everything measured there.")
-def main(nodes: list[int], processes: list[int], json_path: Path | None, **options: Any) -> None:
+def main(nodes: list[int], processes: list[int], rounds: int, json_path: Path | None, **options: Any) -> None:
     """Measure the throughput of clusters of several sizes."""
     plan, sizes = Plan(**options), list(itertools.starmap(Size, itertools.product(nodes, processes)))
     resources.raise_open_files()
-    rates: dict[str, dict[Size, float]] = {}
-    for size in sizes:
+    rates: dict[str, dict[Size, list[float]]] = {}
+    for size in sizes * rounds:
         for name, rate in _rates(plan, size):
-            rates.setdefault(name, {})[size] = rate
+            rates.setdefault(name, {}).setdefault(size, []).append(rate)
             click.echo(f"{size}, {name}: {short_rate(rate)}", err=True)
     if not rates:
         raise click.BadParameter(f"no row's name contains {plan.only!r}", param_hint="--only")
     table = Table("", *map(str, sizes), "Last ÷ first", header_style="bold")
     for name, row in rates.items():
-        measured = list(row.values())
-        cells = [short_rate(row[size]) if size in row else "" for size in sizes]
-        table.add_row(name, *cells, f"{measured[-1] / measured[0]:.2f}")
+        measured = list(map(median, row.values()))
+        cells = [short_rate(median(row[size])) if size in row else "" for size in sizes]
+        table.add_row(name, *cells, f"{measured[-1] / measured[0]:.2f}" if measured[0] else "")
     machine.console().print(table)
     results = [
-        {"case": name, "size": str(size), **asdict(size), "rps": rate}
+        {"case": name, "size": str(size), **asdict(size), "rps": median(each), "rounds": each}
         for name, row in rates.items()
-        for size, rate in row.items()
+        for size, each in row.items()
     ]
     parameters = {name: options[name] for name in ("layout", "groups", "share", "clients", "seconds")}
     write_json(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,9 @@ from tests.support.cluster.wait import wait_until
 
 COPIES: Final = 3
 SPREAD_S: Final = 300.0
+SETTLE_S_MAX: Final = 10.0
+SAMPLE_S: Final = 0.3
+IDLE_SHARE: Final = 0.1
 
 
 class SlowCluster(DefaultCluster):
@@ -59,6 +63,15 @@ class SlowCluster(DefaultCluster):
         for each in machines or self.machines:
             for pid in each.children().values() if self._per_machine > 1 else [each.process.pid]:
                 self._quotas.limit(pid)
+
+    def settle(self) -> None:
+        """Lift the quotas until the nodes have finished the work that a load has left behind."""
+        with self._quotas.lifted():
+            for _ in range(round(SETTLE_S_MAX / SAMPLE_S)):
+                before_s = sum(self.cpu_s())
+                time.sleep(SAMPLE_S)
+                if sum(self.cpu_s()) - before_s < IDLE_SHARE * SAMPLE_S * len(self.machines):
+                    return
 
     def start_joining(self) -> Machine:
         """Start a machine that joins the cluster by itself.  It has its quota from the start."""
