@@ -49,3 +49,10 @@ def test_waits_end_with_the_overload():
     machine = Machine()
     machine.run(busy=1, cpu=0.1)
     assert machine.run(busy=0.2, cpu=0.02, samples=1).wave_ms == 0
+
+
+def test_slowdown_outlasts_a_short_wait_for_other_nodes():
+    machine = Machine()
+    machine.run(busy=1, cpu=0.1)
+    assert machine.run(busy=0, cpu=0, samples=5).is_starved
+    assert machine.run(busy=0, cpu=0).slowdown == 1
