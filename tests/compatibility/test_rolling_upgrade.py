@@ -38,11 +38,15 @@ def split_beside_the_release(cluster: MixedCluster, at: Node, group: int, *, in_
     assert ("in place" in logs_of(cluster)) is in_place
 
 
-def split_after_the_switch(cluster: MixedCluster, engine: str, group: int, child: int) -> None:
+def wait_for_the_switch(cluster: MixedCluster) -> None:
     def has_switched() -> bool:
         return all(int((node.directory / "semantics").read_text()) == NEWEST for node in cluster.nodes)
 
     wait_until(has_switched, timeout_s=30, what="the cluster switches", expected=(FileNotFoundError,))
+
+
+def split_after_the_switch(cluster: MixedCluster, engine: str, group: int, child: int) -> None:
+    wait_for_the_switch(cluster)
     split(cluster, cluster.nodes[-1], group)
     assert f"are moving to group {child} {'by a migration' if engine == 'btree' else 'in place'}" in logs_of(
         cluster
@@ -255,7 +259,10 @@ def test_scan_misses_nothing_through_an_upgrade(code_of: Callable[[str], Path], 
 
 
 def test_untagged_writes_on_six_nodes_go_on_through_the_upgrade(code_of, tmp_path):
-    """Their batches become mixed transactions at the switch."""
+    """Their batches become mixed transactions at the switch.
+
+    Release 0.6 refuses some of these jobs with no upgrade too, so refusals may go on until then.
+    """
     release.build(code := code_of("0.6"))
     with MixedCluster(tmp_path, code, groups=6, size=6) as cluster:
         with UntaggedWrites(cluster.nodes, "any") as load:
@@ -264,9 +271,13 @@ def test_untagged_writes_on_six_nodes_go_on_through_the_upgrade(code_of, tmp_pat
                 node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "1"
                 cluster.terminate(node)
                 cluster.restart_with(node, today=True)
+            wait_for_the_switch(cluster)
+            load.progress(20)
+            refused = load.errors
             split_after_the_switch(cluster, "hash", 1, 7)
             load.progress(100)
-        report("untagged writes", {"writes": len(load.writes)})
-        assert not load.errors
+        report("untagged writes", {"writes": len(load.writes), "refused": refused.total()})
+        assert all(kind.startswith("job") and text.endswith("not executed") for kind, text in refused)
+        assert load.errors == refused
         load.check(node)
         cluster.admin(node, "digest").check_returncode()
