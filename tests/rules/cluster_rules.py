@@ -282,6 +282,7 @@ SLOWER_LAYOUT_IS_UNDONE = Rule(
     "A layout on trial is undone if the rate has fallen and the latency has risen. Each failure doubles the "
     "waiting time before the next trial under that load.",
     without_it="A wrong forecast slows the cluster for as long as its load lasts.",
+    mutations=("slower-layout-kept", "slower-layout-tried-again"),
 )
 LAYOUT_STORED_IN_TOPOLOGY = Rule(
     "The topology records the layout, and whether an operator has placed anything.",

@@ -59,6 +59,7 @@ GUESSED_TIME_UNUSED = Rule(
     "Jobs that have guessed a group's time run again if the guess is ahead, or if they have shown or stored "
     "a time.",
     without_it="A key expires early, because its expiry time comes from another group's clock.",
+    mutations=("guessed-time-stored",),
 )
 DEPENDENT_JOBS_SHARE_OUTCOME = Rule(
     "In a mixed transaction, jobs that touch a common key or belong to one pipeline form one write. Its "

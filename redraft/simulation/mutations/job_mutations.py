@@ -43,6 +43,13 @@ def miss_fails_job() -> Iterator[None]:
         yield
 
 
+@mutation("jobs run again if they have stored a time that rests on a guess")
+def guessed_time_stored() -> Iterator[None]:
+    verify = GuessingReads._verify
+    with replaced(GuessingReads, _verify=lambda self, *_uses_time: verify(self, lambda _groups: False)):
+        yield
+
+
 @mutation("jobs that touch a common key have one outcome")
 def dependent_jobs_apart() -> Iterator[None]:
     with replaced(mixed_jobs, _connected=lambda links: list(range(len(links)))):

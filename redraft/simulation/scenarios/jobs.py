@@ -5,6 +5,7 @@ Node N leads group N.  The scripts run at node 5, which has no replica of the gr
 
 from __future__ import annotations
 
+from redraft.base.limits import SCRIPT_CLOCK_LAG_MS_MAX
 from redraft.commands.reply import bulk, integer
 from redraft.node.transport.node_messages import ForwardBatch, ForwardRead
 from redraft.simulation.runs.run import Shape
@@ -40,6 +41,18 @@ def wrong_guess_needs_a_silent_group(stage: Stage) -> None:
     stage.hold(Match(ForwardRead, sender=NODE, group=2))
     _guess_wrongly(stage, b"redis.call('GET', ARGV[2])")
     stage.release()
+
+
+@scenario(SPREAD)
+def guessed_time_is_behind(stage: Stage) -> None:
+    """A script sets an expiry time in a group whose clock is ahead of the one that it has read first."""
+    keys, ttl_ms, ahead_ms = _keys(stage, b"timed"), 60_000, SCRIPT_CLOCK_LAG_MS_MAX * 3 // 4
+    stage.transfer(2, 2)
+    stage.faults.machines.advance_group_clock(stage.replica(2, 2), ahead_ms)
+    script = b"redis.call('GET', KEYS[1]) return redis.call('SET', ARGV[1], '', 'PX', %d)" % ttl_ms
+    stage.call(NODE, [b"EVAL", script, b"1", *keys])
+    (left,) = stage.call(NODE, [b"PTTL", keys[1]])
+    Checker.REPLIES.require(int(left[1:]) > ttl_ms - ahead_ms / 2, f"only {left!r} of {ttl_ms} ms are left")
 
 
 @scenario(SPREAD)
