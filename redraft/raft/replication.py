@@ -12,6 +12,7 @@ only as far as it is durable; no entry is committed that the holder of a read le
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from redraft.base.rare_states import reached
 from redraft.raft import read_leases
@@ -24,6 +25,8 @@ from redraft.raft.progress import Progress, ProgressState
 from redraft.raft.state import Role, State
 
 PROBE, REPLICATE, SNAPSHOT = ProgressState
+PADDING_ENTRIES_MAX: Final = 256
+"""The most empty entries that a leader appends at a time, so that a snapshot can cover a lost log."""
 _Append = tuple[AppendEntries, int]
 """An AppendEntries message and the total size of its entries' data."""
 
@@ -190,7 +193,7 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
 
 
 def _reinitialize(state: State, peer: int, progress: Progress, lost_index: int) -> None:
-    """Request a snapshot for an uninitialized follower, whose lost log was committed up to `lost_index`."""
+    """Request a snapshot for an uninitialized follower, whose lost log ended at `lost_index`."""
     if progress.state is not SNAPSHOT or progress.snapshot_index < lost_index:
         reached("a follower asks for a snapshot")
         progress.match_index = 0
@@ -327,10 +330,25 @@ def tick_leader(state: State, now_ms: float) -> None:
         elif progress.reachable and _reply_is_overdue(state, progress, now_ms):
             progress.waiting_since_ms = now_ms
             _send_probe(state, peer, progress)
+        elif progress.state is SNAPSHOT:
+            for _ in range(_padding_for(state, progress)):
+                state.append_entry(EntryKind.NOOP, b"")
     if state.transferring_to and now_ms >= state.transfer_deadline_ms:
         abort_transfer(state)
     if state.grants and read_leases.expire(state):
         on_leases_ended(state)
+
+
+def _padding_for(state: State, progress: Progress) -> int:
+    """Return how many empty entries to append now, so that a follower can get the snapshot it has asked for.
+
+    A lost log may have been longer than the leader's, since its end needn't have been committed.  An idle
+    group would never reach that index.
+    """
+    last_index = state.log.last_index
+    if state.transferring_to or state.commit_index < last_index:
+        return 0
+    return max(0, min(progress.snapshot_index - last_index, PADDING_ENTRIES_MAX))
 
 
 def _takes_no_entries(progress: Progress) -> bool:
@@ -355,6 +373,8 @@ def leader_deadline_ms(state: State) -> float:
         if not progress.reachable:
             continue
         if lacks_commit_index(state, progress):
+            return state.now_ms
+        if progress.state is SNAPSHOT and _padding_for(state, progress):
             return state.now_ms
         if progress.waiting_since_ms is not None:
             deadline = min(deadline, progress.waiting_since_ms + state.options.retry_ms)

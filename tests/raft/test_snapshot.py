@@ -17,6 +17,7 @@ from redraft.raft.messages import (
     VoteReply,
 )
 from redraft.raft.progress import ProgressState
+from redraft.raft.replication import PADDING_ENTRIES_MAX
 from redraft.simulation.core.memory_log import MemoryLog
 from tests.rules import checks, raft_rules
 from tests.support.raft.figures import terms_of
@@ -331,3 +332,19 @@ def test_snapshot_for_an_uninitialized_replica_covers_its_lost_log() -> None:
     leader.step(3, AppendReply(1, False, 0, 2, 1), 0.0)
     assert leader.progress[3].snapshot_index == 2
     assert leader.progress[3].match_index == 0
+
+
+def test_idle_leader_extends_its_log_to_the_end_of_a_longer_lost_one() -> None:
+    """It appends a limited number of entries, and more only when those are committed."""
+    group = Group.of(3)
+    leader, lost_index = group.elect(1), PADDING_ENTRIES_MAX + 10
+    leader.step(3, AppendReply(1, False, 0, lost_index, 1), 0.0)
+    for last_index in (1 + PADDING_ENTRIES_MAX, lost_index):
+        assert leader.next_deadline_ms() <= leader.now_ms
+        leader.tick(leader.now_ms)
+        leader.tick(leader.now_ms)
+        assert leader.log.last_index == last_index
+        group.deliver()
+        assert leader.commit_index == last_index
+    leader.tick(leader.now_ms)
+    assert leader.log.last_index == lost_index
