@@ -1,7 +1,8 @@
 """Checks after each turn that a minority of wrong clocks has not moved a node's cluster time from true time.
 
 Nothing is promised once the wrong clocks are a majority, because other members have left.  A node that has
-had to guess may have picked a wrong clock, but locks must last even then, unless that clock was ahead.
+had to guess may have picked a wrong clock, but locks must last even then, unless that clock was ahead or a
+node restarts afterward.  A restarted node can't tell the correction of a guess from time that has passed.
 """
 
 from __future__ import annotations
@@ -26,6 +27,10 @@ class TrueTime:
         self.counts = Counter[str]()
         if cluster.wrong_clocks is not None:
             cluster.on_turn.append(self._turned)
+            cluster.on_start.append(self._started)
+
+    def _started(self, _process: Process) -> None:
+        self.protects_locks &= not self.counts["wrong_guess_of_time"]
 
     def _turned(self, process: Process) -> None:
         node, wrong = process.node, self._cluster.wrong_clocks or ()
