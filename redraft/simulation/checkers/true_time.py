@@ -17,19 +17,26 @@ from redraft.simulation.world.machine import Process
 from redraft.simulation.world.violations import Checker
 
 DELAY_MS = 1000
-"""The error allowed for the delay of the message from which a node has learned the time."""
+"""The error allowed for the delay of the message from which a node has learned the time.
+
+A node that has never been settled may also be behind by its longest stall, during which that message waited.
+"""
 
 
 class TrueTime:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._applies = self.protects_locks = True
+        self._turned_ms: dict[int, float] = {}
+        self._stall_ms: dict[int, float] = {}
+        """The longest time so far from each node's start or turn to the end of its next turn."""
         self.counts = Counter[str]()
         if cluster.wrong_clocks is not None:
             cluster.on_turn.append(self._turned)
             cluster.on_start.append(self._started)
 
-    def _started(self, _process: Process) -> None:
+    def _started(self, process: Process) -> None:
+        self._turned_ms[process.number] = self._cluster.events.now_us / MS
         self.protects_locks &= not self.counts["wrong_guess_of_time"]
 
     def _turned(self, process: Process) -> None:
@@ -37,6 +44,9 @@ class TrueTime:
         time, members = node.context.cluster_time, node.topology.current.nodes
         passed_ms = (self._cluster.events.now_us + process.machine.clock.ahead_us) / MS
         error_ms = node.heartbeat.wall_ms() - EPOCH_MS - passed_ms
+        number = process.number
+        stall_ms = max(self._stall_ms.get(number, 0), passed_ms - self._turned_ms.get(number, 0))
+        self._stall_ms[number], self._turned_ms[number] = stall_ms, passed_ms
         if not time.basis or abs(error_ms) <= DELAY_MS + DRIFT * passed_ms:
             return
         if 2 * sum(each.node_id in wrong for each in members) > len({each.machine for each in members}):
@@ -45,6 +55,8 @@ class TrueTime:
             self._applies = False
             self.protects_locks &= error_ms < 0
             self.counts["wrong_guess_of_time"] = 1
+        has_stalled = time._trusts_peers and 0 < -error_ms <= stall_ms + DELAY_MS + DRIFT * passed_ms
         Checker.CLUSTER_TIME.require(
-            not self._applies, f"the cluster time of node {process.number} is off by {error_ms:.0f} ms"
+            has_stalled or not self._applies,
+            f"the cluster time of node {number} is off by {error_ms:.0f} ms",
         )
