@@ -228,7 +228,9 @@ class RaftInvariants(LogInvariants):
         if now.role is LEADER:
             if is_new := before is None or before[:2] != now[:2]:
                 self._check_leader(core, log)
-            has_committed = now.commit_index > known and not is_new
+            # After a restart, the log of a group that was split off proves the split's entry committed.
+            is_split = not now.committed_in_term and now.commit_index in self.first_indexes.values()
+            has_committed = now.commit_index > known and not (is_new or is_split)
             has_committed |= self._sees_every_input and now.committed_in_term
             if has_committed and (term := log.term(now.commit_index)) != now.term:
                 core.fail(Checker.COMMITS, f"leads in term {now.term}, but its commits end in term {term}")
