@@ -15,6 +15,8 @@ The rules, with their reasons (docs/internals/log.md):
   removed.  A crash may have kept some of the files that were being removed.  So the log is the uninterrupted
   sequence of segment numbers up to the newest, and something in it must show that no earlier segment is
   needed.
+- The new segment's header repeats where the log starts.  The segment that an OLDEST record names may have
+  only batches that were never synced, and then can't show its first sequence number after a power failure.
 """
 
 from __future__ import annotations
@@ -396,11 +398,12 @@ class Recovery:
         seed, log_id = (int.from_bytes(files.random_bytes(4), "little") or 1 for _ in range(2))
         header = SegmentHeader(1, 1, 1, 1, log_id, seed)
         if self._headers:
-            newest, oldest = self._headers[-1], self._segments.oldest
+            newest, known = self._headers[-1], (*self._segments.closed, self._segments.newest)
+            oldest = next(each for each in known if each.number >= self._oldest_in_records)
             header = SegmentHeader(
                 newest.number + 1,
                 oldest.number,
-                oldest.first_sequence,
+                min(oldest.first_sequence, self._durable + 1),
                 self._durable + 1,
                 newest.log_id,
                 seed,

@@ -462,6 +462,28 @@ def test_removal_undone_up_to_an_empty_segment_is_accepted() -> None:
         log.close()
 
 
+def test_header_after_an_interrupted_removal_names_the_start_of_the_log() -> None:
+    """Otherwise only the oldest segment could show its sequence number, and its batches may be unsynced."""
+    files = FaultyFileSystem()
+    log = opened(files)
+    busy(log)
+    append(log, 1, 5)
+    log.sync()
+    old = {name: files._names[name] for name in files.names(DIRECTORY)}
+    first = numbers(files)[0]
+    while (oldest := numbers(files)[0]) == first:
+        settle(log, 1)
+    log.close()
+    files._names |= old
+    log = opened(files)
+    name = segment_name(log._segments.newest.number)
+    assert SegmentHeader.decode(files.content(name), DIRECTORY / name).oldest == numbers(files)[0] == oldest
+    log.close()
+    log = opened(files)
+    assert log.group(1).last_index == 5
+    log.close()
+
+
 def test_missing_oldest_segment_is_refused_after_a_collection() -> None:
     """A missing segment is noticed even if earlier ones were removed on purpose."""
     files = FaultyFileSystem()
