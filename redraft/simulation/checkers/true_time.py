@@ -2,7 +2,7 @@
 
 Nothing is promised once the wrong clocks are a majority, because other members have left.  A node that has
 had to guess may have picked a wrong clock, but locks must last even then, unless that clock was ahead or a
-node restarts afterward.  A restarted node can't tell the correction of a guess from time that has passed.
+node that has run since then restarts.  It can't tell the correction of a guess from time that has passed.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ class TrueTime:
         self._turned_ms: dict[int, float] = {}
         self._stall_ms: dict[int, float] = {}
         """The longest time so far from each node's start or turn to the end of its next turn."""
+        self._since_guess: set[int] = set()
+        """The nodes that have run since a wrong guess."""
         self.counts = Counter[str]()
         if cluster.wrong_clocks is not None:
             cluster.on_turn.append(self._turned)
@@ -37,7 +39,7 @@ class TrueTime:
 
     def _started(self, process: Process) -> None:
         self._turned_ms[process.number] = self._cluster.events.now_us / MS
-        self.protects_locks &= not self.counts["wrong_guess_of_time"]
+        self.protects_locks &= process.number not in self._since_guess
 
     def _turned(self, process: Process) -> None:
         node, wrong = process.node, self._cluster.wrong_clocks or ()
@@ -47,6 +49,8 @@ class TrueTime:
         number = process.number
         stall_ms = max(self._stall_ms.get(number, 0), passed_ms - self._turned_ms.get(number, 0))
         self._stall_ms[number], self._turned_ms[number] = stall_ms, passed_ms
+        if self.counts["wrong_guess_of_time"]:
+            self._since_guess.add(number)
         if not time.basis or abs(error_ms) <= DELAY_MS + DRIFT * passed_ms:
             return
         if 2 * sum(each.node_id in wrong for each in members) > len({each.machine for each in members}):
