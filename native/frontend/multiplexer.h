@@ -17,8 +17,9 @@
 
 /* The pseudo-groups and the command roles, both documented in redraft/accel/multiplexer.py. */
 enum { SCRIPTS = 0, JOINED = 0xFFFF, LOCAL = 1 << 16, ANSWERED };
-enum { OTHER, PLAIN, CONTAINER, SCRIPT, EARLY, LATE, MULTI, EXEC, WATCH, JOINABLE, DIVISIBLE };
-enum { BUNDLE_KINDS = (LOCAL + 1) * 2 * 2 };     /* One kind per group, RESP version, and read or write. */
+enum { OTHER, PLAIN, CONTAINER, SCRIPT, EARLY, LATE, MULTI, EXEC, WATCH, JOINABLE, DIVISIBLE, POP };
+enum { READS, WRITES, POPS };                /* What a bundle has.  Pops are writes too. */
+enum { BUNDLE_KINDS = (LOCAL + 1) * 2 * 4 }; /* One kind per group, RESP version and content. */
 
 typedef struct {
     char *bytes;
@@ -57,7 +58,7 @@ typedef struct {
 
 typedef struct Bundle {
     struct Bundle *next;
-    int group, proto, write;
+    int group, proto, content;
     bool has_transactions;
     Py_ssize_t count;
     Buffer data, members;
@@ -91,14 +92,14 @@ typedef struct {
     size_t unfinished, unfinished_end;
     int64_t unfinished_count;
     int afterwards_role, last_command;
-    bool ends_watch;
+    bool ends_watch, has_pops;
 } Plan;
 
 /* The state of one call of `receive`. */
 typedef struct {
     double now_ms;
     const char *roles;
-    PyObject *is_over_memory, *is_left; /* Python callbacks; `is_left` may be None. */
+    PyObject *is_over_memory, *is_left, *may_pop; /* Python callbacks; the last two may be None. */
     /* A direct-mapped cache of the groups for which `is_over_memory` has returned false. */
     int groups_with_room[16];
     Py_ssize_t taken_bytes, arrived;

@@ -29,6 +29,8 @@ typedef struct {
     int group_changes;
     bool in_transaction;
     bool needs_joining, forbids_joining, has_reads, has_writes;
+    bool forbids_pops;
+    Step first_pop; /* Empty if that pop follows a write. */
     struct {
         size_t begin;
         int64_t first_step, count;
@@ -201,7 +203,7 @@ static int plan_plain(Planner *planner, const Command *command) {
     int group = is_divided ? JOINED : command->group;
     if (group <= 0 || (command->write && client->reads_only) || has_afterwards(planner->plan)) return 0;
     planner->needs_joining |= is_divided;
-    planner->forbids_joining |= command->role < JOINABLE;
+    planner->forbids_joining |= command->role != JOINABLE && command->role != DIVISIBLE;
     *(command->write ? &planner->has_writes : &planner->has_reads) = true;
     if (!planner->in_transaction) return add_request(planner, command, group);
     if (planner->transaction.count && client->one_slot && command->slot != planner->transaction.slot) return 0;
@@ -213,6 +215,26 @@ static int plan_plain(Planner *planner, const Command *command) {
     planner->transaction.write |= command->write;
     add_answered(planner->plan, planner->self->queued);
     return has_room(planner->turn, group);
+}
+
+static int plan_pop(Planner *planner, Command command) {
+    Plan *plan = planner->plan;
+    bool follows_write = planner->has_writes;
+    command.write = plan->has_pops = true;
+    int result = plan_plain(planner, &command);
+    if (result > 0 && !follows_write) planner->first_pop = plan->steps[plan->count - 1];
+    return result;
+}
+
+/* The commands after a pop may have to wait, so they must all be in the same request. */
+static int accept_pops(const Planner *planner) {
+    PyObject *may_pop = planner->turn->may_pop;
+    if (planner->forbids_pops || planner->group_changes || may_pop == Py_None) return 0;
+    const char *request = planner->plan->data.bytes + planner->first_pop.offset;
+    PyObject *answer = PyObject_CallFunction(may_pop, "iy#", planner->group, request, (Py_ssize_t)planner->first_pop.size);
+    int result = answer == NULL ? -1 : PyObject_IsTrue(answer);
+    Py_XDECREF(answer);
+    return result;
 }
 
 static int plan_local(Planner *planner, const Command *command) {
@@ -268,7 +290,9 @@ static int plan_exec(Planner *planner) {
 }
 
 static int plan_command(Planner *planner, const Command *command, bool is_slow, bool is_last) {
+    planner->forbids_pops |= command->role != PLAIN && command->role < JOINABLE;
     switch (command->role) {
+    case POP: return plan_pop(planner, *command);
     case MULTI: return plan_multi(planner, command);
     case EXEC: return plan_exec(planner);
     case WATCH: return plan_watch(planner, command);
@@ -317,6 +341,7 @@ int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_
         if (result > 0) result = is_permitted(&planner, &command);
         if (result <= 0) return result;
     }
+    if (plan->has_pops) return accept_pops(&planner);
     if (planner.in_transaction) {
         plan->unfinished = planner.transaction.begin;
         plan->unfinished_end = plan->end;

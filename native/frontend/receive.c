@@ -31,15 +31,15 @@ int buffer_append(Buffer *buffer, const void *bytes, size_t size) {
 
 /* ---- bundles ---- */
 
-static Bundle **newest_bundle(Multiplexer *self, int group, int proto, int write) {
-    assert(group >= 0 && group <= LOCAL && (write == 0 || write == 1));
-    return &self->newest[group << 2 | (proto == 3) << 1 | write];
+static Bundle **newest_bundle(Multiplexer *self, int group, int proto, int content) {
+    assert(group >= 0 && group <= LOCAL && content >= READS && content <= POPS);
+    return &self->newest[group << 3 | (proto == 3) << 2 | content];
 }
 
-static Bundle *bundle_with_room(Multiplexer *self, int group, int proto, int write) {
-    Bundle **newest = newest_bundle(self, group, proto, write);
+static Bundle *bundle_with_room(Multiplexer *self, int group, int proto, int content) {
+    Bundle **newest = newest_bundle(self, group, proto, content);
     Bundle *bundle = *newest;
-    assert(bundle == NULL || (bundle->group == group && bundle->proto == proto && bundle->write == write));
+    assert(bundle == NULL || (bundle->group == group && bundle->proto == proto && bundle->content == content));
     if (bundle != NULL && bundle->data.size < (size_t)self->bundle_bytes && bundle->count < self->bundle_commands)
         return bundle;
     PyObject *afterwards = PyList_New(0);
@@ -48,7 +48,7 @@ static Bundle *bundle_with_room(Multiplexer *self, int group, int proto, int wri
         no_memory();
         return NULL;
     }
-    *bundle = (Bundle){.group = group, .proto = proto, .write = write, .afterwards = afterwards};
+    *bundle = (Bundle){.group = group, .proto = proto, .content = content, .afterwards = afterwards};
     Bundles *bundles = group == LOCAL ? &self->local : &self->others;
     assert(bundles->last == NULL ? bundles->first == NULL : bundles->last->next == NULL);
     *(bundles->last != NULL ? &bundles->last->next : &bundles->first) = bundle;
@@ -59,7 +59,7 @@ void multiplexer_free_bundles(Multiplexer *self, Bundles *bundles) {
     while (bundles->first != NULL) {
         Bundle *bundle = bundles->first;
         bundles->first = bundle->next;
-        *newest_bundle(self, bundle->group, bundle->proto, bundle->write) = NULL;
+        *newest_bundle(self, bundle->group, bundle->proto, bundle->content) = NULL;
         Py_DECREF(bundle->afterwards);
         PyMem_Free(bundle->data.bytes);
         PyMem_Free(bundle->members.bytes);
@@ -71,10 +71,11 @@ void multiplexer_free_bundles(Multiplexer *self, Bundles *bundles) {
 static PyObject *take_bundles(Multiplexer *self, Bundles *bundles) {
     PyObject *list = PyList_New(0);
     for (const Bundle *each = bundles->first; list != NULL && each != NULL; each = each->next) {
-        PyObject *bundle = Py_BuildValue("iy#niOy#OO", each->group, each->data.bytes, (Py_ssize_t)each->data.size,
-                                         each->count, each->proto, each->write ? Py_True : Py_False,
+        PyObject *bundle = Py_BuildValue("iy#niOy#OOO", each->group, each->data.bytes, (Py_ssize_t)each->data.size,
+                                         each->count, each->proto, each->content != READS ? Py_True : Py_False,
                                          each->members.bytes, (Py_ssize_t)each->members.size,
-                                         each->has_transactions ? Py_True : Py_False, each->afterwards);
+                                         each->has_transactions ? Py_True : Py_False,
+                                         each->content == POPS ? Py_True : Py_False, each->afterwards);
         if (append_new(list, bundle) < 0) Py_CLEAR(list);
     }
     multiplexer_free_bundles(self, bundles);
@@ -91,7 +92,7 @@ static int add_member(Multiplexer *self, int fd, const Client *client, int64_t f
     Step *begin = plan->steps + first, *end = plan->steps + plan->count;
     int group = begin->group, write = 0;
     for (const Step *step = begin; step < end; step++) write |= step->group == group && step->write;
-    Bundle *bundle = bundle_with_room(self, group, client->proto, write);
+    Bundle *bundle = bundle_with_room(self, group, client->proto, plan->has_pops ? POPS : write ? WRITES : READS);
     if (bundle == NULL) return -1;
     bool is_watch = plan->afterwards_role == WATCH;
     size_t size = is_watch ? plan->data.size : plan->afterwards_end - plan->afterwards;
@@ -244,9 +245,9 @@ static int handle_event(Multiplexer *self, int fd, unsigned mask, Turn *turn) {
 PyObject *multiplexer_receive(Multiplexer *self, PyObject *args) {
     PyObject *events;
     Py_ssize_t role_count;
-    Turn turn = {.is_left = Py_None};
-    if (!PyArg_ParseTuple(args, "O!dy#O|O", &PyList_Type, &events, &turn.now_ms, &turn.roles, &role_count,
-                          &turn.is_over_memory, &turn.is_left))
+    Turn turn = {.is_left = Py_None, .may_pop = Py_None};
+    if (!PyArg_ParseTuple(args, "O!dy#O|OO", &PyList_Type, &events, &turn.now_ms, &turn.roles, &role_count,
+                          &turn.is_over_memory, &turn.is_left, &turn.may_pop))
         return NULL;
     if (role_count != self->row_count) return PyErr_Format(PyExc_ValueError, "each command needs a role");
     if ((turn.unwatched = PyList_New(0)) == NULL) return NULL;

@@ -40,11 +40,14 @@ class Multiplexer:
         roles: bytes,
         is_over_memory: Callable[[int], bool],
         is_left: Callable[[bytes], bool] | None = None,
+        may_pop: Callable[[int, bytes], bool] | None = None,
         /,
     ) -> Received:
         """Read and bundle the pipelines of ready clients.  `roles` holds the `Role` of each command.
 
         `is_left` receives each pipeline's complete commands, and returns True to leave them to the caller.
+        A pipeline with blocking pops is accepted only if `may_pop` agrees.  That receives the group, and the
+        first pop unless it follows a write.
         """
 
     def take(self) -> list[Bundled]:

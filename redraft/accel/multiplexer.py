@@ -55,11 +55,12 @@ Events = list[tuple[int, int]]
 """The (file descriptor, event mask) pairs that epoll reports."""
 Afterwards = tuple[int, int, bytes]
 """Commands deferred until a bundle is answered: (the client's position in it, role, request bytes)."""
-Bundled = tuple[int, bytes, int, int, bool, bytes, bool, list[Afterwards]]
+Bundled = tuple[int, bytes, int, int, bool, bytes, bool, bool, list[Afterwards]]
 """The combined requests of many clients for one group.
 
 The fields are the group, the request bytes, the request count, the RESP version, whether the bundle goes
-through the log, a packed MEMBER per client, whether it contains a transaction, and the deferred commands.
+through the log, a packed MEMBER per client, whether it contains a transaction, whether its pipelines have
+blocking pops, and the deferred commands.
 """
 Received = tuple[Events, int, int, bytes, list[Bundled], list[int]]
 """The result of `Multiplexer.receive`.
@@ -129,6 +130,8 @@ class Role(IntEnum):
     """Like PLAIN, but also accepted in a cross-group pipeline that only reads or only writes."""
     DIVISIBLE = 10
     """Like JOINABLE, but the command's own keys may span several groups."""
+    POP = 11
+    """A blocking pop.  Its pipeline must have only plain commands for one group."""
 
 
 Permit = tuple[tuple[bytes, ...] | None, ...]

@@ -310,6 +310,10 @@ LOCKED_RANGES: Final[Peers] = RELEASE_0_6
 
 LOCATED_FOUNDING: Final[Peers] = RELEASE_0_7
 """A new cluster's first topology has the founders' localities, and replicas that are placed by them."""
+EMPTINESS_PROBES: Final[Peers] = RELEASE_0_7
+"""A node can ask a group with one read whether its blocked clients would find nothing."""
+POP_RUNS: Final[Peers] = RELEASE_0_7
+"""A node can send a pipeline with blocking pops as one request, which ends where a pop finds nothing."""
 EVICTION_ROOM_REPORTS: Final[Peers] = RELEASE_0_7
 """A node's load report says how much more it can store before it evicts keys."""
 SIGNED_STREAM_COUNTS: Final[Replay] = RELEASE_0_7

@@ -17,7 +17,6 @@ from typing import Any, TypeGuard
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
 from redraft.accel.words import slots_of_keys
-from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.replica.replica import Replica
 from redraft.replica.state.prediction import predict
 from redraft.replica.state.stored_reads import Query, blocked_keys, check_key, check_reserved_key
@@ -111,10 +110,9 @@ def are_free(replica: Replica, keys: Sequence[bytes], has_priority: bool) -> boo
     return has_priority or not keyspace.is_reserved(keys)
 
 
-def is_reserved(replica: Replica, condition: WaitCondition) -> bool:
-    """Return whether the elements that meet a condition are reserved for clients that already wait."""
-    reserved = replica.applier.keyspace.reserved
-    return reserved is not None and condition in reserved.conditions and reserved.is_met(condition)
+def has_free_value(replica: Replica, key: bytes) -> bool:
+    """Return whether a key exists, and is not reserved for clients that already wait."""
+    return replica.stores(key) and not replica.applier.keyspace.is_reserved((key,))
 
 
 def serves(replica: Replica, slots: Collection[int]) -> bool:

@@ -19,6 +19,7 @@ from redraft.accel.scan import scan_args
 from redraft.accel.words import slots_of_keys
 from redraft.base.databases import name_of
 from redraft.base.limits import KIB
+from redraft.commands.blocking import pop_runs
 from redraft.commands.blocking.reserved_keys import PRIORITY
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
@@ -90,7 +91,7 @@ def _keys_of_internal_write(words: list[bytes]) -> list[bytes] | None:
         return group_transactions.locks_of_step(words)[1]
     if words[1] == write_sets.NAME:
         return write_sets.keys_of_write_set(words)
-    return [] if words[1] == PRIORITY else None
+    return [] if words[1] in {PRIORITY, pop_runs.NAME} else None
 
 
 class _Writes:

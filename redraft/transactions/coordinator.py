@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from redraft.base.limits import TRANSACTION_BYTES_MAX
@@ -274,7 +275,8 @@ class Coordinator:
             )
             job.delegation = delegation
             if sent.is_blocked_try:
-                until_ms = self.node.now_ms() + self.node.latches.patience_ms()
+                # A try on contended keys stays, because at its origin it would compete with the batches here.
+                until_ms = inf if payload.contended else self.node.now_ms() + self.node.latches.patience_ms()
                 job.is_wanted = partial(self._wants_try, delegation, job.keys, until_ms)
             jobs.append(job)
         self._on_workspace.add(jobs, 0, delegation.size)

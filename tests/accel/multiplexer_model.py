@@ -44,6 +44,7 @@ class _Bundle(Struct):
     group: int
     proto: int
     write: bool
+    has_pops: bool
     count: int = 0
     data: bytearray = field(default_factory=bytearray)
     members: bytearray = field(default_factory=bytearray)
@@ -58,6 +59,7 @@ class _Turn(Struct):
     roles: bytes
     is_over_memory: Callable[[int], bool]
     is_left: Callable[[bytes], bool] | None
+    may_pop: Callable[[int, bytes], bool] | None
     taken_bytes: int = 0
     arrived: int = 0
     answered: bytes = b""
@@ -94,7 +96,7 @@ class Multiplexer:
         self._scanner = Scanner(read_bytes, read_bytes, pipeline_commands_max)
         self._clients: dict[int, _Client] = {}
         self._bundles: list[_Bundle] = []
-        self._newest: dict[tuple[int, int, bool], _Bundle] = {}
+        self._newest: dict[tuple[int, int, bool, bool], _Bundle] = {}
 
     def attach(self, fd: int, number: int, profile: Profile, stream: Stream | None = None, /) -> None:
         """Serve a non-blocking socket, by `stream` if there is one."""
@@ -119,13 +121,14 @@ class Multiplexer:
         roles: bytes,
         is_over_memory: Callable[[int], bool],
         is_left: Callable[[bytes], bool] | None = None,
+        may_pop: Callable[[int, bytes], bool] | None = None,
         /,
     ) -> Received:
         """Take the pipelines of attached clients; `roles` has the `Role` of each command.
 
         `is_left` gets the complete commands of each pipeline, and says whether the caller wants them.
         """
-        turn = _Turn(now_ms, roles, is_over_memory, is_left)
+        turn = _Turn(now_ms, roles, is_over_memory, is_left, may_pop)
         left = [(fd, mask) for fd, mask in events if not self._handle(fd, mask & ~EPOLLOUT, turn)]
         return left, turn.taken_bytes, turn.arrived, turn.answered, self._take(local=True), turn.unwatched
 
@@ -178,6 +181,10 @@ class Multiplexer:
         )
         if plan is None or len(plan.unfinished) + len(data) - plan.end > self._kept_bytes_max:
             return None
+        if plan.first_pop is not None and not (
+            turn.may_pop and turn.may_pop(plan.steps[0].group, plan.first_pop)
+        ):
+            return None
         del plan.steps[:answered]
         client.rest, client.rest_has_commands = data[plan.end :], plan.end < scanner.commands()[-6]
         client.readable |= client.rest_has_commands
@@ -195,7 +202,9 @@ class Multiplexer:
         turn.arrived += any(group != LOCAL for group in groups)
         for group in groups:
             steps = [step for step in plan.steps if step.group == group]
-            bundle = self._bundle_with_room(group, client.profile.proto, any(step.write for step in steps))
+            bundle = self._bundle_with_room(
+                group, client.profile.proto, any(step.write for step in steps), plan.first_pop is not None
+            )
             if plan.afterwards and group != LOCAL:
                 bundle.afterwards.append(
                     (len(bundle.members) // MEMBER.size, plan.afterwards_role, plan.afterwards)
@@ -206,8 +215,8 @@ class Multiplexer:
             bundle.members += MEMBER.pack(client.number, fd, len(steps), len(data))
             bundle.has_transactions |= any(step.is_transaction for step in steps)
 
-    def _bundle_with_room(self, group: int, proto: int, write: bool) -> _Bundle:
-        key = (group, proto, write)
+    def _bundle_with_room(self, group: int, proto: int, write: bool, has_pops: bool) -> _Bundle:
+        key = (group, proto, write, has_pops)
         bundle = self._newest.get(key)
         if bundle is None or len(bundle.data) >= self._bundle_bytes or bundle.count >= self._bundle_commands:
             bundle = self._newest[key] = _Bundle(*key)
@@ -225,7 +234,7 @@ class Multiplexer:
         return [
             (
                 each.group, bytes(each.data), each.count, each.proto, each.write, bytes(each.members),
-                each.has_transactions, each.afterwards,
+                each.has_transactions, each.has_pops, each.afterwards,
             )
             for each in taken
         ]  # fmt: skip

@@ -15,6 +15,7 @@ from redraft.base.databases import has_prefix
 from redraft.base.resp import encode_request
 
 _OK, _QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
+_BESIDE_POPS = {Role.JOINABLE, Role.DIVISIBLE, Role.PLAIN, Role.POP}
 
 
 class Step(NamedTuple):
@@ -47,6 +48,8 @@ class Plan(Struct):
     unfinished: bytes = b""
     """A MULTI and the commands after it."""
     ends_watch: bool = False
+    first_pop: bytes | None = None
+    """Empty if that pop follows a write, and None if there is no pop."""
 
 
 class Planner:
@@ -84,6 +87,8 @@ class Planner:
                 is_taken = not at and self._watch(request, group)
             elif role in {Role.EARLY, Role.LATE}:
                 is_taken = self._local(role, request)
+            elif role == Role.POP:
+                is_taken = self._pop(request, group, slot)
             elif role == Role.CONTAINER and (self._transaction or at + 6 == len(found)):
                 is_taken = False
             else:
@@ -94,6 +99,9 @@ class Planner:
             begin = plan.end = end
             if role == Role.WATCH:
                 break
+        if plan.first_pop is not None:
+            roles = {self._roles[command] for command in found[1::6]}
+            return plan if roles <= _BESIDE_POPS and len(self._groups) == 1 else None
         if self._transaction is not None:
             plan.unfinished, plan.afterwards = data[self._transaction.begin : begin], b""
         runs = list(groupby(step.group for step in plan.steps if step.group < LOCAL))
@@ -111,7 +119,7 @@ class Planner:
 
     def _is_permitted(self, role: int, command: int, request: bytes) -> bool:
         ((_, words, positions),) = words_and_keys(request)
-        is_for_group = role in {Role.JOINABLE, Role.DIVISIBLE, Role.PLAIN, Role.CONTAINER, Role.WATCH}
+        is_for_group = role in {*_BESIDE_POPS, Role.CONTAINER, Role.WATCH}
         names = [words[at] for at in positions] if is_for_group else words[1:2]
         if is_for_group and any(map(has_prefix, names)):
             return False
@@ -137,6 +145,13 @@ class Planner:
         transaction.write |= write
         self._plan.steps.append(Step(ANSWERED, _QUEUED))
         return group == JOINED or not self._is_over_memory(group)
+
+    def _pop(self, request: bytes, group: int, slot: int) -> bool:
+        plan, follows_write = self._plan, True in self._writes
+        is_taken = self._plain(request, group, slot, write=True)
+        if is_taken and plan.first_pop is None:
+            plan.first_pop = b"" if follows_write else plan.steps[-1].data
+        return is_taken
 
     def _for_group(self, step: Step) -> bool:
         self._plan.steps.append(step)

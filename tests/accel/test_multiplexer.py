@@ -48,7 +48,8 @@ def random_command(rng: random.Random) -> list[bytes]:
         [b"MSET", b"", key, b"", key], [b"MULTI"], [b"exec"], [b"EXEC", key], [b"ECHO"], [b"TYPE"],
     ]  # fmt: skip
     divisible = [[b"MGET", key, b"b"], [b"MSET", key, b"v", b"b", b"v"], [b"MSET", key, b"v", b"b"]]
-    return rng.choice([*usual * 14, *divisible * 2, *local * 4, *rare])
+    pops = [[b"BLPOP", key, b"0"], [b"BRPOPLPUSH", key, b"b", b"1"], [b"BRPOP", key]]
+    return rng.choice([*usual * 14, *pops * 2, *divisible * 2, *local * 4, *rare])
 
 
 def random_pipelines(rng: random.Random) -> list[bytes]:
@@ -124,7 +125,8 @@ def transcript(
             events.append((fd, rng.choice((*[EPOLLIN | EPOLLOUT] * 30, EPOLLOUT, EPOLLIN | EPOLLRDHUP))))
         roles, over_memory = rng.choice((*[ROLES] * 20, OBSERVED_ROLES)), rng.choice((*[()] * 20, (1,)))
         is_left = (lambda data: len(data) % 3 == 0) if step % 10 == 0 else None
-        received = subject.receive(events, float(step), roles, over_memory.__contains__, is_left)
+        may_pop = (lambda group, request: (group + sum(request)) % 4 > 0) if step % 9 else None
+        received = subject.receive(events, float(step), roles, over_memory.__contains__, is_left, may_pop)
         left, _, _, answered, local, _ = received
         bundles += local + subject.take()
         seen += [received, bundles.copy(), subject.reply(ANSWERED, answered, [])]

@@ -225,9 +225,21 @@ MULTI_KEY_HOLD_BROADCAST = Rule(
     "what the woken client gets.",
 )
 NULL_ONLY_AFTER_FULL_TRY = Rule(
-    "A client gets a null reply only after a try of its whole command was executed and found nothing.",
+    "A client gets a null reply only after a probe, or a try of its whole command, has found nothing.",
     without_it="A locked or reserved key is mistaken for an empty one.",
-    mutations=("locked-taken-for-empty",),
+    mutations=("locked-taken-for-empty", "probe-ignores-locks"),
+)
+PROBE_SHOWS_ONE_INSTANT = Rule(
+    "A probe's read counts only for clients that were waiting when it was sent. With several groups, the "
+    "keys must also have stayed empty since the previous answers.",
+    without_it="A client gets a null although one of its queues always had an element.",
+    mutations=("probe-reads-groups-apart", "probe-counts-for-later-clients"),
+)
+PIPELINE_ENDS_AT_EMPTY_POP = Rule(
+    "If a pop on the fast path finds nothing, the group refuses the commands behind it. They return to their "
+    "connection together with the pop, which then waits.",
+    without_it="A command overtakes the pop and runs twice, or a client gets its null early.",
+    mutations=("pipeline-passes-empty-pop", "fast-pop-never-waits"),
 )
 EARLIER_KEY_PREFERRED = Rule(
     "If a woken client finds that one of its earlier keys also has an element, it retries with all its keys.",

@@ -19,7 +19,6 @@ from redraft.accel.scan import key_slot
 from redraft.base.apply_format import Local, LocalFloat
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
-from redraft.commands.reply import OK
 from redraft.storage.keyspace.budget import RequestBudget
 
 if TYPE_CHECKING:
@@ -37,11 +36,6 @@ RESERVED_BYTES_MAX: Final[Local] = 256 * 1024
 def encode_priority(count: int) -> bytes:
     """Encode the request that exempts the next `count` requests from reservations."""
     return encode_request([b"REDRAFT", PRIORITY, b"%d" % count, b""])
-
-
-def priority(_ctx: Context, _words: list[bytes]) -> bytes:
-    """Reply to REDRAFT OVERTAKE, which `redraft.replica.state.slot_guard` implements."""
-    return OK
 
 
 def observed_keys(command: Command, words: Sequence[bytes]) -> Iterator[bytes]:

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from functools import lru_cache
 from math import inf
 from typing import Final, NamedTuple
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.apply_format import Local
-from redraft.base.resp import CommandError
+from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
 from redraft.commands.command import CommandKind
 from redraft.commands.context import Context
@@ -43,6 +45,9 @@ NULL_REPLIES: Final = frozenset((*NIL[2:], *NULL_ARRAY[2:]))
 
 UNLIMITED: Final[Local] = sys.maxsize
 """A count that exceeds any possible number of blocked requests."""
+CACHED_COMMANDS_MAX: Final[Local] = 1024
+CACHED_BYTES_MAX: Final[Local] = 512
+"""Workers repeat their commands, so those up to this size are parsed only once."""
 
 
 class WaitCondition(NamedTuple):
@@ -57,15 +62,17 @@ class WaitCondition(NamedTuple):
 
 
 class BlockingCommand:
-    """A valid blocking request, with its keys and wait conditions."""
+    """A valid blocking request, with its keys and wait conditions.  Many clients may share it."""
 
     __slots__ = (
+        "_divided",
         "blocks",
         "claim_idle_ms",
         "conditions",
         "destination",
         "keys",
         "reads_streams",
+        "request",
         "slots",
         "words",
         "written",
@@ -75,7 +82,8 @@ class BlockingCommand:
         """Raises CommandError for an invalid stream ID."""
         row = COMMANDS_BY_NAME[words[0].lower()]
         assert row.blocks is not None
-        self.words = words
+        self.words, self.request = words, encode_request(words)
+        self._divided: tuple[list[int], dict[int, BlockingCommand]] = [], {}
         self.blocks = blocks = row.blocks
         self.destination: bytes | None = None
         self.claim_idle_ms: int | None = None
@@ -127,6 +135,18 @@ class BlockingCommand:
             return b"rpush" if len(self.words) > 4 and self.words[3].lower() == b"left" else b"lpush"
         return self.blocks.push_behind if self.destination is None else b""
 
+    def shares(self, groups: list[int]) -> dict[int, BlockingCommand]:
+        """Divide the request, given the group of each key.  Group 0 means that a slot is unassigned."""
+        if len(set(groups)) == 1 or 0 in groups:
+            return {min(groups): self}
+        if groups != self._divided[0]:
+            shares = {
+                group: self.with_keys([at for at, each in enumerate(groups) if each == group])
+                for group in dict.fromkeys(groups[:1] if self.blocks.moves else groups)
+            }
+            self._divided = groups, shares
+        return self._divided[1]
+
     def with_keys(self, numbers: Sequence[int]) -> BlockingCommand:
         """Return a copy of the request that waits only on the keys with the given zero-based indexes."""
         words, count, keys = self.words, len(self.keys), [self.keys[at] for at in numbers]
@@ -145,6 +165,16 @@ class BlockingCommand:
         return [(key, at) for at, key in enumerate(self.keys, -len(self.keys)) if self.words[at] == b"$"]
 
 
+def command_of(request: bytes) -> BlockingCommand:
+    """Parse an encoded blocking request that is known to be valid."""
+    return (_cached_command if len(request) <= CACHED_BYTES_MAX else _cached_command.__wrapped__)(request)
+
+
+@lru_cache(CACHED_COMMANDS_MAX)
+def _cached_command(request: bytes) -> BlockingCommand:
+    return BlockingCommand(split_request(request))
+
+
 def block_timeout_ms(words: Sequence[bytes]) -> int | None:
     """Return the timeout of a blocking request in milliseconds, 0 for none.
 
@@ -159,19 +189,20 @@ def block_timeout_ms(words: Sequence[bytes]) -> int | None:
         return None
 
 
-def parse_blocking(words: list[bytes]) -> tuple[BlockingCommand, int] | None:
+def parse_blocking(request: bytes) -> tuple[BlockingCommand, int] | None:
     """Parse a blocking request, and return it with its timeout in milliseconds.
 
     Returns None if the request does not block or is invalid.  It is then executed as an ordinary command, and
     its group reports any error.
     """
+    words = split_request(request)
     blocks, timeout_ms = COMMANDS_BY_NAME[words[0].lower()].blocks, block_timeout_ms(words)
     if blocks is None or timeout_ms is None:
         return None
     try:
         if blocks.check is not None:
             blocks.check(words)
-        command = BlockingCommand(words)
+        command = command_of(request)
     except CommandError:
         return None
     if command.reads_streams and command.written and set(words[-len(command.keys) :]) != {b">"}:

@@ -26,10 +26,8 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from redraft.accel.words import split_request
-from redraft.base.resp import encode_request
 from redraft.commands.blocking.reserved_keys import encode_priority
-from redraft.commands.blocking.wait_conditions import BlockingCommand
+from redraft.commands.blocking.wait_conditions import BlockingCommand, command_of
 from redraft.commands.gates import KEY_RESERVATIONS, WAITING_LISTS
 from redraft.node.blocking.reservations import RESTATE_MS, Reservations
 from redraft.node.peers.peer_links import Links
@@ -60,8 +58,8 @@ Wakeup = Callable[["BlockedRequest"], None]
 class BlockedRequest(Struct):
     """A blocking command that waits at one group.  `wake` is called when a retry may succeed.
 
-    `woken` is set from that call until the request waits again.  In that state, `is_reserved` says whether an
-    element is set aside for the request, and `is_ahead` whether it was woken before the push was applied.
+    `woken` is set from that call until the request waits again.  In that state, `reserved` is the key where
+    an element is set aside for it, if any, and `is_ahead` says whether the push has yet to be applied.
     """
 
     ticket: int
@@ -70,7 +68,7 @@ class BlockedRequest(Struct):
     since_ms: float
     wake: Wakeup
     woken: bool = False
-    is_reserved: bool = False
+    reserved: bytes | None = None
     is_ahead: bool = False
 
 
@@ -159,9 +157,7 @@ class BlockedKeys:
                 self._add((route.leader, blocked.ticket), group, blocked.command, waited_ms)
             else:
                 self._links.send(
-                    route.leader,
-                    group,
-                    Wait(blocked.ticket, waited_ms, encode_request(blocked.command.words)),
+                    route.leader, group, Wait(blocked.ticket, waited_ms, blocked.command.request)
                 )
 
     def follow_leaders(self) -> None:
@@ -182,7 +178,7 @@ class BlockedKeys:
         if blocked is None or self._context.stopping:
             self._send(peer, group, CancelWait(message.ticket), self.on_cancel_wait)
         elif not blocked.woken:
-            blocked.woken, blocked.is_reserved = True, isinstance(message, Reserved)
+            blocked.woken, blocked.reserved = True, message.key if isinstance(message, Reserved) else None
             blocked.is_ahead = isinstance(message, Reserved) and message.is_ahead
             blocked.wake(blocked)
 
@@ -191,8 +187,7 @@ class BlockedKeys:
     def on_wait(self, peer: int, group: int, message: Wait) -> None:
         """Add a peer's blocked request to the group's wait queue."""
         self.reservations.called(peer, group)
-        command = BlockingCommand(split_request(message.request))
-        self._add((peer, message.ticket), group, command, message.waited_ms)
+        self._add((peer, message.ticket), group, command_of(message.request), message.waited_ms)
 
     def _add(self, ticket: Ticket, group: int, command: BlockingCommand, waited_ms: int) -> None:
         if (replica := self._led(group)) is None:

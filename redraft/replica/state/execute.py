@@ -27,6 +27,7 @@ from redraft.base.errors import CorruptionError
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import transaction
+from redraft.commands.blocking import pop_runs
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
@@ -122,7 +123,7 @@ def _runs_after(runs: Sequence[tuple[int, int]], done: int) -> Sequence[tuple[in
 def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
     guarded = ctx.keyspace.guarded
     if (guarded is not None and not guarded.isdisjoint(scan_args(data)[0][1::3])) or (
-        ctx.write and group_transactions.MARK in data
+        ctx.write and (group_transactions.MARK in data or pop_runs.REQUEST in data)
     ):
         return execute_guarded(ctx, data, runs, execute_served, _execute_step)
     return execute_served(ctx, data, runs)

@@ -10,15 +10,18 @@ from functools import partial
 from typing import Final
 
 from redraft.commands import semantics
-from redraft.commands.blocking import reserved_keys
+from redraft.commands.blocking import pop_runs, reserved_keys
 from redraft.commands.command import Command, make_command
 from redraft.commands.costs import PLAIN
 from redraft.commands.generic import keyspace_commands
+from redraft.commands.reply import OK
 from redraft.commands.strings import uploads
 from redraft.replica.state import stored_reads, write_sets
 from redraft.replica.state.migration import migration_commands
 
 _internal = partial(make_command, cost=PLAIN, group="server", since="7.0.0")
+_marker = partial(_internal, handler=lambda _ctx, _words: OK)
+"""Makes a command that only tells `redraft.replica.state.slot_guard` how to treat the following ones."""
 
 INTERNAL: Final[dict[bytes, Command]] = {
     b"MOVE": _internal(
@@ -68,13 +71,18 @@ INTERNAL: Final[dict[bytes, Command]] = {
         semantics=semantics.RELEASE_0_2,
         summary="What scripts have written",
     ),
-    reserved_keys.PRIORITY: _internal(
+    reserved_keys.PRIORITY: _marker(
         "redraft|overtake",
         4,
         "readonly",
         semantics=semantics.RELEASE_0_2,
         summary="Lets the next requests use keys that are reserved for blocked clients",
-        handler=reserved_keys.priority,
+    ),
+    pop_runs.NAME: _marker(
+        "redraft|pops",
+        4,
+        "readonly",
+        summary="Ends a run of requests at a blocking pop that finds nothing",
     ),
     b"SLOTS": _internal(
         "redraft|slots",

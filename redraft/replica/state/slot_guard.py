@@ -6,7 +6,7 @@ reserved for blocked clients.
 
 `execute_batch` executes requests directly for as long as they are certain to be served.  It passes the rest
 of the batch to this module if that may touch such a slot, or contains a transaction step, which may take
-locks.
+locks, or a pipeline with blocking pops.
 
 A request is either executed completely, or refused without any effect.  After one of a connection's requests
 is refused, its remaining requests in the batch are refused too, so that the node can resend them in order.
@@ -21,7 +21,9 @@ from typing import Final
 from redraft.accel.scan import LOOSE, scan_args
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
+from redraft.commands.blocking import pop_runs
 from redraft.commands.blocking.reserved_keys import PRIORITY, observed_keys
+from redraft.commands.blocking.wait_conditions import NULL_REPLIES
 from redraft.commands.context import Context
 from redraft.commands.reply import REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
@@ -83,9 +85,14 @@ def execute_guarded(
     requests = zip(commands[0::3], commands[1::3], commands[2::3], strict=True)
     at = 0
     for count, proto in runs:
-        refusing, priority_left = False, 0
+        refusing, priority_left, has_pops, last_pop = False, 0, False, b""
         for number, slot, argc in islice(requests, count):
             first, at, priority_left = at, at + 2 * argc, priority_left - 1
+            if has_pops and not refusing and (encoded := data[end : spans[at - 1] + _CRLF_BYTES]) != last_pop:
+                if last_pop and not execute_pending():
+                    return replies
+                refusing = bool(last_pop) and replies[-1] in NULL_REPLIES
+                last_pop = encoded if number & (LOOSE - 1) in pop_runs.POPS else b""
             # This is the common case.
             if slot >= 0 and not refusing and slot not in (keyspace.guarded or ()):
                 end = spans[at - 1] + _CRLF_BYTES
@@ -103,12 +110,15 @@ def execute_guarded(
                 continue
             if number == _REDRAFT and words[1] == PRIORITY:
                 priority_left = int(words[2])
+            has_pops |= number == _REDRAFT and words[1] == pop_runs.NAME
             is_step = changes_ownership(request)
             reserved = _reserved_among(ctx, request) if priority_left < 0 and not refusing else ()
             # Migration steps and reservation checks must see the effects of all earlier requests.
             if (is_step or reserved) and not execute_pending():
                 return replies
-            refusing = refusing or _is_refused(ctx, request) or keyspace.is_reserved(reserved)
+            refusing = (
+                refusing or _is_refused(ctx, request) or bool(reserved and keyspace.is_reserved(reserved))
+            )
             if refusing:
                 if not execute_pending():
                     return replies

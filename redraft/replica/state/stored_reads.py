@@ -10,6 +10,7 @@ node with a replica calls `Query.read` directly.  The reader's side is `redraft.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from enum import IntEnum
 from typing import Any, Final
 
 import msgspec
@@ -21,8 +22,10 @@ from redraft.base.databases import prefix_of, split_database
 from redraft.base.limits import SCRIPT_BATCH_BYTES
 from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, encode_request
+from redraft.commands.blocking.wait_conditions import WaitCondition, count_available
 from redraft.commands.context import Context, Usage
 from redraft.commands.reply import NIL, bulk, bulk_array, integer
+from redraft.commands.streams.stream import Stream
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.raft.history import History
 from redraft.replica.state.group_transactions import CHANGED
@@ -228,6 +231,42 @@ class Gather(Records):
         return records, list(withheld), collections, answers
 
 
+class Finding(IntEnum):
+    """What a blocked client would find in one key.  The values are part of the wire format."""
+
+    EMPTY = 0
+    EMPTIED = 1
+    """The key is empty now, but may have had an element since the previous query."""
+    BUSY = 2
+    """The key has an element, or is locked or not served."""
+    WRONG_TYPE = 3
+
+
+class Emptiness(Query):
+    """A query for the `Finding` of each wait condition.  Nodes support it since release 0.7.
+
+    Idle consumers change their stream too, so its finding ignores `since` and comes with its last ID instead.
+    """
+
+    conditions: Sequence[WaitCondition]
+    since: int
+
+    def execute(self, ctx: Context, _index: int) -> list[tuple[Finding, bytes]]:
+        ctx.keyspace.engine.expect_keys([each.key for each in self.conditions])
+        return [self._find(ctx, each) for each in self.conditions]
+
+    def _find(self, ctx: Context, condition: WaitCondition) -> tuple[Finding, bytes]:
+        keyspace, key = ctx.keyspace, condition.key
+        ctx.slot = slot = key_slot(key)
+        if keyspace.is_withheld(slot, key) or count_available(ctx, condition):
+            return Finding.BUSY, b""
+        if condition.group is not None and (stream := Stream.find(ctx, key)) is not None:
+            return Finding.EMPTY, stream.last_id
+        if keyspace.engine.get(slot, key) is not None:
+            return Finding.WRONG_TYPE, b""
+        return Finding.EMPTIED if keyspace.has_changed(slot, key, self.since) else Finding.EMPTY, b""
+
+
 class WholeKeyspace(Query):
     """A query that runs DBSIZE, KEYS, RANDOMKEY or SCAN for a reader that has locked all keys."""
 
@@ -286,6 +325,7 @@ class Answer(msgspec.Struct, array_like=True):
 _decode_query: Final = msgspec.msgpack.Decoder(
     Records
     | Gather
+    | Emptiness
     | HasChanged
     | KeyUse
     | HistorySince

@@ -4,21 +4,22 @@ A blocking command is an ordinary command that is *tried* repeatedly: once at th
 leader wakes the client (`redraft.node.blocking.blocked_keys`).  A successful pop is therefore a write like
 any other.  It is logged once and removes its element once, even if the leader changes.
 
-If this node's replicas show a pop's keys as missing or reserved, it starts by waiting.  This is safe, as the
-leader wakes it if those replicas are stale.  The first try follows after FIRST_TRY_MS, so a worker that
-receives a job before then needs only one log entry.
+If a pop's keys seem empty, it starts by waiting.  This is safe, as the leader wakes it if they are not.  A
+*probe* then proves with a read that there is nothing to pop (`redraft.server.clients.probes`), so an idle
+worker needs no log entry, and its job only one.  XREADGROUP is still executed in each group, without locks,
+because it records when its consumer was last seen.
 
 A pop with keys in several groups guesses which group has an element, and pops there on the condition that the
-earlier keys don't exist.  If it finds nothing, it waits.  Running on all keys would lock the keys of a busy
-queue, so the pop does that only after a second, at its timeout, or when its guesses keep failing.  Until all
-nodes support transactions, it tries the groups one by one.
+earlier keys don't exist.  If it finds nothing, it waits.  The guesses of busy workers conflict, which makes
+their keys contended.  Woken clients then send the whole command to one leader, where all share a batch
+(`redraft.transactions.delegation`).  Until all nodes support transactions, a pop tries the groups one by one.
 
 As in Redis, a blocked client keeps waiting when its key changes type.  It gets WRONGTYPE only if the key may
 have had the wrong type from the start, or if another of its keys has data for it.
 
 Invariants: a client has at most one try in flight, and times out only between tries.  It gets a null reply
-only after the whole command has been executed and found nothing.  A try that is rejected because a key is
-locked, reserved or migrating proves nothing, and is repeated.
+only after a probe or a try of the whole command has found nothing.  A key that is locked, reserved or
+migrating proves nothing.
 """
 
 from __future__ import annotations
@@ -32,17 +33,19 @@ from redraft.accel.scan import SEVERAL, key_slot
 from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request, error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
-from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingCommand
+from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingCommand, command_of
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, WRONG_TYPE
-from redraft.commands.gates import KEY_RESERVATIONS, STORED_READS
+from redraft.commands.gates import EMPTINESS_PROBES, KEY_RESERVATIONS, POP_RUNS, STORED_READS
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
 from redraft.replica import local_reads
 from redraft.replica.request import TRYAGAIN, Request
-from redraft.replica.state.stored_reads import NOW, Records, decode_answer, encode_fetch
+from redraft.replica.state.stored_reads import Finding
 from redraft.server.clients.connection import Connection
+from redraft.server.clients.probes import PROBE_BYTES_MAX, Findings, Probe, Probes
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.transactions.coordinator import Coordinator
@@ -66,8 +69,8 @@ RETRY_MS_MAX: Final = 1000.0
 
 If a key is locked, the pause starts at one tick and doubles up to this limit.
 """
-FIRST_TRY_MS: Final = 100.0
-"""How long a single-group pop postpones its first try if its keys appear not to exist."""
+WRONG_TYPE_MS: Final = 100.0
+"""How long a client waits on a key of another type, which may have come just after it and may go again."""
 
 _NO_STREAM: Final = error(NO_SUCH_KEY)
 _WRONG_TYPE: Final = error(WRONG_TYPE)
@@ -76,33 +79,48 @@ _LAST_ID: Final = b"last-generated-id\r\n"
 _Result = TypeVar("_Result")
 
 
+def _seems_empty(node: NodeApi, group: int, command: BlockingCommand) -> bool:
+    """Guess whether a pop in one group would find nothing.  A wrong guess costs an entry or a wake-up."""
+    replica = node.replicas.get(group)
+    if replica is not None:
+        for condition in command.conditions:
+            if local_reads.has_free_value(replica, condition.key):
+                return False
+    # Entries that this node hasn't applied may have an element, unless others are waiting for it.
+    return node.reservations.has_waiters(command.slots) or (replica is not None and replica.is_current)
+
+
 class BlockedClient(LightTask):
     """The task that runs one blocking command, from its first try to its reply."""
 
     __slots__ = (
         "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups", "_guesses",
-        "_is_suspended", "_node", "_refusals", "_refused_ms", "_registered", "_request", "_since_ms",
-        "_unchecked", "_waker", "command", "deadline_ms", "is_trying",
+        "_is_probed", "_is_suspended", "_node", "_probe", "_probes", "_refusals", "_refused_ms",
+        "_registered", "_request", "_slot_map", "_unchecked", "_waker", "_was_empty", "command",
+        "deadline_ms", "is_trying", "since_ms",
     )  # fmt: skip
 
     def __init__(
-        self, client: Connection, coordinator: Coordinator, command: BlockingCommand, timeout_ms: int
+        self, client: Connection, registry: BlockedClients, command: BlockingCommand, timeout_ms: int
     ) -> None:
-        super().__init__(coordinator.node.scheduler, self._run())
-        self._client = client
-        self._coordinator = coordinator
-        self._node = node = coordinator.node
+        self._node = node = registry.coordinator.node
+        super().__init__(node.scheduler, self._run())
+        self._client, self._coordinator = client, registry.coordinator
+        self._probes, self._is_probed = registry.probes, registry.may_probe(command)
+        self._probe: Probe | None = None
         self.command = command
         self.deadline_ms = node.now_ms() + timeout_ms if timeout_ms else inf
-        self._since_ms = JUST_NOW  # The time of the first registration decides the place in the wait queues.
-        self._groups: list[int] = []  # The group of each key, according to the slot map last used.
+        self.since_ms = JUST_NOW  # The time of the first registration decides the place in the wait queues.
+        self._slot_map: Sequence[int] = ()
+        self._groups: list[int] = []  # The group of each key, according to that slot map.
         self._by_group: dict[int, BlockingCommand] = {}  # The cached result of `_shares`.
         # The client's registration in each group's wait queue.
         self._registered: dict[int, BlockedRequest] = {}
         self._waker: BlockedRequest | None = None  # The registration whose wake-up caused this try.
         self.is_trying = False
         self._request: Request | None = None  # The try in flight, if it goes to a single group.
-        self._found_nothing = False  # Whether a try of the whole command has found nothing.
+        self._was_empty = False  # Whether a probe or a try of the whole command has found nothing.
+        self._found_nothing = False  # Whether a null is in order, for which XREADGROUP must also have run.
         # The keys that may already have had the wrong type when the command began.
         self._unchecked = {each.key for each in command.conditions}
         self._guesses = 0
@@ -114,15 +132,19 @@ class BlockedClient(LightTask):
     @property
     def has_waited(self) -> bool:
         """Whether the client has ever been registered in a wait queue for this command."""
-        return self._since_ms != JUST_NOW
+        return self.since_ms != JUST_NOW
+
+    @property
+    def has_timed_out(self) -> bool:
+        return self._final_reply is not None
 
     def _run(self) -> Pausing[None]:
         """Alternate between trying the command and waiting, until the client has its reply."""
         client, reply = self._client, None
-        if self.command.reads_streams:
+        if not self.command.written:
             reply = yield from self._resolve_last_ids()
-        elif self._are_keys_absent():
-            yield from self._wait(FIRST_TRY_MS if len(set(self._groups)) == 1 else RETRY_MS_MAX)
+        elif self._is_probed and self._waits_first():
+            yield from self._wait()
         while reply is None and not client.closed:
             if 0 in self._shares():
                 reply = error(SLOT_UNSERVED)
@@ -138,7 +160,7 @@ class BlockedClient(LightTask):
             elif self._waker is None and (woken := [p for p in self._registered.values() if p.woken]):
                 self._waker = woken[0]
             else:
-                yield from self._wait(RETRY_MS_MAX if self._refusals or not self._found_nothing else inf)
+                yield from self._wait()
         if reply is not None:
             client.reply(reply)
 
@@ -154,7 +176,7 @@ class BlockedClient(LightTask):
 
     def _resolve_last_ids(self) -> Pausing[bytes | None]:
         """Replace each `$` argument with the last ID of its stream.  Return the error reply on failure."""
-        node, words = self._node, self.command.words
+        node, words = self._node, self.command.words.copy()
         asked: dict[int, list[Answer]] = {}
         for key, at in self.command.last_id_positions():
             group, data = node.group_of_slot[key_slot(key)], encode_request([b"XINFO", b"STREAM", key])
@@ -177,58 +199,39 @@ class BlockedClient(LightTask):
 
         Group 0 means that a slot is unassigned.
         """
-        command = self.command
-        groups = list(map(self._node.group_of_slot.__getitem__, command.slots))
-        if groups == self._groups:
-            return self._by_group
-        self._groups = groups
-        if len(set(groups)) == 1 or 0 in groups:
-            self._by_group = {min(groups): command}
-        else:
-            self._by_group = {
-                group: command.with_keys([at for at, each in enumerate(groups) if each == group])
-                for group in dict.fromkeys(groups[:1] if command.blocks.moves else groups)
-            }
+        if (slot_map := self._node.group_of_slot) is not self._slot_map:
+            self._slot_map, self._groups = slot_map, list(map(slot_map.__getitem__, self.command.slots))
+            self._by_group = self.command.shares(self._groups)
         return self._by_group
 
-    def _are_keys_absent(self) -> bool:
-        """Return whether local replicas show that the keys are absent or reserved, so a try can wait."""
-        shares = self._shares()
-        for group, share in shares.items():
-            replica = self._node.replicas.get(group)
-            if not group or replica is None:
-                return False
-            # Entries that are not applied yet may have an element, unless others are waiting for it.
-            if not (
-                len(shares) > 1 or replica.is_current or self._node.reservations.has_waiters(share.slots)
-            ):
-                return False
-            for condition in share.conditions:
-                if replica.stores(condition.key) and not local_reads.is_reserved(replica, condition):
-                    return False
-        return True
+    def _waits_first(self) -> bool:
+        """Return whether the command should skip its first try, which would probably find nothing."""
+        command, shares, client = self.command, self._shares(), self._client
+        has_missed, client.has_missed = client.has_missed, False
+        if 0 in shares or client.hung_up:
+            return False
+        if command.reads_streams:
+            return len(shares) > 1 and client.backlog_slot not in command.slots
+        if has_missed or any(
+            map(self._seems_filled, range(1 if command.blocks.moves else len(command.keys)))
+        ):
+            return has_missed
+        return len(set(self._groups)) > 1 or _seems_empty(self._node, self._groups[0], command)
 
-    def _first_existing(self) -> int:
-        """Return the position of the first key that exists in this node's replicas, or 0 if none does."""
-        for at, replica in enumerate(map(self._node.replicas.get, self._groups)):
-            if replica is not None and replica.stores(self.command.keys[at]):
+    def _seems_filled(self, at: int) -> bool:
+        """Guess whether the key at a position has an element that is not reserved."""
+        if (replica := self._node.replicas.get(self._groups[at])) is None:
+            return self.command.slots[at] == self._client.backlog_slot
+        return local_reads.has_free_value(replica, self.command.keys[at])
+
+    def _likely_key(self, woken_at: int) -> int:
+        """Return the position of the key that most likely has this client's element."""
+        keys, groups, reserved = self.command.keys, self._groups, self._waker and self._waker.reserved
+        positions = [at for at, group in enumerate(groups) if woken_at in {0, group}]
+        for at in positions:
+            if keys[at] == reserved or self._seems_filled(at):
                 return at
-        return 0
-
-    def _confirm_absence(self) -> None:
-        """Ask the groups whether the keys exist, for a client that began to wait without trying all of them.
-
-        A key that doesn't exist can't have had the wrong type from the start.
-        """
-
-        def then(keys: list[bytes], answer: Answer) -> None:
-            if answer.is_bulk and not any(decode_answer(answer.reply).found):
-                self._unchecked.difference_update(keys)
-
-        for group, place in list(self._registered.items()) if self._node.semantics >= STORED_READS else ():
-            keys = [each.key for each in place.command.conditions]
-            request = encode_fetch(NOW, Records(keys, keys))
-            self._node.submit(Question(group, request, partial(then, keys), write=False))
+        return positions[(self._guesses - 1) % len(positions)]
 
     def _locked(self) -> dict[int, list[int]]:
         """Return the slots of the command's keys that this node knows to be locked, by group."""
@@ -243,52 +246,65 @@ class BlockedClient(LightTask):
     def _try(self) -> Pausing[bytes]:
         """Execute the command once, or only the part of it that is likely to find data."""
         command, shares, waker = self.command, self._by_group, self._waker
-        has_priority = waker.is_reserved if waker is not None else self._is_overdue()
+        began_ms = self._node.now_ms()
+        has_priority = waker.reserved is not None if waker is not None else self.is_overdue()
         # The keys may have moved to another group since the wake-up.
         woken_at = waker.group if waker is not None and waker.group in shares else 0
         if len(set(self._groups)) == 1:
             reply = yield from self._ask(self._groups[0], command, has_priority)
-        elif command.reads_streams and woken_at:
+        elif command.reads_streams and woken_at and self._was_empty:
             return (yield from self._ask(woken_at, shares[woken_at], has_priority))
-        elif command.reads_streams or command.blocks.moves:
+        elif command.blocks.moves or (command.reads_streams and not self._was_empty):
             reply = yield from self._transact(command, has_priority)
-        elif self._node.semantics < STORED_READS:
+        elif command.reads_streams or self._node.semantics < STORED_READS:
             for group, share in shares.items():
                 reply = yield from self._ask(group, share, has_priority)
                 if reply not in NULL_REPLIES or self._is_leaving():
                     return reply
+            self._found_nothing = True
+            return reply
+        elif not self._is_probed and (self.has_timed_out or (waker is None and self.has_waited)):
+            reply = yield from self._transact(command, has_priority)
         else:
             self._guesses += 1
-            tries_all = (
-                self._final_reply is not None
-                or (waker is None and self.has_waited)
-                or not self._guesses % GUESSES_MAX
-            )
             reply = yield from self._guess(woken_at, has_priority)
-            if reply not in NULL_REPLIES or self._is_leaving() or not tries_all:
+            if reply not in NULL_REPLIES or self._is_leaving() or self._guesses % GUESSES_MAX:
                 return reply
             reply = yield from self._transact(command, has_priority)
-        self._found_nothing |= reply in NULL_REPLIES
+        if reply in NULL_REPLIES:
+            self._was_empty = self._found_nothing = True
+            self._leave_probe()
+            if self.has_timed_out and command.written:
+                self._probes.found_empty(command, shares, began_ms)
         return reply
 
     def _guess(self, woken_at: int, has_priority: bool) -> Pausing[bytes]:
-        """Pop from the adjacent keys of one group, on the condition that the earlier keys don't exist."""
+        """Pop from adjacent keys of one group, if the earlier keys don't exist.  A null proves nothing."""
         command, groups = self.command, self._groups
-        first = groups.index(woken_at) if woken_at else self._first_existing()
+        first = self._likely_key(woken_at)
         while first and groups[first - 1] == groups[first]:
             first -= 1
+        contended = self._coordinator.steps.contended
+        if first and contended.among(command.keys):
+            # Tries with and without priority would compete in separate batches, so only woken ones go.
+            if self._waker is None:
+                return NULL_ARRAY[self._client.proto]
+            return (yield from self._transact(command, has_priority=True))
         end = next((at for at in range(first, len(groups)) if groups[at] != groups[first]), len(groups))
         share = self._by_group[groups[first]]
         if len(share.keys) != end - first:
             share = command.with_keys(range(first, end))
-        if first:
-            return self._transact(share, has_priority, absent=command.keys[:first])
-        return self._ask(groups[0], share, has_priority)
+        if not first:
+            return (yield from self._ask(groups[0], share, has_priority))
+        reply = yield from self._transact(share, has_priority, absent=command.keys[:first])
+        if reply in NULL_REPLIES:
+            contended.add(command.keys)
+        return reply
 
     def _ask(self, group: int, command: BlockingCommand, has_priority: bool) -> Pausing[bytes]:
         """Execute a command in one group.  The group rejects it if it can't serve the keys at the moment."""
         answers: list[Answer] = []
-        data, then = encode_request(command.words), partial(self._receive, answers)
+        data, then = command.request, partial(self._receive, answers)
         self._request = Question(group, data, then, write=bool(command.written), proto=self._client.proto)
         if has_priority:
             self._request.give_priority()
@@ -298,6 +314,7 @@ class BlockedClient(LightTask):
             # A command with long arguments must be sent alone, without priority.  Reservations never reject
             # it.
             return (yield from self._ask(group, command, has_priority=False))
+        self._note_backlog(command, has_priority)
         return answer.reply
 
     def _transact(
@@ -319,7 +336,7 @@ class BlockedClient(LightTask):
 
         outcomes: list[Outcome] = []
         coordinator, then = self._coordinator, partial(self._receive, outcomes)
-        call = ClientCommand(encode_request(command.words), self._client.proto)
+        call = ClientCommand(command.request, self._client.proto)
         if absent:
             coordinator.execute_if_absent(call, absent, then, has_priority=has_priority, is_wanted=is_wanted)
         else:
@@ -327,16 +344,21 @@ class BlockedClient(LightTask):
         outcome = yield from self._result(outcomes)
         if isinstance(outcome, WatchedKeyChanged):
             return NULL_ARRAY[call.proto]
+        self._note_backlog(command, has_priority)
         return REFUSED if isinstance(outcome, Refused) and (absent or gives_up) else outcome.reply
+
+    def _note_backlog(self, tried: BlockingCommand, has_priority: bool) -> None:
+        """Have the connection's next command try first, unless this one goes on to wait."""
+        self._client.backlog_slot = -1 if has_priority or self._was_empty else tried.slots[0]
 
     def _is_leaving(self) -> bool:
         return self._client.closed or self._client.hung_up or self._is_suspended
 
-    def _is_overdue(self) -> bool:
+    def is_overdue(self) -> bool:
         """Return whether the client has timed out and has yielded to other waiters for long enough."""
         return (
             self._final_reply is not None
-            and self._node.now_ms() - self._refused_ms > RESERVED_MS_MAX
+            and self._node.now_ms() - self.since_ms > RESERVED_MS_MAX
             and self._node.semantics >= KEY_RESERVATIONS
         )
 
@@ -374,28 +396,26 @@ class BlockedClient(LightTask):
             self._final_reply = reply if reply != REFUSED else error(KEYS_KEPT_LOCKED) if locked else TRYAGAIN
 
     def _owes_try(self) -> bool:
-        """Return whether the client has timed out before any try has confirmed that there is no data."""
+        """Return whether the client has timed out before a try or probe has shown that there is no data."""
         return self._final_reply in NULL_REPLIES and not self._found_nothing
 
     # ---- waiting ----
 
-    def _wait(self, pause_ms: float) -> Pausing[None]:
-        """Pause until the client is woken or times out, its keys are unlocked, or `pause_ms` elapses."""
-        node, self._waker = self._node, None
+    def _wait(self) -> Pausing[None]:
+        """Pause until the client is woken, or has another reason to try again."""
+        node, self._waker, self._client.backlog_slot = self._node, None, -1
         if not self._register():
             return
-        if not (self._found_nothing or self.has_waited):
-            node.scheduler.call_later(self._confirm_absence)
-        self._since_ms = min(self._since_ms, node.now_ms())
-        if self._final_reply is not None:
-            yield 0
+        self.since_ms = min(self.since_ms, node.now_ms())
+        if self.has_timed_out:
+            yield 0 if self._probe is None else inf
         elif self._refusals and self._locked():
-            due_ms = node.now_ms() + min(TICK_MS << min(self._refusals - 1, 16), pause_ms)
+            due_ms = node.now_ms() + min(TICK_MS << min(self._refusals - 1, 16), RETRY_MS_MAX)
             while not (self._waker or self._final_reply) and node.now_ms() < due_ms and self._locked():
                 yield 0
         else:
-            yield pause_ms
-        if self._refusals > QUICK_TRIES_MAX and self._waker and not self._waker.is_reserved:
+            yield RETRY_MS_MAX if self._refusals or not (self._found_nothing or self._probe) else inf
+        if self._refusals > QUICK_TRIES_MAX and self._waker and self._waker.reserved is None:
             yield 0
 
     def _register(self) -> bool:
@@ -410,8 +430,39 @@ class BlockedClient(LightTask):
             if group in registered:
                 blocked_keys.wait_again(registered[group])
             else:
-                registered[group] = blocked_keys.wait(group, share, self._since_ms, self._wake)
+                registered[group] = blocked_keys.wait(group, share, self.since_ms, self._wake)
+        self._leave_probe()
+        if self._is_probed and not (self._was_empty or self._found_nothing):
+            self._probe = self._probes.join(self, shares)
         return True
+
+    def _leave_probe(self) -> None:
+        if self._probe is not None:
+            self._probe.leave(self)
+            self._probe = None
+
+    def probed(self, findings: Findings) -> None:
+        conditions = self.command.conditions
+        worst = max(map(findings.__getitem__, conditions))
+        self._unchecked -= {each.key for each in conditions if findings[each] <= Finding.EMPTIED}
+        if worst == Finding.EMPTY:
+            self._was_empty = True
+            self._leave_probe()
+            if self.command.reads_streams:
+                self.resume()
+                return
+            self._found_nothing = True
+            if self.has_timed_out:
+                self.end(self._final_reply)
+        elif worst == Finding.WRONG_TYPE and self._node.now_ms() - self.since_ms >= WRONG_TYPE_MS:
+            self.try_instead()
+
+    def try_instead(self) -> None:
+        if self.is_overdue() and len(set(self._groups)) > 1:
+            self._coordinator.steps.contended.add(self.command.keys)
+        self._is_probed = False
+        self._leave_probe()
+        self.resume()
 
     def _wake(self, place: BlockedRequest) -> None:
         if not self.is_trying:
@@ -441,8 +492,10 @@ class BlockedClient(LightTask):
         """End the wait with `reply`, or with a null by default, unless a last try finds data."""
         self._final_reply = reply or NULL_ARRAY[self._client.proto]
         if self._owes_try():
-            self.resume()
-        elif self._withdraw():
+            (self.resume if self._probe is None else self._probe.hurry)()
+            return
+        self._leave_probe()
+        if self._withdraw():
             self._client.reply(self._final_reply)
 
     def hang_up(self) -> None:
@@ -461,6 +514,7 @@ class BlockedClient(LightTask):
         if self.is_trying:
             self._withdraw()
         self._steps = None
+        self._leave_probe()
         for place in self._registered.values():
             self._node.blocked_keys.cancel(place)
         self._registered.clear()
@@ -476,11 +530,28 @@ class BlockedClients:
     """The registry of the node's clients that are running a blocking command."""
 
     def __init__(self, coordinator: Coordinator) -> None:
-        self._coordinator = coordinator
+        self.coordinator = coordinator
+        self.probes = Probes(coordinator.node)
         self._by_number: dict[int, BlockedClient] = {}
-        self._popped_ms = -inf
+        self.popped_ms = -inf
         """The time at which a blocking pop last ended."""
         self._is_stopping = False
+
+    def may_probe(self, command: BlockingCommand) -> bool:
+        """Return whether a probe can stand in for a try that finds nothing."""
+        if not command.written or command.claim_idle_ms is not None:
+            return False
+        return len(command.request) <= PROBE_BYTES_MAX and self.coordinator.node.semantics >= EMPTINESS_PROBES
+
+    def may_pop(self, group: int, request: bytes) -> bool:
+        """Return whether the fast path should take a pipeline with pops.
+
+        `request` is its first pop, or empty if that follows a write.
+        """
+        node = self.coordinator.node
+        if request and _seems_empty(node, group, command_of(request)):
+            return False
+        return node.semantics >= POP_RUNS and not self._is_stopping
 
     def of(self, connection: Connection) -> BlockedClient | None:
         """Return the blocking command that a connection is running, if any."""
@@ -515,7 +586,7 @@ class BlockedClients:
         ):
             connection.reply(where)
             return
-        blocked = BlockedClient(connection, self._coordinator, command, timeout_ms)
+        blocked = BlockedClient(connection, self, command, timeout_ms)
         self._by_number[connection.number] = blocked
         wait = Wait(
             blocked.time_out,
@@ -537,7 +608,7 @@ class BlockedClients:
             connection.calls.began_ms = connection.clients.node.now_ms()
         blocked.leave()
         if blocked.command.written:
-            self._popped_ms = connection.clients.now_ms
+            self.popped_ms = connection.clients.now_ms
 
     def stop_popping(self, now_ms: float) -> bool:
         """Suspend all blocking pops for shutdown, and return whether a client may have just popped a job.
@@ -548,7 +619,7 @@ class BlockedClients:
         popping = [blocked for blocked in self._by_number.values() if blocked.command.written]
         for blocked in popping:
             blocked.suspend()
-        return now_ms - self._popped_ms < RECENT_POP_MS or any(each.is_trying for each in popping)
+        return now_ms - self.popped_ms < RECENT_POP_MS or any(each.is_trying for each in popping)
 
     def map_changed(self) -> None:
         """Register blocked clients with the new owners of slots that have moved."""

@@ -96,9 +96,9 @@ class Connection:
 
     __slots__ = (
         "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_timer", "_wait", "active_ms",
-        "address", "audience", "blocked_on", "calls", "clients", "delayed_login", "fd", "local_address",
-        "may_wait", "memory", "number", "output", "port", "proto", "pushed", "reader", "rest_of_scan", "sock",
-        "state", "subscriber_mode", "tls", "unfinished",
+        "address", "audience", "backlog_slot", "blocked_on", "calls", "clients", "delayed_login", "fd",
+        "has_missed", "local_address", "may_wait", "memory", "number", "output", "port", "proto", "pushed",
+        "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
     )  # fmt: skip
 
     def __init__(
@@ -128,6 +128,8 @@ class Connection:
         self._wait: Wait | None = None
         self._timer = 0  # The scheduler's timer for `_wait`.
         self.may_wait = True  # This is False while a transaction or a script runs a node-local command.
+        self.backlog_slot = -1  # Where the last blocking command found data without waiting for it.
+        self.has_missed = False  # Whether the fast path has already tried the next blocking pop.
         self.delayed_login: Attempt | None = None  # The login that need not wait again.
         self.active_ms = clients.now_ms
         self._execute: Callable[[Any, bytes | bytearray, int], None] = execute

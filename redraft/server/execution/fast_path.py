@@ -15,6 +15,8 @@ The multiplexer accepts the input of one socket read entirely or not at all, as 
   its reply.
 - PING, ECHO, TIME and PUBLISH are answered by the node in the same turn.  A PUBLISH at the end of a pipeline
   or transaction on one group runs after the group has replied.
+- A pipeline on one group with blocking pops joins a bundle of its own, unless the queue seems empty
+  (`pop_bundles`).
 - A script outside a pipeline goes to the node's script runner.  Scripts that finish together are answered
   together.
 
@@ -24,8 +26,9 @@ uses subscriptions, tracking, MONITOR, CLIENT NO-TOUCH or CLIENT REPLY, or while
 
 These events detach a connection until it is idle again:
 
-- The client sends any other command, such as SELECT, BLPOP or a RENAME between groups, or a command that the
-  node would reject.
+- The client sends any other command, such as SELECT or a RENAME between groups, or a command that the node
+  would reject.
+- A pop has to wait.
 - An incomplete command or transaction exceeds FAST_PATH_KEPT_BYTES_MAX, or the input ends.
 - The replies exceed FAST_PATH_REPLY_BYTES_MAX, or the socket is full or broken.
 - A bundle must be split by connection, because of a migrating slot, a locked or expired key, or a long read.
@@ -48,7 +51,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate, compress, pairwise, starmap
+from itertools import accumulate, compress, islice, pairwise, starmap
 from operator import itemgetter, not_
 from select import EPOLLIN
 from types import SimpleNamespace
@@ -83,6 +86,7 @@ from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.execution import command_checks, local_calls, queued_commands
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES, profile_of, watch_of
 from redraft.server.execution.local_calls import Afterwards
+from redraft.server.execution.pop_bundles import PopBundle, hand_back
 from redraft.server.execution.script_calls import make_call
 from redraft.server.execution.waves import Waves
 from redraft.server.ports.client_sockets import EVENTS
@@ -97,11 +101,14 @@ _NUMBER, _COUNT, _SIZE = map(itemgetter, (0, 2, 3))
 class FastPath:
     """Attaches connections to the multiplexer, and submits their bundles."""
 
-    __slots__ = ("_continued", "_front", "_is_over_memory", "_multiplexer", "waves")
+    __slots__ = ("_continued", "_front", "_is_over_memory", "_may_pop", "_multiplexer", "_pops", "waves")
 
     def __init__(self, front: Services) -> None:
         self._front = front
         self._is_over_memory = front.node.is_group_over_memory
+        self._may_pop = front.blocked_clients.may_pop
+        self._pops: dict[int, PopBundle] = {}
+        """Maps client ids to their unanswered bundles with pops."""
         self._multiplexer = Multiplexer(
             scan_table(),
             CLIENT_READ_BYTES,
@@ -155,6 +162,9 @@ class FastPath:
             queued_commands.continue_transaction(connection, split_requests(queued))
         if inflight:
             self._continue_pipeline(connection, inflight)
+            # The client may be leaving, and then nothing should be popped for it.
+            if (pops := self._pops.get(connection.number)) is not None and self._front.node.withdraw(pops):
+                self._front.node.scheduler.call_later(partial(pops.complete_part, []))
         return bool(unread)
 
     def _continue_pipeline(self, connection: Session, inflight: Sequence[tuple[int, bytes | None]]) -> None:
@@ -183,13 +193,13 @@ class FastPath:
             return events
         roles = OBSERVED_ROLES if front.monitors or not clients.config.slowlog_log_slower_than else ROLES
         events, taken_bytes, arrived, answered, local, unwatched = self._multiplexer.receive(
-            events, clients.now_ms, roles, self._is_over_memory, screen(front.node.semantics)
+            events, clients.now_ms, roles, self._is_over_memory, screen(front.node.semantics), self._may_pop
         )
         front.counters.bytes_in += taken_bytes
         for number in unwatched:
             front.connections[number].unwatch()
         if answered:
-            self.reply(Bundle(self, (ANSWERED, b"", 0, 2, False, answered, False, [])), [])
+            self.reply(Bundle(self, (ANSWERED, b"", 0, 2, False, answered, False, False, [])), [])
         if local:
             self._begin(local, self._execute_local, events)
         if arrived and not self.waves.delays(arrived, taken_bytes):
@@ -225,6 +235,9 @@ class FastPath:
         # Count writes now, so that a new key never looks unused.  Reads are counted after the reply is sent.
         if bundle.write:
             bundle.calls = front.stats.begin(bundle.data, is_folded=bundle.has_transactions)
+        if bundle.has_pops:
+            self._submit_pops(bundle)
+            return
         if front.monitors:
             for number, data in bundle.shares():
                 if (connection := front.connections.get(number)) is not None:
@@ -236,6 +249,28 @@ class FastPath:
                 reservations.after(holds, partial(submit, request))
         else:
             submit(bundle)
+
+    def _submit_pops(self, bundle: Bundle) -> None:
+        front, reservations = self._front, self._front.node.reservations
+        numbers = list(map(_NUMBER, MEMBER.iter_unpack(bundle.members)))
+
+        def finish(replies: list[bytes], executed: list[int] | None) -> None:
+            front.blocked_clients.popped_ms = front.clients.now_ms
+            for number in numbers:
+                del self._pops[number]
+            if executed is None:
+                bundle.complete(replies)
+            else:
+                bundle.complete_first(replies, executed)
+
+        pops = PopBundle(bundle, finish)
+        self._pops.update(dict.fromkeys(numbers, pops))
+        front.blocked_clients.popped_ms = front.clients.now_ms
+        has_left = self._continued and any((number, bundle.group) in self._continued for number in numbers)
+        if has_left or (reservations.holds and reservations.holding(bundle.data)):
+            pops.complete_part([])
+        else:
+            front.node.submit(pops)
 
     def _execute_local(self, bundle: Bundle) -> None:
         connections, data, execute = self._front.connections, bundle.data, local_calls.execute
@@ -271,7 +306,7 @@ class FastPath:
         def answer(jobs: Sequence[Job], outcomes: Sequence[Outcome]) -> None:
             data = b"".join([call.request for call in cast("list[Call]", jobs)])
             own = b"".join(map(members.pop, jobs))
-            ended = Bundle(self, (SCRIPTS, data, len(jobs), bundle.proto, False, own, False, []))
+            ended = Bundle(self, (SCRIPTS, data, len(jobs), bundle.proto, False, own, False, False, []))
             ended.began_ms = bundle.began_ms
             ended.complete([outcome.reply for outcome in outcomes])
 
@@ -378,6 +413,7 @@ class Bundle(Request):
         "began_ms",
         "calls",
         "connections",
+        "has_pops",
         "has_transactions",
         "members",
     )
@@ -387,9 +423,10 @@ class Bundle(Request):
     def __init__(self, fast_path: FastPath, bundled: Bundled) -> None:
         # This is a hot path, so it skips the call to Request.__init__.
         self._fast_path = fast_path
-        self.group, self.data, self.count, self.proto, self.write, self.members, self.has_transactions, _ = (
-            bundled
-        )
+        (
+            self.group, self.data, self.count, self.proto, self.write, self.members, self.has_transactions,
+            self.has_pops, _,
+        ) = bundled  # fmt: skip
         self.calls: Calls | None = None
         # Maps a request's position to the local work that must follow its reply.
         self.afterwards: dict[int, Afterwards] | None = None
@@ -407,6 +444,27 @@ class Bundle(Request):
                     self._fast_path.update_watch(commands.connection)
         self._fast_path.reply(self, sent)
         self._fast_path.count(self, replies)
+
+    def complete_first(self, replies: list[bytes], executed: list[int]) -> None:
+        """Answer the first `executed` commands of each client, and hand the others back to its connection."""
+        fast_path, rest = self._fast_path, iter(replies)
+        finished, sent = [], []
+        shares = MEMBER.iter_unpack(self.members), self.data_by_connection(), fast_path.clients_of(self)
+        for member, data, connection, done in zip(*shares, executed, strict=True):
+            number, fd, count, _size = member
+            own = list(islice(rest, count))[:done]
+            if done == count:
+                finished.append((member, data))
+                sent += own
+                continue
+            requests = split_requests(data)
+            if head := b"".join(requests[:done]):
+                fast_path.count(self._part([((number, fd, done, len(head)), head)]), own)
+            fast_path.request_of(number, self.group)
+            if connection is not None:
+                hand_back(connection, own, requests[done:])
+        if finished:
+            self._part(finished).complete(sent)
 
     @property
     def is_abandoned(self) -> bool:
@@ -451,7 +509,17 @@ class Bundle(Request):
             b"".join(starmap(MEMBER.pack, fields)),
             sum(map(_COUNT, fields)),
         )
-        bundled: Bundled = self.group, data, count, self.proto, self.write, members, self.has_transactions, []
+        bundled: Bundled = (
+            self.group,
+            data,
+            count,
+            self.proto,
+            self.write,
+            members,
+            self.has_transactions,
+            False,
+            [],
+        )
         part = Bundle(self._fast_path, bundled)
         part.began_ms, part.submitted_ms = self.began_ms, self.submitted_ms
         return part

@@ -11,9 +11,10 @@ from typing import Final
 from redraft.accel.multiplexer import Profile, Role, Watch
 from redraft.base.databases import prefix_of
 from redraft.base.limits import CLIENT_READ_BYTES
+from redraft.commands.blocking.pop_runs import POPS
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.reply import bulk
-from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.sessions.multi import WatchedKeys
 from redraft.server.sessions.session import Session
@@ -27,6 +28,8 @@ _FOR_THE_PLANNER: Final = Watch(words=1)
 def _role(command: Command) -> Role:
     if command in SCRIPT_CALLS:
         return Role.SCRIPT
+    if COMMAND_IDS[command.name] in POPS:
+        return Role.POP
     if command.name in LIGHT_READS or command.name in SHORT_WRITES:
         return Role.DIVISIBLE if command.divides_by_key else Role.JOINABLE
     if command.kind is not CommandKind.LOCAL:

@@ -80,7 +80,7 @@ _PLAIN: Final = frozenset(
     number
     for number, (_name, kind, *_) in enumerate(scan_table())
     if kind != KIND_SLOW and not (COMMANDS[number].subcommands or COMMANDS[number].no_multi)
-)
+).difference(BLOCKING_COMMANDS)
 """The commands that need no further planning once the scanner has found their group."""
 _USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
 _ALWAYS_TOUCHING: Final = ids_of(lambda command: command.always_touches)
@@ -464,7 +464,7 @@ class Planner:
         """Route a data command: return its group, an error reply, or a function that runs it alone."""
         connection, write = self._connection, command.kind == KIND_WRITE
         may_block = command.number in BLOCKING_COMMANDS and command.slot != NO_KEY
-        if may_block and (parsed := parse_blocking(split_request(command.request))):
+        if may_block and (parsed := parse_blocking(command.request)):
             query = RouteQuery(command.slot, command.group, write, connection.readonly, connection.audience)
             return partial(connection.front.blocked_clients.begin, connection, *parsed, query)
         if command.group > 0:

@@ -18,6 +18,7 @@ from redraft.simulation.mutations import (
     migration_mutations,
     mixed_mutations,
     node_mutations,
+    pop_mutations,
     raft_mutations,
     search_mutations,
     split_mutations,
@@ -59,6 +60,7 @@ from redraft.simulation.world.violations import Checker
 __all__ = ["FOUND_BY", "MUTATIONS", "Mutation", "mutated"]
 
 MODULES = (
+    pop_mutations,
     raft_mutations,
     node_mutations,
     busy_mutations,
@@ -280,6 +282,11 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "unlocking-wakes-nobody": (blocking.destination_is_locked, Checker.WAKE_UPS),
     "lost-cancel-never-heals": (blocking.woken_worker_is_cut_off, Checker.WAKE_UPS),
     "locked-taken-for-empty": (blocking.pop_from_locked_queue, Checker.QUEUES),
+    "probe-reads-groups-apart": (blocking.queues_take_turns_during_probe, Checker.QUEUES),
+    "probe-ignores-locks": (blocking.pop_before_commit_of_push, Checker.QUEUES),
+    "probe-counts-for-later-clients": (blocking.worker_joins_during_probe, Checker.QUEUES),
+    "pipeline-passes-empty-pop": (blocking.pipeline_has_to_wait, Checker.QUEUES),
+    "fast-pop-never-waits": (blocking.pipeline_has_to_wait, Checker.QUEUES),
     "slot-lock-starves-wake-up": (blocking.neighbour_stays_locked, Checker.WAKE_UPS),
     "branches-reply-in-resp2": (clients.both_protocols_with_long_replies, Checker.REPLIES),
     "long-reply-begins-empty": (clients.both_protocols_with_long_replies, Checker.ASSERTIONS),

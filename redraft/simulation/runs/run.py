@@ -32,6 +32,7 @@ from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.power_cuts import PowerCuts
+from redraft.simulation.checkers.probes import ProbedQueues
 from redraft.simulation.checkers.read_sets import ReadSets
 from redraft.simulation.checkers.reads import Reads
 from redraft.simulation.checkers.states import States
@@ -262,7 +263,8 @@ class Run(ABC):
     def _surroundings(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
-            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies))
+            probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
+            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), probes)
             for watcher in (self.points, self._applies, *checkers):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from redraft.commands.reply import OK, ZERO
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch
-from redraft.server.clients.blocked_clients import FIRST_TRY_MS
 from redraft.simulation.checkers.queue_history import SERVED_MS
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -26,7 +25,7 @@ UNHINDERED_MS = 200
 
 def _block_worker(stage: Stage, number: int) -> Session:
     session = stage.queues.pop(stage.process(number), stage.queues.names[:1], 0)
-    stage.wait(REGISTERED_MS + int(FIRST_TRY_MS))
+    stage.wait(REGISTERED_MS)
     return session
 
 
@@ -64,6 +63,63 @@ def woken_worker_is_cut_off(stage: Stage) -> None:
     stage.wait(2000)
 
 
+@scenario(ONE_GROUP)
+def pipeline_has_to_wait(stage: Stage) -> None:
+    """Two pipelines with a pop between writes compete for one element."""
+    _push(stage, 1)
+    for _ in range(2):
+        stage.queues.pop(stage.process(2), stage.queues.names[:1], 0, is_pipelined=True)
+    stage.wait(REGISTERED_MS)
+    _push(stage, 3)
+    stage.wait(20)
+
+
+@scenario(replace(ONE_GROUP, nodes=4, settings={"replication_factor": 3}))
+def worker_joins_during_probe(stage: Stage) -> None:
+    """A queue is filled and another worker times out, while a probe's answer is on its way."""
+    queues, node = stage.queues, stage.process(4)
+    _block_worker(stage, 2)
+    stage.network.block([(1, 4)])
+    queues.pop(node, queues.names[:1], 0)
+    stage.wait(40)
+    for _ in range(3):
+        _push(stage, 1)
+    stage.wait(20)
+    queues.pop(node, queues.names[:1], 10)
+    stage.wait(40)
+    stage.reconnect()
+    stage.wait(40)
+
+
+@scenario(TWO_GROUPS)
+def queues_take_turns_during_probe(stage: Stage) -> None:
+    """One queue is filled and another emptied, between the answers of their groups to a probe."""
+    queues, names = stage.queues, stage.queues.names[::QUEUES_PER_GROUP]
+    stage.network.block([(2, 3), (3, 2)])
+    queues.push(stage.process(2), names[1:])
+    stage.wait(20)
+    queues.pop(stage.process(3), names, 10)
+    stage.wait(40)
+    _push(stage, 1)
+    stage.wait(10)
+    queues.take(stage.process(2), names[1], 1)
+    stage.wait(20)
+    stage.reconnect()
+    stage.wait(40)
+
+
+@scenario(TWO_GROUPS)
+def pop_before_commit_of_push(stage: Stage) -> None:
+    """A pop times out after a transaction's push was acknowledged, but before it is executed."""
+    queues = stage.queues
+    queues.push(stage.process(3), queues.names[::QUEUES_PER_GROUP])
+    stage.until(lambda: not queues.unanswered, "the reply to the push")
+    stage.isolate(3)
+    stage.wait(1)
+    queues.pop(stage.process(1), queues.names[:1], 10)
+    await_unlocked(stage, 1)
+
+
 @scenario(TWO_GROUPS)
 def pop_from_locked_queue(stage: Stage) -> None:
     """A transaction keeps a non-empty queue locked for longer than the timeout of a blocking pop."""
@@ -83,7 +139,7 @@ def destination_is_locked(stage: Stage) -> None:
     queues = stage.queues
     destination = b"taken" + queues.names[0]
     queues.pop(stage.process(1), queues.names[:1], 0, destination=destination)
-    stage.wait(REGISTERED_MS + int(FIRST_TRY_MS))
+    stage.wait(REGISTERED_MS)
     queues.lock(stage.process(3), [destination, queues.names[-1]])
     stage.stall_at(step(b"PREPARE"))
     stage.wait(20)

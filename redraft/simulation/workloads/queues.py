@@ -1,8 +1,9 @@
 """A queue workload: clients push to lists, sorted sets or streams, and workers block on them.
 
 All commands go through the front end.  A worker waits on queues in one or several groups, with or without a
-timeout, and sometimes disconnects.  Other clients pop without blocking, and transactions lock the queues or
-other keys with the same hash tag.  `redraft.simulation.checkers.queue_history` checks the replies.
+timeout, sometimes between two writes of a pipeline, and sometimes disconnects.  Other clients pop without
+blocking, and transactions lock the queues or other keys with the same hash tag.
+`redraft.simulation.checkers.queue_history` checks the replies.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from redraft.commands.blocking.wait_conditions import NULL_REPLIES
 from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
-from redraft.server.clients.blocked_clients import FIRST_TRY_MS
 from redraft.simulation.checkers.queue_history import SERVED_MS, check_queues
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -110,6 +111,7 @@ class Queues:
             names[:1] if moves else names,
             rng.choice((0, 0, 10, 200)),
             destination=b"taken" + rng.choice(self.names) if moves else None,
+            is_pipelined=rng.random() < 0.3,
             then=partial(self._later, 20, self._work),
         )
         if rng.random() < 0.1:
@@ -163,6 +165,7 @@ class Queues:
         timeout_ms: int,
         *,
         destination: bytes | None = None,
+        is_pipelined: bool = False,
         then: Callable[[], None] = lambda: None,
     ) -> Session:
         """Send a blocking pop and return its connection.  A timeout of 0 blocks indefinitely."""
@@ -174,7 +177,7 @@ class Queues:
             words += [b">"] * len(names)
         else:
             words = [b"BLPOP" if self._kind == LIST else b"BZPOPMIN", *names, seconds]
-        session = self._pop(process, names, words, then)
+        session = self._pop(process, names, words, then, is_pipelined=is_pipelined)
         if not timeout_ms:
             self._blocked[session] = self._pops[-1]
         return session
@@ -196,14 +199,21 @@ class Queues:
         self._send(process, commands, lambda _reply: then())
 
     def _pop(
-        self, process: Process, names: Sequence[bytes], words: list[bytes], then: Callable[[], None]
+        self,
+        process: Process,
+        names: Sequence[bytes],
+        words: list[bytes],
+        then: Callable[[], None],
+        *,
+        is_pipelined: bool = False,
     ) -> Session:
         pop = Pop(b" ".join(words), names, self._cluster.events.now_us)
         self._pops.append(pop)
         new = [name for name in names if self._kind == STREAM and name not in self._prepared]
 
         def popped(reply: bytes | None) -> None:
-            self._blocked.pop(session, None)
+            has_no_timeout = self._blocked.pop(session, None) is not None
+            Checker.QUEUES.require(not (has_no_timeout and reply in NULL_REPLIES), f"{pop} has not waited")
             pop.end = self._cluster.events.now_us
             pop.outcome = Outcome.FAILED if new and reply and b"NOGROUP" in reply else outcome_of(reply)
             if reply is not None and pop.outcome is Outcome.OK:
@@ -213,17 +223,26 @@ class Queues:
             then()
 
         creations = [[b"XGROUP", b"CREATE", name, b"workers", b"0", b"MKSTREAM"] for name in new]
-        session = self._send(process, [*creations, words], popped)
+        counter = b"acks%d%b" % (len(self._pops), names[0]) if is_pipelined else None
+        session = self._send(process, [*creations, words], popped, counter)
         return session
 
     def _send(
-        self, process: Process, commands: Sequence[list[bytes]], then: Callable[[bytes | None], None]
+        self,
+        process: Process,
+        commands: Sequence[list[bytes]],
+        then: Callable[[bytes | None], None],
+        counter: bytes | None = None,
     ) -> Session:
-        """Send a pipeline; `then` gets the last reply."""
+        """Send a pipeline; `then` gets the last reply.  A new `counter` is written before and after it."""
+        if counter is not None:
+            commands = [[b"PERSIST", counter], *commands, [b"INCR", counter]]
 
         def answered(replies: list[bytes] | None) -> None:
             self._open -= 1
             session.release()
+            if replies and counter is not None:
+                Checker.QUEUES.require(replies.pop() != b":2\r\n", "a command behind a pop has run twice")
             then(replies[-1] if replies else None)
 
         self._open += 1
@@ -242,7 +261,7 @@ class Queues:
         self._empty()
         for name in self.names:
             self.pop(self._rng.choice(self._cluster.processes), [name], 0)
-        events.run((REGISTERED_MS + int(FIRST_TRY_MS)) * MS)  # A first try would need no wake-up.
+        events.run(REGISTERED_MS * MS)
         for name in self.names:
             self.push(self._rng.choice(self._cluster.processes), [name])
         self._empty()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from redraft.commands.blocking import pop_runs
 from redraft.commands.blocking.reserved_keys import PRIORITY
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
@@ -69,7 +70,7 @@ class LogFootprint:
                 self._add_keys(write.key for write in write_sets.writes_of(words))
             elif (keys := keys_of_request(request.number, words)) is not None:
                 self._add_keys(keys)
-            elif internal != PRIORITY:
+            elif internal not in {PRIORITY, pop_runs.NAME}:
                 self.is_total = True
 
     def _add_branches(self, branches: Iterable[Branch]) -> None:

@@ -74,13 +74,13 @@ def test_timeout_waits_for_the_try_in_flight(site: Site) -> None:
     waits = site.client()
     site.node.held = site.node.sent = True
     for push in (True, False):
-        waits.send(request("BLPOP", "q", "0.1"))
+        waits.send(request("BLMPOP", "0.1", "1", "q", "LEFT"))
         site.tick(200)
         assert waits.read() == b""
         if push:
             site.node.waiting.appendleft(Push(site))
         site.node.release()
-        waits.expect(b"*2\r\n$1\r\nq\r\n$1\r\na\r\n" if push else b"*-1\r\n")
+        waits.expect(b"*2\r\n$1\r\nq\r\n*1\r\n$1\r\na\r\n" if push else b"*-1\r\n")
 
 
 class Push(Request):

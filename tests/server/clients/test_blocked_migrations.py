@@ -119,6 +119,7 @@ def test_client_that_ends_before_its_try_is_sent_pops_nothing(migrating: Migrati
     """The group has no leader: the try is withdrawn at the timeout, or when the client disconnects."""
     key, pushes = migrating.key(1), migrating.client()
     late, gone = waiting(migrating, "BLPOP", key, "1"), waiting(migrating, "BLPOP", key, "0")
+    migrating.tick(20)  # A probe finds the key empty.
     migrating.node.held = True
     pushes.send(request("RPUSH", key, "x", "y"))
     migrating.node.release()

@@ -114,8 +114,18 @@ def test_a_consumer_is_told_that_its_stream_is_gone(site, node):
 @pytest.mark.slow
 @pytest.mark.parametrize("blocking", WAITS_FOR)
 def test_another_type_from_the_start_is_an_error_at_a_replica_that_is_behind(site, monkeypatch, blocking):
-    monkeypatch.setattr(BlockedClient, "_are_keys_absent", lambda *_: True)
+    monkeypatch.setattr(BlockedClient, "_waits_first", lambda *_: True)
     assert our_reply(site, 2, blocking, before="SET b text").startswith(b"-WRONGTYPE")
+
+
+@pytest.mark.parametrize("blocking", [*WAITS_FOR, "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"])
+def test_a_command_blocks_behind_another_one_of_its_pipeline(site, blocking):
+    waiter = site.client(1)
+    with waiter.sock:
+        waiter.call("FLUSHALL")
+        waiter.send(request("XGROUP", "CREATE", "s", "g", "0", "MKSTREAM") + request(*blocking.split()))
+        site.run(200)
+        assert waiter.read() == b"+OK\r\n"
 
 
 def test_every_blocking_command_is_covered():

@@ -16,7 +16,7 @@ from redraft.node.blocking.reservations import RESTATE_MS
 from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
 from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.wait_queue import WOKEN_MS_MAX
-from redraft.server.clients.blocked_clients import FIRST_TRY_MS, BlockedClient
+from redraft.server.clients.blocked_clients import BlockedClient
 from redraft.transactions.outcomes import WatchedKeyChanged
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.workspace import Workspace
@@ -290,7 +290,7 @@ def test_a_worker_at_a_follower_is_woken_before_the_push_is_committed(
     leader = site.cluster.leader(1)
     waiter, pusher, node = site.client(leader % 3 + 1), site.client(leader), site.cluster.nodes[leader]
     post(waiter, "BLPOP b 0")
-    site.run(int(FIRST_TRY_MS) + 40)
+    site.run(140)
     raft, send, uncommitted = node.replicas[1].raft, Link.send, []
     before = raft.commit_index
 
@@ -320,7 +320,7 @@ def test_the_oldest_worker_is_first_although_a_younger_one_is_at_the_leader(site
 def test_a_pop_that_began_without_a_try_learns_of_a_wrong_type(site, clients, monkeypatch):
     """Its node's replica may be behind."""
     clients[0].call("SET", "b", "text")
-    monkeypatch.setattr(BlockedClient, "_are_keys_absent", lambda *_: True)
+    monkeypatch.setattr(BlockedClient, "_waits_first", lambda *_: True)
     for timeout in (0, 0.001):
         assert "WRONGTYPE" in str(clients[1].call("BLPOP", "b", timeout))
 
@@ -347,7 +347,7 @@ def test_elements_that_nobody_waits_for_are_free(site, clients):
 def test_a_client_that_does_not_take_its_element_holds_nobody_for_ever(site, clients, monkeypatch, look):
     waiter, pusher, other = clients
     post(waiter, "BLPOP b 0")
-    site.run(int(FIRST_TRY_MS) + 40)
+    site.run(140)
     with monkeypatch.context() as patch:
         patch.setattr(site.cluster.nodes[1].api.blocked_keys._by_group[1].copy().popitem()[1], "wake", id)
         assert pusher.call("RPUSH", "b", 1, 2) == 2
@@ -521,7 +521,7 @@ def test_workers_get_all_jobs_although_messages_are_lost(site, clients, monkeypa
 def test_a_guess_at_a_later_key_holds_only_if_the_earlier_ones_are_absent(clients, monkeypatch, earlier):
     """The node's replica may be behind."""
     client = clients[0]
-    monkeypatch.setattr(BlockedClient, "_first_existing", lambda _client: 1)
+    monkeypatch.setattr(BlockedClient, "_likely_key", lambda *_: 1)
     pipeline(client, "RPUSH b job", earlier or "PING")
     reply = client.call("BLPOP", "a", "b", 0)
     if earlier is None:
@@ -534,6 +534,8 @@ def test_a_guess_at_a_later_key_holds_only_if_the_earlier_ones_are_absent(client
 def test_workers_of_a_later_key_share_a_commit_and_read_nothing(site, clients, monkeypatch):
     """A read would conflict with every push."""
     clients[0].call("RPUSH", "b", *range(8))
+    while site.fronts[1].coordinator.steps.contended.keys:  # Earlier tests have competed for the keys.
+        site.run(500)
     site.run(40)
     workers, votes = (
         [site.client(1) for _ in range(8)],
@@ -585,7 +587,7 @@ def test_nothing_is_popped_for_a_client_that_left_while_a_group_had_no_leader(wa
         assert other.call("LLEN", "b") == 1
 
 
-def test_workers_that_find_nothing_in_several_groups_prove_it_only_later(monkeypatch):
+def test_workers_that_find_nothing_in_several_groups_need_no_transaction(monkeypatch):
     """The step on all keys conflicts with the pops of a busy queue, and then locks them out."""
     with ServedCluster() as site:
         coordinator, steps = site.cluster.nodes[1].api.transactions, []
@@ -598,7 +600,7 @@ def test_workers_that_find_nothing_in_several_groups_prove_it_only_later(monkeyp
         site.run(200)
         producer.call("RPUSH", "c", "job")
         assert (worker.next(), steps) == (["c", "job"], [])
-        assert (worker.call("BLPOP", "a", "b", "c", 0.1), steps) == (None, [1])
+        assert (worker.call("BLPOP", "a", "b", "c", 0.1), steps) == (None, [])
 
 
 def test_a_push_that_is_not_executed_gives_nobody_the_element_of_an_older_worker(site, clients):
@@ -608,7 +610,7 @@ def test_a_push_that_is_not_executed_gives_nobody_the_element_of_an_older_worker
     older, younger, pusher, watcher = (site.client(node) for node in (other, leader, leader, leader))
     for waiter in (older, younger):
         post(waiter, "BLPOP b 0")
-        site.run(int(FIRST_TRY_MS) + 40)
+        site.run(140)
     pipeline(watcher, "WATCH {b}w", "SET {b}w 1", "MULTI", "RPUSH b 2")
     site.cluster.paused.add(other)
     assert pusher.call("RPUSH", "b", 1) == 1
@@ -627,7 +629,7 @@ def test_a_worker_whose_try_came_too_soon_stays_ahead_of_the_next_one(site, clie
     older, younger = site.client(other), site.client(other)
     for waiter in (older, younger):
         post(waiter, "BZPOPMIN b 0")
-        site.run(int(FIRST_TRY_MS) + 40)
+        site.run(140)
     try_index = raft.last_index + 2
     cluster.ask(leader, b"ZADD b XX 1 nothing".split(), write=True)
     assert cluster.catch(100, lambda: raft.last_index >= try_index)

@@ -1,0 +1,93 @@
+"""A blocking pop that finds an element is an ordinary write, and one that doesn't still waits."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.accel.native import NATIVE
+from redraft.commands import semantics
+from redraft.server.clients.blocked_clients import BlockedClient
+from redraft.server.execution.pop_bundles import PopBundle
+from tests.rules import checks, request_rules
+from tests.support.server.harness import request
+from tests.support.server.served_cluster import ServedCluster
+
+pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
+
+
+@pytest.fixture
+def site():
+    with ServedCluster(4, groups=1) as started:
+        yield started
+
+
+def send(client, text):
+    client.sock.sendall(b"".join(request(*line.split()) for line in text.split("|")))
+
+
+def test_the_pipelines_of_many_workers_share_an_entry(site, monkeypatch):
+    monkeypatch.setattr(BlockedClient, "__init__", None)
+    raft = site.cluster.nodes[site.cluster.leader(1)].replicas[1].raft
+    for node in site.fronts:
+        workers = [site.client(node) for _ in range(5)]
+        workers[0].call("SET", "session", 1)
+        before = raft.last_index
+        for worker in workers:
+            send(worker, "LPUSH q job|BRPOPLPUSH q active 0|LREM active 1 job|GET nothing")
+        assert [[worker.next() for _ in range(4)] for worker in workers] == [[1, "job", 1, None]] * 5
+        assert raft.last_index == before + 1
+
+
+@checks(request_rules.PIPELINE_ENDS_AT_EMPTY_POP)
+@pytest.mark.parametrize(("node", "database", "proto"), [(1, 0, 2), (2, 3, 3), (4, 0, 3)])
+def test_the_rest_of_a_pipeline_waits_behind_an_empty_pop(site, node, database, proto):
+    worker, neighbor, other = clients = [site.client(node, proto=proto) for _ in range(3)]
+    for client in clients:
+        client.call("SELECT", database)
+    send(worker, "RPUSH q 1|BLPOP q 0|BLPOP q 0|BLPOP q 0|INCR done")
+    worker.sock.sendall(request("GET", "done")[:9])
+    send(neighbor, "ZADD z 1 m|BZPOPMIN z 0")
+    assert [worker.next(), worker.next(), neighbor.next(), neighbor.next()[1]] == [1, ["q", "1"], 1, "m"]
+    site.run(100)
+    assert (worker.read(), other.call("GET", "done")) == (b"", None)
+    other.call("RPUSH", "q", 2, 3)
+    worker.send(request("GET", "done")[9:])
+    assert [worker.next() for _ in range(4)] == [["q", "2"], ["q", "3"], 1, "1"]
+    totals = site.fronts[node].stats.totals
+    assert [totals[name].calls for name in (b"blpop", b"rpush", b"incr", b"zadd")] == [3, 2, 1, 1]
+
+
+def test_workers_that_come_too_late_wait_in_order(site):
+    producer, *workers = (site.client(site.cluster.leader(1)) for _ in range(4))
+    producer.call("RPUSH", "q", 1)
+    for worker in workers:
+        send(worker, "BLPOP q 0")
+    site.run(40)
+    assert [bool(worker.read()) for worker in workers] == [True, False, False]
+    producer.call("RPUSH", "q", 2, 3)
+    assert [worker.next()[1] for worker in workers] == ["1", "2", "3"]
+
+
+@checks(request_rules.UNSENT_TRY_WITHDRAWN)
+def test_nothing_is_popped_for_a_worker_that_left_while_there_was_no_leader(site):
+    gone, staying = site.client(1), site.client(1)
+    staying.call("RPUSH", "q", 1, 2)
+    site.run(100)
+    site.cluster.paused = {2, 3}
+    while site.fronts[1].node.has_leader(1):
+        site.run(100)
+    for worker in (gone, staying):
+        send(worker, "BLPOP q 0")
+    site.run(40)
+    assert len(site.fronts[1].fast_path._pops) == 2
+    gone.sock.close()
+    site.run(100)
+    site.cluster.paused = set()
+    assert (staying.next(), staying.call("LLEN", "q")) == (["q", "1"], 1)
+
+
+def test_pops_stay_off_the_fast_path_while_a_node_is_older(site, monkeypatch):
+    monkeypatch.setattr("redraft.server.clients.blocked_clients.POP_RUNS", semantics.NEWEST + 1)
+    monkeypatch.setattr(PopBundle, "__init__", None)
+    send(worker := site.client(1), "RPUSH q 1|BLPOP q 0")
+    assert [worker.next(), worker.next()] == [1, ["q", "1"]]
