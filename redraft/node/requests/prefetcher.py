@@ -33,6 +33,8 @@ JOBS_MAX: Final = 16
 FETCHED_BYTES_MAX: Final = 32 * MIB
 """The maximum amount of prefetched data that a node keeps for requests that haven't run yet."""
 TRIES_MAX: Final = 16
+ROWS_PER_TRY: Final = 4096
+"""An attempt counts as one more try for each this many rows that it has scanned in vain."""
 PAGES_PER_JOB: Final = 4
 KEPT_MS: Final = 1000.0
 """How long data that was prefetched in the background stays in memory."""
@@ -114,7 +116,7 @@ class Prefetch:
     def fetch(self, missed: NotCachedError) -> None:
         """Block the current task while threads read missing data.  `missed` must be from this turn."""
         prefetcher, reader = self._prefetcher, self._reader
-        self.tries += 1
+        self.tries += 1 + missed.scanned_rows // ROWS_PER_TRY
         if missed.found:
             self._keep(reader.epoch, list(missed.found), list(missed.found.values()), [])
         keys = sorted(set(missed.keys))  # Adjacent keys share disk blocks.

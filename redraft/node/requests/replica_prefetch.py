@@ -101,7 +101,7 @@ class ReplicaPrefetch:
 
         Raises NotCachedError instead of blocking on the disk, unless `may_wait` is set.
         """
-        self._reader.refuses_waits = not may_wait
+        self._reader.refuses_waits, self._reader.scanned_rows = not may_wait, 0
         is_short = len(requests) <= SHORT_READ_BYTES_MAX
         try:
             if not (is_short or may_wait):

@@ -10,6 +10,7 @@ Preloading never changes a keyspace, and needn't be exact: anything that it miss
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Final, NoReturn, cast
@@ -32,7 +33,13 @@ from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.overlay import Member, OverlayEngine
 from redraft.storage.engine.store_reader import AT_ONCE_KEYS_MAX, AT_ONCE_WRITTEN_KEYS_MAX, NotCachedError
-from redraft.storage.engine.value_record import HASH, collection_id, due_of, has_expiring_fields
+from redraft.storage.engine.value_record import (
+    HASH,
+    collection_id,
+    collection_size,
+    due_of,
+    has_expiring_fields,
+)
 from redraft.storage.keyspace.keyspace import Keyspace
 
 if TYPE_CHECKING:
@@ -45,6 +52,10 @@ UNPROBED_COMMANDS_MAX: Final = 8
 A dry run doubles a command's cost, so it is normally used only if the store is cold, that is, has recently
 made a read wait for the disk.  The probe runs two commands to find out whether the store is cold.
 """
+SCANNED_MEMBERS_PER_COMMAND: Final = 1000
+"""A dry run scans LONG_READ_MEMBERS of a key, and this many more for each command after the first."""
+SCANNED_MEMBER_BYTES: Final = 1024
+"""A scanned member counts once more for each this many bytes."""
 UNREAD_HASH_FIELDS: Final = 8
 """The number of expired fields that a hash is assumed to have while its expiry times are not loaded."""
 
@@ -202,6 +213,7 @@ class _Survey:
 
     def _dry_run(self, source: _Source, commands: list[list[bytes]], seed: int | None) -> None:
         stored, overlay = self._keyspace, OverlayEngine(source)
+        source.allow_scans(LONG_READ_MEMBERS + SCANNED_MEMBERS_PER_COMMAND * (len(commands) - 1))
         context = overlay_context(stored, overlay)
         context.begin(
             now_ms=stored.now_ms, write=True, seed=seed or 0, memory_bytes_max=REQUEST_MEMORY_BYTES_MIN
@@ -216,12 +228,17 @@ class _Source(StoredKeys):
     """The data source of a dry run, which records cache misses instead of waiting for the disk.
 
     An uncached key or member is reported as absent, so that the command continues to its other lookups.  An
-    uncached or very long range aborts the command.
+    uncached range aborts the command, and so does a long scan, which only the real command should make.
     """
 
     def __init__(self, engine: DiskEngine, missed: NotCachedError) -> None:
         super().__init__(engine)
         self._missed = missed
+        self.allow_scans(0)
+
+    def allow_scans(self, members: int) -> None:
+        """Let ranges pass over `members` more members of each key."""
+        self._allowed: defaultdict[bytes, int] = defaultdict(lambda: members)
 
     def record(self, slot: int, key: bytes) -> bytes | None:
         try:
@@ -243,15 +260,19 @@ class _Source(StoredKeys):
     def range(
         self, key: bytes, bounds: Bounds, offset: int, limit: int | None, reverse: bool
     ) -> list[Member]:
-        if offset > LONG_READ_MEMBERS:
+        count, size = collection_size(self.record(key_slot(key), key) or _give_up())
+        weight = 1 + size // (count or 1) // SCANNED_MEMBER_BYTES
+        too_many = min(self._allowed[key] // weight, LONG_READ_MEMBERS) - offset
+        if too_many <= 0:
             _give_up()
-        limit = LONG_READ_MEMBERS if limit is None else min(limit, LONG_READ_MEMBERS)
+        limit = too_many if limit is None else min(limit, too_many)
         try:
             found = super().range(key, bounds, offset, limit, reverse)
         except NotCachedError as missed:
             self._missed.add(missed)
             _give_up()
-        return found if len(found) < LONG_READ_MEMBERS else _give_up()
+        self._allowed[key] -= (offset + len(found)) * weight
+        return found if len(found) < too_many else _give_up()
 
     def count(self, key: bytes, bounds: Bounds) -> int:
         return len(self.range(key, bounds, 0, None, False))

@@ -16,6 +16,7 @@ from redraft.base.apply_format import Local
 from redraft.storage.engine.hash_engine import TableMemberMap
 from redraft.storage.engine.interface import UNLIMITED, Bounds, MemberMap, Rows
 from redraft.storage.engine.layered_store import LayeredStore
+from redraft.storage.engine.member_cache import CACHED_BATCH_MAX
 from redraft.storage.engine.memtable import MISSING
 
 CACHED_RANGE_MAX: Final[Local] = 1000
@@ -81,7 +82,8 @@ class DiskMemberMap(MemberMap):
             read = store.reader.get_many([prefix + names[at] for at in stored])
             for at, value in zip(stored, read, strict=True):
                 values[at] = value
-                known.keep(names[at], value)
+                if len(names) <= CACHED_BATCH_MAX:
+                    known.keep(names[at], value)
         return values
 
     def write(self, name: bytes, value: bytes | None) -> None:
@@ -118,7 +120,8 @@ class DiskMemberMap(MemberMap):
         read = partial(self._store.iterate, self.slot, self.id)
         if limit is not None and offset + limit <= CACHED_RANGE_MAX:
             return self._store.member_cache.of(self._place).range(read, (low, high), offset, limit, reverse)
-        return list(islice(read(low, high, reverse), offset, None if limit is None else offset + limit))
+        end = None if limit is None else offset + limit
+        return list(islice(read(low, high, reverse, end or UNLIMITED), offset, end))
 
     def slice(
         self,
@@ -142,4 +145,4 @@ class DiskMemberMap(MemberMap):
             return self._whole.count(low, high)
         if high is not None and high <= low:
             return 0
-        return sum(1 for _ in self._store.iterate(self.slot, self.id, low, high))
+        return sum(1 for _ in self._store.iterate(self.slot, self.id, low, high, wanted=UNLIMITED))

@@ -10,13 +10,14 @@ the slot's keys and expiry times.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import ClassVar, Final
+from functools import partial
+from typing import ClassVar, Final, cast
 
 from redraft.accel.table import Table
 from redraft.base.apply_format import Local
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.lazy_copy import Layer, LazyCopy, StoredLayer, newest_of
-from redraft.storage.engine.member_cache import MemberCache
+from redraft.storage.engine.member_cache import CACHED_BATCH_MAX, MemberCache
 from redraft.storage.engine.member_loader import MemberLoader
 from redraft.storage.engine.memtable import MISSING, MemtableLayer
 from redraft.storage.engine.python_table import PythonCache, PythonTable
@@ -82,7 +83,9 @@ class LayeredStore:
         self._written_uncached.add(place)
         self.table.write_uncached(place[0], place[1], names, values)
         self.loader.on_write(place, names, values)
-        if (known := self.member_cache.collections.get(place)) is not None:
+        if len(names) > CACHED_BATCH_MAX:
+            self.member_cache.collections.pop(place, None)
+        elif (known := self.member_cache.collections.get(place)) is not None:
             known.on_write(names, values)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
@@ -129,14 +132,20 @@ class LayeredStore:
         return next((value for value in values if value is not MISSING), MISSING)
 
     def _merged(
-        self, slot: int, number: int, bounds: Bounds, reverse: bool, prefix: bytes = b""
+        self, slot: int, number: int, bounds: Bounds, reverse: bool, prefix: bytes = b"", wanted: int = 0
     ) -> Iterator[Write]:
         """Yield a range of a map merged over all layers, with the value None for deleted names.
 
         `prefix` selects the part of the store to read.  A head yields only the start of its record.
         """
-        stored = StoredLayer(self.reader, prefix or self.state.prefix(slot, number))
-        ranges = [layer.iterate(*bounds, reverse=reverse) for layer in (*self._layers(slot, number), stored)]
+        stored = StoredLayer(
+            partial(self.reader.range, wanted=wanted), prefix or self.state.prefix(slot, number)
+        )
+        ranges = [
+            layer.iterate(*bounds, reverse=reverse)
+            for layer in (*self._layers(slot, number), stored)
+            if isinstance(layer, StoredLayer) or layer.has_any(*bounds)
+        ]
         if prefix.startswith(HEADS):
             ranges[-1] = ((name, head and head[HEAD_LENGTH_BYTES:]) for name, head in ranges[-1])
         return self._counted(newest_of(ranges, reverse=reverse)) if len(ranges) > 1 else ranges[0]
@@ -155,11 +164,19 @@ class LayeredStore:
         return min(filter(None, [each.name_after(low, deleted_max) for each in layers]), default=None)
 
     def iterate(
-        self, slot: int, number: int, low: bytes = b"", high: bytes | None = None, reverse: bool = False
+        self,
+        slot: int,
+        number: int,
+        low: bytes = b"",
+        high: bytes | None = None,
+        reverse: bool = False,
+        wanted: int = 0,
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the names in [low, high) with their values.  The map must not change meanwhile."""
-        found = self._merged(slot, number, (low, high), reverse)
-        return ((name, value) for name, value in found if value is not None)
+        found = self._merged(slot, number, (low, high), reverse, wanted=wanted)
+        if self._layers(slot, number):  # The store alone has no deleted names.
+            found = (row for row in found if row[1] is not None)
+        return cast("Iterator[tuple[bytes, bytes]]", found)
 
     def slice(
         self, slot: int, number: int, bounds: Bounds, names_max: int, bytes_max: int, *, reverse: bool = False

@@ -7,7 +7,7 @@ own prefix.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from operator import itemgetter
 from typing import NamedTuple
@@ -15,7 +15,6 @@ from typing import NamedTuple
 import msgspec
 
 from redraft.storage.engine.memtable import MemtableLayer
-from redraft.storage.engine.store_reader import StoreReader
 from redraft.storage.stores.disk_store import StoreView, Write, prefix_end
 
 
@@ -31,7 +30,8 @@ def newest_of(layers: Iterable[Iterable[Write]], *, reverse: bool = False) -> It
 class StoredLayer(NamedTuple):
     """The stored data under a key prefix.  It reads like a `MemtableLayer`, but never returns MISSING."""
 
-    store: StoreView | StoreReader
+    read: Callable[..., Iterator[tuple[bytes, bytes]]]
+    """The method `range` of a store, a view or a reader."""
     prefix: bytes
 
     def get(self, name: bytes) -> bytes | None:
@@ -42,7 +42,7 @@ class StoredLayer(NamedTuple):
     ) -> Iterator[Write]:
         prefix, cut = self.prefix, len(self.prefix)
         end = prefix + high if high is not None else prefix_end(prefix)
-        return ((key[cut:], value) for key, value in self.store.range(prefix + low, end, reverse=reverse))
+        return ((key[cut:], value) for key, value in self.read(prefix + low, end, reverse=reverse))
 
 
 Layer = MemtableLayer | StoredLayer
@@ -65,4 +65,4 @@ class LazyCopy(msgspec.Struct):
 
     def layers(self, store: StoreView) -> list[Layer]:
         """Return the copy's layers, given a view of the store from before the current checkpoint."""
-        return [*self.written, StoredLayer(store, self.prefix)]
+        return [*self.written, StoredLayer(store.range, self.prefix)]

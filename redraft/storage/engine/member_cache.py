@@ -23,12 +23,14 @@ READ_AHEAD_MIN: Final[Local] = 16
 READ_AHEAD_MAX: Final[Local] = 256
 """The maximum number of members to read ahead.  The read-ahead doubles whenever a cached range grows."""
 READ_AHEAD_SHARE: Final[Local] = 2000
-"""A single read stops once it has filled 1/READ_AHEAD_SHARE of the member cache."""
+"""Reading ahead stops once a read has filled 1/READ_AHEAD_SHARE of the member cache."""
+CACHED_BATCH_MAX: Final[Local] = 5000
+"""A lookup of more members at once is not cached, and such a write drops its collection from the cache."""
 COLLECTION_BYTES: Final[Local] = 800
 """The memory of an empty `KnownMembers`."""
 
-ReadRange = Callable[[bytes, bytes | None, bool], Iterator[tuple[bytes, bytes]]]
-"""Yields the current members in [low, high), in reverse if the last argument is true."""
+ReadRange = Callable[[bytes, bytes | None, bool, int], Iterator[tuple[bytes, bytes]]]
+"""Yields the current members in [low, high), given whether to reverse them and how many are wanted."""
 
 
 class MemberCache:
@@ -125,7 +127,7 @@ class KnownMembers:
             if known >= offset + limit:
                 break
             is_new = (gap[1] == high) if reverse else (gap[0] == low)
-            self._fill(read, gap, max(offset + limit - known, self._read_ahead(is_new=is_new)), reverse)
+            self._fill(read, gap, offset + limit - known, self._read_ahead(is_new=is_new), reverse)
         names = self._names.islice(*rank_range(first, end, offset, limit, reverse), reverse=reverse)
         return [(name, self._values[name] or b"") for name in names]
 
@@ -158,14 +160,14 @@ class KnownMembers:
         self._ahead = min(2 * self._ahead, READ_AHEAD_MAX)
         return self._ahead
 
-    def _fill(self, read: ReadRange, gap: Bounds, count: int, reverse: bool) -> None:
-        """Read up to `count` names from one end of a gap.  Nothing changes if that raises NotCachedError."""
+    def _fill(self, read: ReadRange, gap: Bounds, needed: int, ahead: int, reverse: bool) -> None:
+        """Read `needed` names from one end of a gap, or up to `ahead`.  NotCachedError changes nothing."""
         low, high = gap
         found, size, size_max = {}, 0, self._cache.bytes_max // READ_AHEAD_SHARE
-        for name, value in read(low, high, reverse):
+        for name, value in read(low, high, reverse, needed):
             found[name] = value
             size += len(name) + len(value)
-            if len(found) == count or size > size_max:
+            if len(found) >= needed and (len(found) >= ahead or size > size_max):
                 low, high = (name, high) if reverse else (low, name + b"\0")
                 break
         self._values.update(found)

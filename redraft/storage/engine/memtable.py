@@ -60,6 +60,9 @@ class MemtableLayer:
             names, values = self._table.read(self._slot, self._number, first, end, UNLIMITED, reverse, True)
             yield from zip(map(scan_name, names) if self._number == KEYS else names, values, strict=True)
 
+    def has_any(self, low: bytes, high: bytes | None) -> bool:
+        return self._rank(low) < self._rank(high)
+
     def name_after(self, low: bytes, count: int) -> bytes | None:
         """Return the name of the member that is `count` writes after `low`, or None if there are fewer."""
         at = self._rank(low) + count

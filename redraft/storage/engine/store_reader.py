@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import repeat
+from functools import partial
+from itertools import chain, islice, repeat
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeVar
 
@@ -50,12 +51,17 @@ Between the limits, that time is COLD_FACTOR times the duration of the read.
 """
 
 T = TypeVar("T")
+Row = tuple[bytes, bytes]
 _KEY: Final = itemgetter(0)
 
 
 def _slot_of(key: bytes) -> bytes:
     """Return the prefix that identifies the slot of a stored key or record head."""
     return key[: SLOT_BYTES + len(HEADS) * key.startswith(HEADS)]
+
+
+def _failure(error: OSError) -> StorageFailedError:
+    return StorageFailedError(f"Reading a store failed: {error}; this node stops.")
 
 
 class NotCachedError(Exception):
@@ -70,23 +76,27 @@ class NotCachedError(Exception):
         keys: Iterable[bytes] = (),
         pages: Iterable[PageRequest] = (),
         found: Iterable[tuple[bytes, bytes | None]] = (),
+        scanned_rows: int = 0,
     ) -> None:
         super().__init__()
         self.keys = list(keys)
         self.pages = list(pages)
         self.found = dict(found)
         """The values that the failed batch did read.  They are only valid in this event loop turn."""
+        self.scanned_rows = scanned_rows
+        """The rows of ranges that the failed attempt had read, and that the next one will read again."""
 
     def add(self, other: NotCachedError) -> None:
         """Merge the missing and found data of another failed read into this error."""
         self.keys += other.keys
         self.pages += other.pages
         self.found |= other.found
+        self.scanned_rows = max(self.scanned_rows, other.scanned_rows)
 
     def raise_if_any(self) -> None:
         """Raise a copy of this error if it lists any missing keys or pages."""
         if self.keys or self.pages:
-            raise NotCachedError(self.keys, self.pages, self.found.items())
+            raise NotCachedError(self.keys, self.pages, self.found.items(), self.scanned_rows)
 
 
 class Fetcher(Protocol):
@@ -124,13 +134,15 @@ class StoreReader:
 
     __slots__ = (
         "_cold_until_ms", "_intervals", "_values", "_was_slow", "at_once_keys_max", "epoch", "fetcher",
-        "in_bulk", "may_postpone", "postponed", "refuses_waits", "store", "value_bytes",
+        "in_bulk", "may_postpone", "postponed", "refuses_waits", "scanned_rows", "store", "value_bytes",
     )  # fmt: skip
 
     def __init__(self, store: DiskStore) -> None:
         self.store = store
         self.fetcher: Fetcher | None = None
         self.refuses_waits = False
+        self.scanned_rows = 0
+        """The rows of ranges that the current attempt has read without waiting."""
         self.in_bulk = False
         """Whether range reads are part of a one-time scan (`PageRequest.is_bulk`)."""
         self.epoch = 0
@@ -168,15 +180,33 @@ class StoreReader:
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, or raise one NotCachedError for all that must be fetched."""
-        if not (self.refuses_waits and keys):
+        if not keys or (len(keys) < CHUNK_KEYS_MAX and not self.refuses_waits):
             return list(map(self.get, keys))
+        get = self._get_at_once if self.refuses_waits else self._get_waiting
         if not self._values:
-            return self._get_at_once(keys)
+            return get(keys)
         values = list(map(self._values.get, keys, repeat(MISSING)))
         if lacking := [key for key, value in zip(keys, values, strict=True) if value is MISSING]:
-            read = iter(self._get_at_once(lacking))
+            read = iter(get(lacking))
             values = [next(read) if value is MISSING else value for value in values]
         return values
+
+    def _get_waiting(self, keys: list[bytes]) -> list[bytes | None]:
+        values: list[bytes | None] = []
+        while chunk := keys[len(values) : len(values) + CHUNK_KEYS_MAX]:
+            values += self._timed(partial(self.store.get_many, chunk), len(chunk) * KEY_MS)
+        return values
+
+    def _timed(self, read: Callable[[], T], expected_ms: float) -> T:
+        """Call a read of the store that may wait for the disk, and note how long it takes."""
+        began_ms = self.fetcher.now_ms() if self.fetcher is not None else 0.0
+        try:
+            found = read()
+        except OSError as error:
+            raise _failure(error) from error
+        if self.fetcher is not None:
+            self._note_read_time(self.fetcher.now_ms() - began_ms, expected_ms)
+        return found
 
     def _get_at_once(self, keys: list[bytes]) -> list[bytes | None]:
         store, values = self.store, list[bytes | None]()
@@ -205,46 +235,40 @@ class StoreReader:
 
     def _at_once(self, read: Callable[..., T], wanted: object, expected_ms: float) -> T | None:
         """Read from the store on the main thread, or return None if the store says that it would block."""
-        assert self.fetcher is not None
-        now_ms = self.fetcher.now_ms
+        if not self.store.tells_waits:
+            return self._timed(partial(read, wanted), expected_ms)
         try:
-            if self.store.tells_waits:
-                return read(wanted, wait=False)
-            began_ms = now_ms()
-            found = read(wanted)
+            return read(wanted, wait=False)
         except BlockingIOError:
             self.note_wait()
             return None
         except OSError as error:
-            raise StorageFailedError(f"Reading a store failed: {error}; this node stops.") from error
-        self._note_read_time(now_ms() - began_ms, expected_ms)
-        return found
+            raise _failure(error) from error
 
-    def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows in [low, high), which must lie within one slot."""
-        rows_max = PAGE_ROWS_MIN
+    def range(self, low: bytes, high: bytes, *, reverse: bool = False, wanted: int = 0) -> Iterator[Row]:
+        """Yield the rows in [low, high), which must lie within one slot.
+
+        `wanted` is the number of rows that the caller expects to take.  They are fetched together.
+        """
+        return chain.from_iterable(self._pages(low, high, reverse, wanted))
+
+    def _pages(self, low: bytes, high: bytes, reverse: bool, wanted: int) -> Iterator[Iterable[Row]]:
+        rows_max = min(max(wanted, PAGE_ROWS_MIN), PAGE_ROWS_MAX)
         while low < high:
             interval = self._interval_at(high if reverse else low, reverse=reverse)
             if interval is None and not self.refuses_waits:
-                yield from self._range_of_store(low, high, reverse=reverse)
+                rest = self.store.range(low, high, reverse=reverse)
+                yield self._timed(partial(list, islice(rest, 1)), KEY_MS)
+                yield rest
                 return
             if interval is None:
                 interval = self._page_at_once(PageRequest(low, high, reverse, rows_max, self.in_bulk))
             rows = interval.rows
             part = rows[bisect_left(rows, low, key=_KEY) : bisect_left(rows, high, key=_KEY)]
-            yield from reversed(part) if reverse else part
+            self.scanned_rows += len(part)
+            yield reversed(part) if reverse else part
             low, high = (low, interval.low) if reverse else (interval.high, high)
             rows_max = min(max(rows_max, len(rows) * PAGE_GROWTH), PAGE_ROWS_MAX)
-
-    def _range_of_store(self, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        rows = self.store.range(low, high, reverse=reverse)
-        if self.fetcher is not None:
-            began_ms = self.fetcher.now_ms()
-            first = next(rows, None)
-            self._note_read_time(self.fetcher.now_ms() - began_ms, KEY_MS)
-            if first is not None:
-                yield first
-        yield from rows
 
     def _interval_at(self, edge: bytes, *, reverse: bool) -> Interval | None:
         for each in self._intervals.get(_slot_of(edge), ()):
@@ -257,7 +281,7 @@ class StoreReader:
             small = request._replace(rows_max=min(request.rows_max, AT_ONCE_ROWS_MAX))
             if (page := self._at_once(self.store.read_page, small, small.rows_max * ROW_MS)) is not None:
                 return Interval.of(small, page)
-        raise NotCachedError(pages=[request])
+        raise NotCachedError(pages=[request], scanned_rows=self.scanned_rows)
 
     def load_pages(self, pages: Iterable[PageRequest]) -> None:
         """If the store is cold, raise one NotCachedError for all those pages that were not fetched."""
@@ -271,6 +295,7 @@ class StoreReader:
     def read_now(self, read: Callable[[], T]) -> T:
         """Call `read`, raising NotCachedError instead of waiting for the disk if there is a fetcher."""
         before, self.refuses_waits = self.refuses_waits, self.fetcher is not None
+        self.scanned_rows = 0
         try:
             return read()
         finally:

@@ -259,7 +259,8 @@ class RocksDBStore:
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         try:
-            yield from _range(self._db.iter, self._path, low, high, reverse=reverse)
+            with _errors(self._path):
+                yield from _rows(self._db.iter(), low, high, reverse=reverse)
         except OSError as error:
             raise read_failure(self._path, error) from error
 
@@ -492,7 +493,8 @@ class RocksDBView:
         self._path = path
 
     def range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return _range(lambda: self._iterator, self._path, low, high, reverse=reverse)
+        with _errors(self._path):
+            yield from _rows(self._iterator, low, high, reverse=reverse)
 
     def damaged(self, why: str) -> StoreCorruptionError:
         return note_damage(self._path, why)
@@ -546,13 +548,6 @@ def _fill_page(db: Rdict, request: PageRequest, rows: list[tuple[bytes, bytes]])
     options: Any = ReadOptions()
     options.fill_cache(not is_bulk)
     return take_page(_rows(db.iter(options), low, high, reverse=reverse), rows_max, rows)
-
-
-def _range(
-    create: Callable[[], Any], path: Path, low: bytes, high: bytes, *, reverse: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    with _errors(path):
-        yield from _rows(create(), low, high, reverse=reverse)
 
 
 def _rows(iterator: Any, low: bytes, high: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:

@@ -24,7 +24,9 @@ class CachedCollection:
         self.cache = KnownMembers(MemberCache(1 << 30))
         self.names_read = 0
 
-    def read(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    def read(
+        self, low: bytes, high: bytes | None, reverse: bool, _wanted: int = 0
+    ) -> Iterator[tuple[bytes, bytes]]:
         assert high is None or low < high
         for row in self.between(low, high)[:: -1 if reverse else 1]:
             self.names_read += 1
