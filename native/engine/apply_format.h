@@ -23,6 +23,9 @@ enum {
     STREAM_ENTRY_BYTES = 8,
     STREAM_VALUE_BYTES = 3,
 
+    /* With another value, a trim would give a collection a new id on some replicas only. */
+    COPIED_REST_RATIO = 8,
+
     /* With other values, a Bloom filter would be stored in other pieces, or other commands would be refused. */
     BLOOM_PIECE_BYTES = 1024,
     BLOOM_PIECES_MAX = 128 * 1024

@@ -13,7 +13,7 @@
 
 /* The limits set by Python.  The fields must match `Limits` in redraft/replica/state/execute_native.py. */
 typedef struct {
-    uint64_t small_reply_bytes, large_reply_bytes, member_bytes;
+    uint64_t small_reply_bytes, large_reply_bytes, member_bytes, write_slice_bytes;
     uint64_t loaded_member_bytes, free_growth_bytes, short_transaction, read_members, read_bytes;
     uint64_t random_window, random_small_members, search_members, packed_members, packed_bytes;
     uint64_t hash_fields, hash_bytes, set_members, set_bytes, set_integers;
@@ -35,7 +35,7 @@ typedef struct {
     /* Copies of attributes of Context, Keyspace and RequestBudget.  They are written back before a handler runs. */
     PyObject *context, *keyspace, *budget;
     bool is_loaded, may_write;
-    int64_t now_ms, clock_offset_ms, index, steps_left, bytes_left, batch_end;
+    int64_t now_ms, clock_offset_ms, index, steps_left, bytes_left, batch_end, copies_rest;
     PyObject *modified, *slot_expiring, *slot_bytes; /* SlotNumbers; the last two belong to `SlotWeights`. */
     PyObject *recent_writes; /* The KeyIndexes of the current generation of recent writes. */
     PyObject *changed_keys; /* The ChangeRecorder's list of changed keys, or NULL. */
@@ -103,6 +103,8 @@ uint64_t new_collection_id(batch *b);
 uint64_t random_below(batch *b, uint64_t bound);
 /* Return whether the budget has the memory for loading this many members, like `Collection.hold`. */
 bool may_hold(const batch *b, uint64_t members);
+/* Return whether a trim needs its handler, which may copy the rest of the `total` members to a new collection. */
+bool may_copy_rest(const batch *b, uint64_t removed, uint64_t total);
 /* Charge one step for each member.  Return false if that would exceed the budget. */
 bool spend(batch *b, uint64_t members);
 /* Charge visited members to the budget, like `Collection.visit`.  Return false if they might exceed it. */

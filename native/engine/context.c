@@ -1,5 +1,6 @@
 /* Copies the state that commands need from Python's Context and Keyspace, and writes their changes back. */
 #include "../scan.h"
+#include "apply_format.h"
 #include "batch.h"
 
 #define ATTRIBUTES(EACH)                                                                                  \
@@ -7,7 +8,7 @@
     EACH(steps_left) EACH(modified) EACH(recent_writes) EACH(key_count) EACH(expiring_count)              \
     EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)      \
     EACH(guarded) EACH(current) EACH(expiring) EACH(expired_keys) EACH(counts_expired) EACH(collections_made) \
-    EACH(weights) EACH(sizes) EACH(budget) EACH(bytes_left) EACH(batch_end)
+    EACH(weights) EACH(sizes) EACH(budget) EACH(bytes_left) EACH(batch_end) EACH(copies_rest)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -76,6 +77,7 @@ static bool load_budget(batch *b, PyObject *keyspace) {
     return (b->budget = PyObject_GetAttr(keyspace, names.budget)) &&
            get_integer(b->budget, names.steps_left, &b->steps_left) &&
            get_integer(b->budget, names.bytes_left, &b->bytes_left) &&
+           get_integer(b->budget, names.copies_rest, &b->copies_rest) &&
            get_integer(b->budget, names.batch_end, &b->batch_end);
 }
 
@@ -206,9 +208,17 @@ uint64_t random_below(batch *b, uint64_t bound) {
     return ((mixed >> 32) * bound + ((mixed & UINT32_MAX) * bound >> 32)) >> 32;
 }
 
+static uint64_t loaded_bytes(const batch *b, uint64_t members) {
+    return members * (b->limits.loaded_member_bytes + 2 * b->member_size);
+}
+
 bool may_hold(const batch *b, uint64_t members) {
-    uint64_t loaded_bytes = members * (b->limits.loaded_member_bytes + 2 * b->member_size);
-    return members <= 1 || (int64_t)loaded_bytes <= b->bytes_left;
+    return members <= 1 || (int64_t)loaded_bytes(b, members) <= b->bytes_left;
+}
+
+bool may_copy_rest(const batch *b, uint64_t removed, uint64_t total) {
+    return b->copies_rest && loaded_bytes(b, removed) > b->limits.write_slice_bytes &&
+           (COPIED_REST_RATIO + 1) * removed >= COPIED_REST_RATIO * total;
 }
 
 bool visit(batch *b, uint64_t members) { return may_hold(b, members) && spend(b, members); }

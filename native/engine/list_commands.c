@@ -222,7 +222,8 @@ COMMAND(lrange) {
 COMMAND(ltrim) {
     list l = open_list(b, v);
     uint64_t first, kept, size = l.c.header.size;
-    if (!parse_ranks(&l.c, args, &first, &kept) || (kept && !visit(b, size - kept))) return DECLINED;
+    if (!parse_ranks(&l.c, args, &first, &kept)) return DECLINED;
+    if (kept && (may_copy_rest(b, size - kept, size) || !visit(b, size - kept))) return DECLINED;
     if (kept) remove_elements(&l, size - first - kept, RIGHT);
     if (v->type) remove_and_save(&l, kept ? first : size, LEFT);
     return ok_reply();

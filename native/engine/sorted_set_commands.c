@@ -380,6 +380,7 @@ static void remove_and_save(collection *c, range r) {
 }
 
 static PyObject *remove_range(collection *c, range r) {
+    if (may_copy_rest(c->batch, r.count, member_count(c))) return DECLINED;
     /* Each member leaves a tombstone in both indexes. */
     if (!may_hold(c->batch, 2 * r.count) || !visit(c->batch, r.count)) return DECLINED;
     remove_and_save(c, r);

@@ -178,21 +178,28 @@ static uint64_t in_whole_nodes(const stream *s, const trimming *t, uint64_t exce
     return excess == s->length ? excess : excess - excess % estimated_entries(s);
 }
 
+static uint64_t limit_of(const stream *s, const trimming *t) {
+    uint64_t limit = t->limit < 0 ? s->c.batch->limits.stream_trim_entries : (uint64_t)t->limit;
+    return t->is_approximate && limit ? limit : UINT64_MAX;
+}
+
 static uint64_t excess_of(const stream *s, const trimming *t) {
     uint64_t excess = 0;
     if (t->strategy == MAXLEN) excess = s->length - least(s->length, (uint64_t)t->entries_max);
     if (t->strategy == MINID) excess = count_before(s, t->lowest);
     if (!t->is_approximate || !excess) return excess;
-    uint64_t limit = t->limit < 0 ? s->c.batch->limits.stream_trim_entries : (uint64_t)t->limit;
-    return in_whole_nodes(s, t, limit ? least(excess, limit) : excess);
+    return in_whole_nodes(s, t, least(excess, limit_of(s, t)));
 }
 
-/* Return whether the budget has room for a trim's tombstones, even after one more entry has been added. */
+/* Return whether a trim leaves tombstones that fit the budget, even after one more entry has been added. */
 static bool may_trim(const stream *s, const trimming *t) {
-    if (may_hold(s->c.batch, s->length + 1)) return true;
+    const batch *b = s->c.batch;
+    uint64_t total = s->length + 1;
+    if (may_hold(b, total) && !may_copy_rest(b, total, total)) return true;
     trimming exact = *t;
     exact.is_approximate = false;
-    return may_hold(s->c.batch, excess_of(s, &exact) + 1);
+    uint64_t removed = excess_of(s, &exact) + 1;
+    return may_hold(b, removed) && !may_copy_rest(b, least(removed, limit_of(s, t)), s->length);
 }
 
 /* Trim the stream and return the number of entries deleted. */

@@ -269,6 +269,8 @@ FREE_GROWTH_BYTES: Final = 4 * _KIB
 """A command may store this many bytes more than its arguments contain without charging its budget."""
 WRITE_SLICE_BYTES: Final = 4 * _MIB
 """The memory for the members that a command loads at a time while it removes or shifts a long range."""
+COPIED_REST_RATIO: Final = 8
+"""A long trim may copy the members that stay if it removes at least this many times as many."""
 SHORT_TRANSACTION_COMMANDS: Final = 32
 """A transaction of up to this many commands, all of them light, is admitted without a cost estimate."""
 PLAIN_TRANSACTION_COMMANDS: Final = 4096

@@ -22,6 +22,7 @@ from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.commands.gates import (
+    COPIED_RESTS,
     MEMBER_VISIT_LIMIT,
     REQUEST_BUDGET,
     SHORTEST_DOUBLES,
@@ -141,6 +142,7 @@ class Context:
         self._entry_random = None
         if version >= SLICED_REMOVALS:
             self.keyspace.budget = RequestBudget(REQUEST_STEPS_MAX, memory_bytes_max, buffers_writes)
+            self.keyspace.budget.copies_rest = buffers_writes and version >= COPIED_RESTS
         elif version >= REQUEST_BUDGET:
             self.keyspace.budget = UnslicedBudget(REQUEST_STEPS_MAX, memory_bytes_max)
         else:

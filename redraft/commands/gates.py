@@ -322,5 +322,7 @@ LAYOUT_TRIALS: Final[Peers] = RELEASE_0_7
 """Every node reports its commands that span slots, and the layout can have a trial and several leaders."""
 MIXED_WRITES: Final[Peers] = RELEASE_0_7
 """The writes of one transaction over several groups may each have an outcome of their own."""
+COPIED_RESTS: Final[Replay] = RELEASE_0_7
+"""Where writes are buffered, a long trim that leaves few members copies them and drops the old collection."""
 GATHERED_READS: Final[Peers] = RELEASE_0_7
 """One query fetches all records and members that a batch of jobs has missed in a group."""

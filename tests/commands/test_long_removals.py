@@ -76,7 +76,7 @@ def test_removing_more_than_the_budget_works(line):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("line", ["LTRIM l -10 -1", "XTRIM x MAXLEN 5", "XTRIM x MAXLEN 5 DELREF"])
+@pytest.mark.parametrize("line", ["LTRIM l -40 -1", "XTRIM x MAXLEN 40", "XTRIM x MAXLEN 40 DELREF"])
 def test_a_disk_engine_loads_one_slice_at_a_time(disk, line):
     replicas = Replicas(disk, on_disk=True)
     del replicas.appliers[:2]
@@ -88,7 +88,7 @@ def test_a_disk_engine_loads_one_slice_at_a_time(disk, line):
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert reply in {b"*1\r\n+OK\r\n", b"*1\r\n:295\r\n"}
+    assert reply in {b"*1\r\n+OK\r\n", b"*1\r\n:260\r\n"}
     assert MIB < peak < 4 * WRITE_SLICE_BYTES
 
 

@@ -17,12 +17,13 @@ from __future__ import annotations
 
 import struct
 from binascii import crc32
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import compress
 from typing import ClassVar, Final, Self, cast
 
 from redraft.accel.packed_search import ENTRIES_AT, find_entry
 from redraft.base.apply_format import (
+    COPIED_REST_RATIO,
     LOADED_MEMBER_BYTES,
     LONG_READ_BYTES,
     LONG_READ_MEMBERS,
@@ -38,7 +39,7 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers
 from redraft.commands.errors import WRONG_TYPE
 from redraft.commands.gates import PACKED_COLLECTIONS
-from redraft.storage.engine.interface import Bounds, MemberMap, differing
+from redraft.storage.engine.interface import UNLIMITED, Bounds, MemberMap, differing
 from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import (
     HEADER_BYTES,
@@ -62,6 +63,8 @@ DECODED_PER_SEARCH: Final[Local] = 4
 """One search of a packed collection costs about as much as decoding this many members."""
 SEARCHES_PER_DECODING: Final[Local] = 4
 """The fixed cost of decoding a packed collection, measured in searches."""
+COUNTED_RATIO: Final[Local] = 4
+"""The number of members that `count_among` reads inside a range for each one outside."""
 
 Columns = tuple[list[bytes], list[bytes]]
 """The names of some members, and their values."""
@@ -115,8 +118,8 @@ class Collection:
     """The exclusive upper bound of the hashed member names, or None if no other entries follow them."""
     name_at: ClassVar[int] = NAME_HASH_BYTES
     """The offset of the member itself in its stored name, after the prefix and the hash."""
-    ordered_from: ClassVar[bytes] = b""
-    """The first name that can be part of a range.  Earlier names are derived from these by `indexed`."""
+    is_indexed: ClassVar[bool] = False
+    """Whether each member has a second entry, which `indexed` derives, and both names contain the data."""
     variants: ClassVar[Mapping[int, type[Collection]]] = {}
     """Maps the type letters of a data type's alternative record formats to their subclasses."""
 
@@ -426,53 +429,94 @@ class Collection:
             return self.size + 1
         return slice_size_of(self._record)
 
-    def slices(self, low: bytes, high: bytes | None) -> Iterator[Columns]:
-        """Yield the members in [low, high) for the caller to delete, committing after each full slice."""
-        limit = self.slice_size
-        while True:
-            names, values = self.members.columns(low, high, limit=limit)
-            yield names, values
-            if len(names) < limit:
-                return
-            self._keyspace.commit_members()
-            low = names[-1] + b"\0"
+    def _scan(self, ranges: Iterable[Bounds], step: int, limit: int = UNLIMITED) -> Iterator[Columns]:
+        """Yield the first `limit` members of ranges, up to `step` at a time."""
+        for start, high in ranges:
+            low = start
+            while limit:
+                names, values = self.members.columns(low, high, limit=min(step, limit))
+                limit -= len(names)
+                yield names, values
+                if len(names) < step:
+                    break
+                low = names[-1] + b"\0"
 
-    def name_after(self, low: bytes, offset: int) -> bytes:
-        """Return the name that follows `offset` others from `low` on, skipping one slice at a time."""
+    def slices(self, ranges: Iterable[Bounds], limit: int = UNLIMITED) -> Iterator[Columns]:
+        """Yield the first `limit` members of ranges for the caller to delete, and commit each full slice."""
         step = self.slice_size
+        for columns in self._scan(ranges, step, limit):
+            yield columns
+            if len(columns[0]) == step:
+                self._keyspace.commit_members()
+
+    def name_at_rank(self, bounds: Bounds, rank: int, total: int) -> bytes:
+        """Return one of the `total` names in a range, skipping a slice at a time from the nearer end."""
+        (low, high), step, reverse = bounds, self.slice_size, 2 * rank > total
+        offset = total - 1 - rank if reverse else rank
         for skipped in [step] * (offset // step) + [offset % step]:
-            (low,) = self.members.names(low, offset=skipped, limit=1)
-        return low
+            (name,) = self.members.names(low, high, offset=skipped, limit=1, reverse=reverse)
+            low, high = (low, name + b"\0") if reverse else (name, high)
+        return name
+
+    def count_among(self, bounds: Bounds, others: list[Bounds], total: int, limit: int = UNLIMITED) -> int:
+        """Count up to `limit` members of a range, which has `total` members together with `others`.
+
+        A disk engine reads what it counts, so both sides are counted in turns until one of them ends.
+        """
+        if self.members.has_ranks() or self._record is None:
+            return min(self.members.count(*bounds), limit)
+        count, step = 0, slice_size_of(self._record)
+        outside = self._scan(others, step // COUNTED_RATIO + 1)
+        for names, _ in self._scan([bounds], step, limit):
+            count += len(names)
+            if len(names) == step:
+                if (columns := next(outside, None)) is None:
+                    return min(total, limit)
+                total -= len(columns[0])
+        return count
 
     @staticmethod
     def indexed(columns: Columns) -> Columns:
         """Return members of a range together with their entries in the data type's other index, if any."""
         return columns
 
-    def delete_ranges(self, ranges: Sequence[Bounds], count: int, name_bytes: int = 0) -> None:
-        """Delete ascending ranges, which have `count` members with their index entries, in slices.
+    def delete_ranges(
+        self, ranges: list[Bounds], count: int, total: int, rest: Callable[[], list[Bounds]]
+    ) -> bytes:
+        """Delete the first `count` members of ascending ranges, out of `total`, with their index entries.
 
-        If their tombstones would not fit the budget, the other members are copied instead.  `name_bytes` is
-        the average length of a name, which matters only if the names contain the data.
+        The members that stay, whose ranges `rest` returns, are copied instead if they are few, or if the
+        tombstones would not fit the budget.  Returns the name of the last tombstone, or b"" after a copy.
         """
-        tombstone_bytes = count * (LOADED_MEMBER_BYTES + 2 * name_bytes)
-        copy_bytes = 2 * (self.size - count) * self.loaded_bytes
-        self.budget.buffer(min(tombstone_bytes, copy_bytes))
-        if tombstone_bytes <= copy_bytes or self.budget.can_buffer(tombstone_bytes):
-            for bounds in ranges:
-                for columns in self.slices(*bounds):
-                    self.delete_many(*self.indexed(columns))
-            return
-        starts = [self.ordered_from, *(high for _, high in ranges)]
-        ends = [*(low for low, _ in ranges), None]
-        kept = [
-            self.indexed(self.members.columns(low, high))
-            for low, high in zip(starts, ends, strict=True)
-            if low is not None
-        ]
-        self.unpack(
-            [name for names, _ in kept for name in names], [each for _, values in kept for each in values]
-        )
+        budget, rows = self.budget, count * (1 + self.is_indexed)
+        tombstone_bytes = rows * (self.loaded_bytes if self.is_indexed else LOADED_MEMBER_BYTES)
+        copy_bytes = 2 * (self.size - rows) * self.loaded_bytes
+        budget.buffer(min(tombstone_bytes, copy_bytes))
+        room = 0
+        if tombstone_bytes > copy_bytes and not budget.can_buffer(tombstone_bytes):
+            room = UNLIMITED
+        elif budget.copies_rest and count >= COPIED_REST_RATIO * (total - count):
+            # A script's writes go into the log, where a copy must not be larger than the tombstones.
+            is_logged = isinstance(self._keyspace.engine, OverlayEngine)
+            room = min(tombstone_bytes if is_logged else rows * self.loaded_bytes, budget.bytes_left) // 2
+        last = b""
+        if room <= (self.size - rows) * LOADED_MEMBER_BYTES or not self._keep_only(rest(), room):
+            for columns in self.slices(ranges, count):
+                self.delete_many(*self.indexed(columns))
+                last = columns[0][-1] if columns[0] else last
+        return last
+
+    def _keep_only(self, ranges: list[Bounds], room: int) -> bool:
+        """Copy ranges to a new collection and drop the old one unread, unless they need over `room` bytes."""
+        kept: Columns = [], []
+        for names, values in map(self.indexed, self._scan(ranges, self.slice_size)):
+            room -= len(names) * LOADED_MEMBER_BYTES + 2 * sum(map(len, names + values))
+            if room < 0:
+                return False
+            kept[0].extend(names)
+            kept[1].extend(values)
+        self.unpack(*kept)
+        return True
 
     # ---- the key ----
 

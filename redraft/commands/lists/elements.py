@@ -34,6 +34,7 @@ from redraft.commands.collections.splices import splices
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import ChangedMembers, KeyDifference
+from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.value_record import LIST, body_of, collection_id, collection_of, collection_size
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -105,10 +106,11 @@ class Elements(Collection):
         self.visit(stop - start)
         return self._read(start, stop)
 
-    def _read(self, start: int, stop: int) -> list[bytes]:
+    def _read(self, start: int, stop: int, *, is_scan: bool = False) -> list[bytes]:
+        """Look up a few elements, which a disk engine caches, or read a range if they are part of a scan."""
         if self.packed:
             return unpack_strings(self.packed, start, stop - start)
-        if stop - start > LIST_BATCH_SIZE:
+        if is_scan or stop - start > LIST_BATCH_SIZE:
             return self.members.columns(*self.names_between(start, stop))[1]
         return cast("list[bytes]", self.members.get_many(self._names(start, stop)))
 
@@ -117,9 +119,10 @@ class Elements(Collection):
         starts = range(start, stop, self.slice_size)
         self.visit(stop - start, at_once=len(starts) == 1)
         for first in reversed(starts) if backwards else starts:
-            yield first, self._read(first, min(first + starts.step, stop))
+            end = min(first + starts.step, stop)
+            yield first, self._read(first, end, is_scan=first > 0 and end < self.size)
 
-    def names_between(self, start: int, stop: int) -> tuple[bytes, bytes]:
+    def names_between(self, start: int, stop: int) -> Bounds:
         """Return the member names that bound the list indexes [start, stop)."""
         return _name(self.head + start), _name(self.head + stop)
 
@@ -206,7 +209,8 @@ class Elements(Collection):
             self._remove(self.values(0, start), left=True)
         else:
             self.visit(count, at_once=False)
-            self.delete_ranges([self.names_between(0, start), self.names_between(stop, self.size)], count)
+            ends = [self.names_between(0, start), self.names_between(stop, self.size)]
+            self.delete_ranges(ends, count, self.size, lambda: [self.names_between(start, stop)])
             self.head += start
 
     # ---- the middle ----

@@ -34,6 +34,7 @@ from redraft.commands.reply import ZERO, array_head, bulk_array, encode_pieces, 
 from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.sorted_sets.scores import SCORE_BYTES, pack_bits, parse_bound, sortable_bits
 from redraft.commands.sorted_sets.sorted_set import (
+    ALL_ROWS,
     MEMBER_AT,
     SCORE_PREFIX,
     Rows,
@@ -67,7 +68,7 @@ class RangeRequest(Struct):
     by: RangeType
     reverse: bool
     ranks: tuple[int, int] = (0, -1)
-    bounds: Bounds = (SCORE_PREFIX, None)
+    bounds: Bounds = ALL_ROWS
     offset: int = 0
     limit: int = -1
     """A negative limit means no limit, and a negative offset gives an empty result."""
@@ -237,7 +238,8 @@ def zrange(ctx: Context, args: list[bytes], by: RangeType | None = None, *, reve
 def _slices_between(ctx: Context, key: bytes, zset: SortedSet, request: RangeRequest) -> Slices | None:
     """Return a generator that builds ZRANGE's reply in slices, or None to build it in one step."""
     names, offset, limit = _locate(zset, request)
-    if names is None or names == _EMPTY or not is_long_range(zset, names, offset=offset, limit=limit):
+    skipped = min(offset, zset.member_count - offset - limit) if request.by is RangeType.RANK else offset
+    if names is None or names == _EMPTY or not is_long_range(zset, names, offset=skipped, limit=limit):
         return None
     reader = MemberReader(ctx, key, zset, names, reverse=request.reverse, with_values=request.with_scores)
     if not request.with_scores:
@@ -301,8 +303,7 @@ def zremrange(ctx: Context, args: list[bytes], by: RangeType) -> bytes:
     if bounds is not None and limit > zset.slice_size:
         count = limit if by is RangeType.RANK else zset.count_between(*bounds)
         if count > zset.slice_size:
-            names = zset.bounds_of_ranks(offset, offset + count) if by is RangeType.RANK else bounds
-            zset.remove_long_range(names, count)
+            zset.remove_long_range(bounds, offset, count)
             return integer(count)
     rows = _rows_at(zset, request, bounds, offset, limit)
     zset.remove_rows(rows)

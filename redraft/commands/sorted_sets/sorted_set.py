@@ -45,6 +45,7 @@ from redraft.storage.engine.value_record import PACKED_ZSET, ZSET, collection_of
 
 MEMBER_PREFIX: Final = b"m"
 SCORE_PREFIX: Final = b"s"
+ALL_ROWS: Final[Bounds] = (SCORE_PREFIX, None)
 MEMBER_AT: Final[Format] = len(SCORE_PREFIX) + SCORE_BYTES
 """The offset of the member in a score index key."""
 
@@ -90,7 +91,7 @@ class SortedSet(Collection):
     prefix = MEMBER_PREFIX
     end = SCORE_PREFIX
     name_at = len(MEMBER_PREFIX) + NAME_HASH_BYTES
-    ordered_from = SCORE_PREFIX
+    is_indexed = True
 
     @property
     def member_count(self) -> int:
@@ -185,19 +186,25 @@ class SortedSet(Collection):
             self.delete_many(*self.indexed(rows))
             self.save()
 
-    def remove_long_range(self, bounds: Bounds, count: int) -> None:
-        """Remove a range of the score index that has `count` members without loading it, and save the set."""
-        self.visit(count, at_once=False)
-        if count == self.member_count:
-            self.delete_key()
-        else:
-            self.delete_ranges([bounds], 2 * count, self.member_bytes)
-            self.save()
+    def remove_long_range(self, bounds: Bounds, offset: int, count: int) -> None:
+        """Remove `count` members of the score index without loading them, and save the set.
 
-    def bounds_of_ranks(self, start: int, stop: int) -> Bounds:
-        """Return the range of an unpacked set's score index that has the ranks [start, stop)."""
-        low = self.name_after(SCORE_PREFIX, start)
-        return low, self.name_after(low, stop - start - 1) + b"\0"
+        They are all members within `bounds`, or those from the rank `offset` on if that is the whole index.
+        """
+        self.visit(count, at_once=False)
+        if count == (total := self.member_count):
+            self.delete_key()
+            return
+        low = self.name_at_rank(bounds, offset, total) if offset else bounds[0]
+
+        def rest() -> list[Bounds]:
+            ends_early = bounds == ALL_ROWS and offset + count < total
+            return _outside(
+                low, self.name_at_rank(bounds, offset + count, total) if ends_early else bounds[1]
+            )
+
+        self.delete_ranges([(low, bounds[1])], count, total, rest)
+        self.save()
 
     @staticmethod
     def indexed(columns: Rows) -> Rows:
@@ -227,6 +234,10 @@ class SortedSet(Collection):
             self.visit(count)
             names, values = self._packed_rows(end - offset - count if reverse else first + offset, count)
             return names[::-1] if reverse else names, values
+        if limit and (low, high) == ALL_ROWS and 0 <= (behind := self.member_count - offset - limit) < offset:
+            # A disk engine reads the members that it skips, so start at the nearer end.
+            names, values = self.rows_between(low, high, offset=behind, limit=limit, reverse=not reverse)
+            return names[::-1], values[::-1]
         rows = self.members.columns(low, high, offset=offset, limit=self.affordable(limit), reverse=reverse)
         self.visit(len(rows[0]))
         return rows
@@ -236,7 +247,7 @@ class SortedSet(Collection):
         if self.packed:
             first, end = self._packed_ranks(low, high)
             return max(0, end - first)
-        return self.members.count(low, high)
+        return self.count_among((low, high), _outside(low, high), self.member_count)
 
     # ---- packed ----
 
@@ -266,6 +277,11 @@ class SortedSet(Collection):
     def _packed_rows(self, index: int, count: int) -> Rows:
         at = entry_offset(self.packed, index) if index and count else ENTRIES_AT
         return split_packed(self.packed, at, count, SCORE_BYTES, SCORE_PREFIX), [b""] * count
+
+
+def _outside(low: bytes, high: bytes | None) -> list[Bounds]:
+    """Return the ranges of the score index before and after [low, high)."""
+    return [(SCORE_PREFIX, low)] if high is None else [(SCORE_PREFIX, low), (high, None)]
 
 
 def _entry(score: bytes, member: bytes) -> bytes:

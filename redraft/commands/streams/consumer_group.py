@@ -22,7 +22,7 @@ refers to may have been deleted.
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -133,13 +133,11 @@ class ConsumerGroup:
         """Delete a consumer and its pending entries."""
         collection = self._stream.collection
         start = self._held_name(consumer.name, b"")
-        for names, values in collection.slices(start, _prefix_end(start)):
-            ids = [name[-ID_BYTES:] for name in names]
-            if self._places:
-                held = filter(None, map(self.find_pending, ids))
-                collection.discard_many([self._queued_name(each) for each in held if each.place])
+        for names, values in collection.slices([(start, _prefix_end(start))]):
             collection.delete_many(names, values)
-            collection.discard_many([self._pending_at + entry_id for entry_id in ids])
+            taken = self._take_pending([name[-ID_BYTES:] for name in names])
+            if self._places:
+                collection.discard_many([self._queued_name(each) for each in taken if each.place])
         self.pending -= consumer.pending
         self.consumers -= 1
         del self._changed[consumer.name]
@@ -151,6 +149,11 @@ class ConsumerGroup:
         """Return a pending entry, None if it is not pending."""
         value = self._stream.collection.members.get(self._pending_at + entry_id)
         return _pending_of(entry_id, value) if value is not None else None
+
+    def _take_pending(self, ids: list[bytes]) -> Iterator[PendingEntry]:
+        """Delete pending entries from the index by ID, and return those that existed."""
+        names, values = self._stream.collection.take_many([self._pending_at + entry_id for entry_id in ids])
+        return map(_pending_of, (name[-ID_BYTES:] for name in names), values)
 
     def not_pending(self, ids: list[bytes]) -> list[bytes]:
         """Filter entry IDs down to those that are not pending in this group."""
@@ -209,7 +212,7 @@ class ConsumerGroup:
             if before is not None:
                 self._unassign(before)
             consumer.pending += 1
-            self._stream.collection.put(self._held_name(consumer.name, pending.id), b"")
+            self._stream.collection.put_new(self._held_name(consumer.name, pending.id), b"")
         self._store(pending, is_queued=self._queued_to != MIN_ID)
 
     def release(self, entry_id: bytes, deliveries: int, before: PendingEntry | None) -> None:
@@ -222,18 +225,14 @@ class ConsumerGroup:
         self.released += 1
         self._store(PendingEntry(entry_id, b"", 0, deliveries, is_released=True), is_queued=True)
 
-    def acknowledge(self, entry_id: bytes) -> bool:
-        """Remove a pending entry by ID; return whether there was one."""
-        pending = self.find_pending(entry_id)
-        if pending is not None:
-            self.remove_pending(pending)
-        return pending is not None
-
-    def remove_pending(self, pending: PendingEntry) -> None:
-        self.pending -= 1
-        self._dequeue(pending)
-        self._unassign(pending)
-        self._stream.collection.delete(self._pending_at + pending.id)
+    def acknowledge(self, ids: list[bytes]) -> int:
+        """Remove pending entries by ID, and return how many there were."""
+        taken = list(self._take_pending(ids))
+        for pending in taken:
+            self._dequeue(pending)
+            self._unassign(pending)
+        self.pending -= len(taken)
+        return len(taken)
 
     def _unassign(self, pending: PendingEntry) -> None:
         if pending.is_released:
@@ -242,7 +241,7 @@ class ConsumerGroup:
         holder = self.consumer(pending.consumer)
         assert holder is not None, "a pending entry has no consumer"
         holder.pending -= 1
-        self._stream.collection.delete(self._held_name(pending.consumer, pending.id))
+        self._stream.collection.delete_known(self._held_name(pending.consumer, pending.id), b"")
 
     def _store(self, pending: PendingEntry, *, is_queued: bool) -> None:
         collection, pending.place = self._stream.collection, 0
@@ -355,7 +354,7 @@ class ConsumerGroup:
         collection = self._stream.collection
         for space in (_CONSUMER, _PENDING, _BY_CONSUMER, _QUEUED):
             start = space + _NUMBER.pack(self.number)
-            for columns in collection.slices(start, _prefix_end(start)):
+            for columns in collection.slices([(start, _prefix_end(start))]):
                 collection.delete_many(*columns)
         collection.delete(_GROUP + self.name)
 

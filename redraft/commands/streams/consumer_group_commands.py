@@ -276,7 +276,7 @@ def xack(ctx: Context, args: list[bytes]) -> bytes:
     if stream is None or group is None:
         return ZERO
     ids = [stream_id.parse(word) for word in args[3:]]
-    acknowledged = sum(map(group.acknowledge, ids))
+    acknowledged = group.acknowledge(ids)
     if acknowledged:
         group.save()
         stream.save()

@@ -55,7 +55,7 @@ def xackdel(ctx: Context, args: list[bytes]) -> bytes:
     references, length, pending = References(stream, rule, group), stream.length, group.pending
     replies = []
     for entry_id in ids:
-        if group.acknowledge(entry_id):
+        if group.acknowledge([entry_id]):
             replies.append(_KEPT if _delete(stream, references, entry_id) == _KEPT else _DELETED)
         else:
             replies.append(_NOT_FOUND)

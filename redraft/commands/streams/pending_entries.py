@@ -123,7 +123,7 @@ def xclaim(ctx: Context, args: list[bytes]) -> bytes:
         ctx.keyspace.budget.need(2 * size)
         if fields is None:
             if pending is not None:
-                group.remove_pending(pending)
+                group.acknowledge([pending.id])
         elif pending is None:
             if claim.force:
                 _claim(
@@ -214,7 +214,7 @@ def xautoclaim(ctx: Context, args: list[bytes]) -> bytes:
         for pending in batch:
             fields = stream.entry(pending.id)
             if fields is None:
-                group.remove_pending(pending)
+                group.acknowledge([pending.id])
                 gone.append(id_reply(pending.id))
             elif idle_ms <= 0 or _is_idle(ctx, pending, idle_ms):
                 _claim(ctx, group, consumer, claim, pending, pending)

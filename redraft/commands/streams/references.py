@@ -53,7 +53,7 @@ class References:
     def remove(self, ids: list[bytes]) -> None:
         """With DELREF, remove deleted entries from every consumer group's pending list."""
         for group in self._groups if self._rule is Rule.DELREF else ():
-            if group.pending and sum(map(group.acknowledge, ids)):
+            if group.pending and group.acknowledge(ids):
                 self._changed[group.name] = group
 
     def save(self) -> bool:

@@ -30,6 +30,7 @@ from redraft.commands.errors import NO_SUCH_KEY
 from redraft.commands.gates import REDIS_8_STREAMS
 from redraft.commands.streams.stream_id import MAX_ID, MIN_ID, unpack
 from redraft.commands.streams.stream_nodes import Nodes
+from redraft.storage.engine.interface import UNLIMITED, Bounds
 from redraft.storage.engine.value_record import STREAM, body_of, collection_of
 
 ENTRY: Final = b"e"
@@ -117,6 +118,10 @@ class Stream:
 
     # ---- reading ----
 
+    def names(self, start: bytes = MIN_ID, end: bytes = MAX_ID) -> Bounds:
+        """Convert an inclusive range of IDs to bounds that leave out the tombstones of trimmed entries."""
+        return ENTRY + max(start, self.first_id), ENTRY + end + b"\0"
+
     def entry(self, entry_id: bytes) -> bytes | None:
         """Return a stream entry's encoded fields and values, or None if it does not exist."""
         return self.collection.members.get(ENTRY + entry_id)
@@ -128,26 +133,29 @@ class Stream:
         if start > end:
             return []
         limit = self.collection.affordable(limit if limit is None else min(limit, self.length))
-        found = self.collection.members.range(*entry_names(start, end), limit=limit, reverse=reverse)
+        found = self.collection.members.range(*self.names(start, end), limit=limit, reverse=reverse)
         self.collection.visit(len(found))
         return [(name[1:], value) for name, value in found]
 
-    def ids(
-        self, start: bytes = MIN_ID, end: bytes = MAX_ID, limit: int | None = None, offset: int = 0
-    ) -> list[bytes]:
+    def ids(self, start: bytes = MIN_ID, end: bytes = MAX_ID, limit: int | None = None) -> list[bytes]:
         """Return the IDs of the stream's entries in an inclusive range."""
-        names = self.collection.members.names(*entry_names(start, end), offset=offset, limit=limit)
+        names = self.collection.members.names(*self.names(start, end), limit=limit)
         return [name[len(ENTRY) :] for name in names]
 
-    def count_up_to(self, entry_id: bytes) -> int:
-        """Count the stream entries whose ID is at most `entry_id`."""
-        return self.collection.members.count(*entry_names(MIN_ID, entry_id))
+    def id_at(self, rank: int) -> bytes:
+        """Return the ID of the entry that follows `rank` others."""
+        return self.collection.name_at_rank(self.names(), rank, self.length)[len(ENTRY) :]
 
-    def count_before(self, entry_id: bytes) -> int:
-        """Count the stream entries whose ID is below `entry_id`."""
+    def count_between(self, start: bytes, end: bytes) -> int:
+        """Count the stream entries between two IDs, without either of them."""
+        return self.collection.members.count(ENTRY + start + b"\0", ENTRY + end)
+
+    def count_before(self, entry_id: bytes, limit: int = UNLIMITED) -> int:
+        """Count up to `limit` stream entries whose ID is below `entry_id`."""
         if entry_id <= self.first_id:
             return 0
-        return self.collection.members.count(ENTRY, ENTRY + entry_id)
+        older = ENTRY + self.first_id, ENTRY + entry_id
+        return self.collection.count_among(older, [self.names(entry_id)], self.length, limit)
 
     def highest_id(self) -> bytes:
         """Return the ID of the stream's last remaining entry, or 0-0 if the stream is empty."""
@@ -193,7 +201,8 @@ class Stream:
 
     def delete(self, ids: list[bytes], *, is_trim: bool = False) -> int:
         """Delete entries by ID and return how many existed.  Trimming leaves `max_deleted_id` unchanged."""
-        deleted = [entry_id for entry_id in ids if self.collection.delete(ENTRY + entry_id) is not None]
+        names, _ = self.collection.take_many([ENTRY + entry_id for entry_id in ids])
+        deleted = [name[len(ENTRY) :] for name in names]
         self.length -= len(deleted)
         if not is_trim:
             self.max_deleted_id = max([self.max_deleted_id, *deleted])
@@ -209,23 +218,24 @@ class Stream:
 
     def trim_oldest(self, count: int) -> None:
         """Delete the oldest entries, as trimming does; there must be at least `count`."""
-        self.length -= count
+
+        def rest() -> list[Bounds]:
+            return [(b"", ENTRY), (ENTRY + self.id_at(count) if count < self.length else _ENTRIES_END, None)]
+
         collection = self.collection
         if count <= collection.slice_size:
-            collection.delete_many(*collection.members.columns(ENTRY, _ENTRIES_END, limit=count))
+            names, values = collection.members.columns(*self.names(), limit=count)
+            collection.delete_many(names, values)
+            last = names[-1]
         else:
-            collection.delete_ranges([(ENTRY, collection.name_after(ENTRY, count - 1) + b"\0")], count)
-        self._update_first_id()
+            last = collection.delete_ranges([self.names()], count, self.length, rest)
+        self.length -= count
+        self._update_first_id(last[len(ENTRY) :])
         self.nodes.drop_before(self.first_id if self.length else None)
 
-    def _update_first_id(self) -> None:
-        found = self.entries(limit=1) if self.length else []
+    def _update_first_id(self, start: bytes = MIN_ID) -> None:
+        found = self.entries(start, limit=1) if self.length else []
         self.first_id = found[0][0] if found else MIN_ID
-
-
-def entry_names(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """Convert an inclusive range of entry IDs to half-open bounds on member names."""
-    return ENTRY + start, ENTRY + end + b"\0"
 
 
 def entry_pieces(names: list[bytes], values: list[bytes]) -> list[bytes]:

@@ -21,7 +21,7 @@ from redraft.commands.streams import stream_id, stream_trim
 from redraft.commands.streams.add_request import IDEMPOTENT, AddRequest, options_of, parse_add
 from redraft.commands.streams.idempotence import Producers, content_id
 from redraft.commands.streams.read_request import parse_read, streams_reply
-from redraft.commands.streams.stream import Stream, entries_reply, entry_names, entry_pieces
+from redraft.commands.streams.stream import Stream, entries_reply, entry_pieces
 
 # ---- writing ----
 
@@ -170,7 +170,7 @@ def _range(ctx: Context, args: list[bytes], start_text: bytes, end_text: bytes, 
         return array([])
     if limit == 0:
         return NULL_ARRAY[ctx.proto]
-    bounds, entries = entry_names(start, end), stream.collection
+    bounds, entries = stream.names(start, end), stream.collection
     if ctx.allows_long_reads and entries.is_long() and is_long_range(entries, bounds, limit=limit):
         reader = MemberReader(ctx, args[1], entries, bounds, reverse=reverse)
         return long_read(ctx, read_slices(reader, entry_pieces, array_head, limit=limit))

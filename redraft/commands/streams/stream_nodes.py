@@ -135,7 +135,7 @@ class Nodes:
             self._newest, self.count = None, self.count - 1
         if self.count > (self._newest is not None):
             end = _NODES_END if entry_id is None else _NODE + entry_id
-            for names, values in self._collection.slices(_NODE, end):
+            for names, values in self._collection.slices([(_NODE, end)]):
                 self._collection.delete_many(names, values)
                 self.count -= len(names)
 

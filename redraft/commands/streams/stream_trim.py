@@ -71,7 +71,7 @@ class Trim(Struct, frozen=True):
         if self.entries_max is not None:
             excess = max(0, stream.length - self.entries_max)
         else:
-            excess = stream.count_before(self.lowest)
+            excess = stream.count_before(self.lowest, self._limit(ctx))
         if self.approximate and excess:
             excess = self._in_whole_nodes(ctx, stream, min(excess, self._limit(ctx)))
         if excess:
@@ -87,11 +87,12 @@ class Trim(Struct, frozen=True):
         """Return how many of the `excess` oldest entries can be trimmed by deleting only whole nodes."""
         if stream.nodes.count:
             bounds = [self.lowest] if self.lowest else []
-            bounds += stream.ids(limit=1, offset=excess) if excess < stream.length else []
+            if excess < stream.length and (not bounds or excess == self._limit(ctx)):
+                bounds.append(stream.id_at(excess))
             if not bounds:
                 return excess
             if (node := stream.nodes.last_before(kept := min(bounds))) is not None:
-                return stream.count_up_to(node.last_id)
+                return excess - stream.count_between(node.last_id, kept)
             if (node := stream.nodes.first_from(stream.first_id)) is not None and node.first_id <= kept:
                 return stream.count_before(node.first_id)
         return excess if excess == stream.length else excess - excess % _estimated_entries(ctx, stream)

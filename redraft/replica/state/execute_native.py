@@ -27,6 +27,7 @@ from redraft.base.apply_format import (
     REPEATED_BYTES_MAX,
     SHORT_TRANSACTION_COMMANDS,
     SMALL_REPLY_BYTES,
+    WRITE_SLICE_BYTES,
 )
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.limits import LARGE_REPLY_BYTES, TRANSACTION_BYTES_MAX
@@ -53,6 +54,7 @@ class Limits(NamedTuple):
     small_reply_bytes: int = SMALL_REPLY_BYTES
     large_reply_bytes: int = LARGE_REPLY_BYTES
     member_bytes: int = MEMBER_BYTES
+    write_slice_bytes: int = WRITE_SLICE_BYTES
     loaded_member_bytes: int = LOADED_MEMBER_BYTES
     free_growth_bytes: int = FREE_GROWTH_BYTES
     short_transaction: int = SHORT_TRANSACTION_COMMANDS

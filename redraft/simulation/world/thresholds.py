@@ -151,6 +151,7 @@ _IN_C = {
     "random_small_members": "RANKED_MEMBERS_MAX", "random_window": "RANDOM_WINDOW",
     "read_bytes": "LONG_READ_BYTES", "read_members": "LONG_READ_MEMBERS", "search_members": "LIST_BATCH_SIZE",
     "short_transaction": "SHORT_TRANSACTION_COMMANDS", "small_reply_bytes": "SMALL_REPLY_BYTES",
+    "write_slice_bytes": "WRITE_SLICE_BYTES",
 }  # fmt: skip
 
 

@@ -50,8 +50,8 @@ class RequestBudget:
     """The work and memory that the current request may still use.  Exceeding either raises CommandError."""
 
     __slots__ = (
-        "_buffers_writes", "_bytes_max", "batch_end", "bytes_left", "counts_bytes", "is_final", "is_waived",
-        "member_steps", "refusal", "steps_left",
+        "_buffers_writes", "_bytes_max", "batch_end", "bytes_left", "copies_rest", "counts_bytes", "is_final",
+        "is_waived", "member_steps", "refusal", "steps_left",
     )  # fmt: skip
 
     allows_slices: ClassVar[bool] = True
@@ -61,6 +61,8 @@ class RequestBudget:
         self, steps: int = UNLIMITED, bytes_max: int = UNLIMITED, buffers_writes: bool = True
     ) -> None:
         self._buffers_writes = buffers_writes
+        self.copies_rest = False
+        """Whether a long trim may copy the few members that stay, instead of deleting all others."""
         self.steps_left = steps
         self.bytes_left = self._bytes_max = bytes_max
         self.batch_end = -UNLIMITED
