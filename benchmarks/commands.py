@@ -76,12 +76,16 @@ class Server:
 
     def __init__(self, system: SpeaksRedis, stack: ExitStack) -> None:
         stack.enter_context(system)
-        self.name, self._pid = system.name, system.processes[0].pid
-        self._socket = stack.enter_context(socket.create_connection((HOST, system.port(0)), TIMEOUT_S))
-        self._reader = hiredis.Reader()
+        self.name = system.name
+        self._connect(system, stack)
         self._intact: tuple[Sample, bool] | None = None
         """The sample that the server holds unchanged, and whether it has the OTHER keys too."""
         self.commands = {each[0].lower() for each in self.call("COMMAND")}
+
+    def _connect(self, system: SpeaksRedis, stack: ExitStack) -> None:
+        self._pid = system.processes[0].pid
+        self._socket = stack.enter_context(socket.create_connection((HOST, system.port(0)), TIMEOUT_S))
+        self._reader = hiredis.Reader()
 
     def call(self, text: str) -> Any:
         return self.ask(encoded([text]))[0]
@@ -185,8 +189,8 @@ def installed_peers(parent: Path) -> list[SpeaksRedis]:
     return [*peers, Kvrocks(parent)] if shutil.which("kvrocks") else peers
 
 
-def single_node(parent: Path, engine: str, before: Path | None = None) -> Redraft:
-    system = Redraft(parent, flags=("--engine", engine), before=before)
+def single_node(parent: Path, engine: str, before: Path | None = None, flags: Sequence[str] = ()) -> Redraft:
+    system = Redraft(parent, flags=("--engine", engine, *flags), before=before)
     system.name, system.nodes = f"{engine}, before" if before else engine, 1
     return system
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -246,6 +247,17 @@ def test_benchmarks_large_values_measures_every_call(directory: Path) -> None:
     for times in json.loads(out.read_text())["results"].values():
         stall_ms, total_ms = times["hash"]
         assert stall_ms <= total_ms
+
+
+@pytest.mark.campaign
+@pytest.mark.skipif(not shutil.which("kvrocks"), reason="Kvrocks is not installed")
+def test_benchmarks_large_values_measures_cold_backlogs(directory: Path) -> None:
+    out = directory / "cold.json"
+    flags = ["--cold", "--engine", "rocksdb", "--members", "1000", "--rounds", "1", "--only", "^XGROUP DE"]
+    page.run("large_values", *flags, "--json", out, "--dir", directory)
+    assert [times["rocksdb"][1] > 0 for times in json.loads(out.read_text())["results"].values()] == [
+        True
+    ] * 2
 
 
 @pytest.mark.campaign
