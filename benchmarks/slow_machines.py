@@ -51,8 +51,18 @@ class SlowCluster(DefaultCluster):
 
     def spread(self) -> None:
         """Give every node a group and an equal share of the slots, as `redraft slots spread` does."""
+        self.administer("slots", "spread")
+
+    def restart(self, number: int) -> None:
+        """Kill a machine with one process, start it again, and wait until all serve."""
+        self.machines[number].kill()
+        self.machines[number].start(None)
+        self._wait_until(self._is_ready, "all processes serve")
+
+    def administer(self, *words: str) -> None:
+        """Run a subcommand of `redraft` on the cluster."""
         first = self.machines[0]
-        command = [*first.command[: first.command.index("server")], "slots", "spread"]
+        command = [*first.command[: first.command.index("server")], *words]
         command += ["--at", f"{HOST}:{first.node.port}"]
         subprocess.run(
             command, env=first.process.environment, capture_output=True, timeout=SPREAD_S, check=True
