@@ -4,6 +4,7 @@
         wave            The node is short of CPU time, and many earlier commands are unanswered.
     A connection's commands (`redraft.server.execution.connection_holds`)
         admission       The connection is new, and clients are timing out.
+        burst           The client is about to send more scripts.
         wake-up         Blocked clients were just woken for the same keys.
     A request, at the client's node (`RequestHolds`)
         latch           A transaction of this node is using one of its keys.

@@ -330,6 +330,8 @@ class Connection:
         reader.readable = True
         if not self.blocked_on:
             self.advance()
+        elif self.blocked_on is BlockedOn.BURST:
+            self._extend_burst()
         elif self.state is CLOSING:
             reader.discard()
         elif self.output.unread:
@@ -427,6 +429,23 @@ class Connection:
             clients.reactor.wake()
         self.active_ms = clients.now_ms
         return data
+
+    def await_burst(self, requests: bytes, due_ms: float) -> None:
+        """Scan `requests`, which are all the buffered input, again when more arrives or at `due_ms`."""
+        timers = self.clients.node.timers
+        self.reader.put_back(requests, 0)
+        timers.start(self._extend_burst, due_ms)
+        self.block(
+            BlockedOn.BURST, Wait(hang_up=keep_waiting, end=partial(timers.cancel, self._extend_burst))
+        )
+        self.clients.reactor.wake()  # The node may already have looked at its timers in this cycle.
+
+    def _extend_burst(self) -> None:
+        reader = self.reader
+        if self.blocked_on is BlockedOn.BURST and reader.unscanned:
+            self.unblock()
+            if reader.readable and (more := self._receive(CLIENT_READ_BYTES, is_ahead=True)):
+                reader.put_back(reader.unscanned[0] + more, 0)
 
     def _read_ahead(self) -> None:
         """Buffer input while replies are unread.

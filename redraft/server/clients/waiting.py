@@ -33,6 +33,8 @@ class BlockedOn(Enum):
     """The client is in a blocking command such as BLPOP."""
     WAKEUP = "wakeup"
     """The client must let blocked clients that were woken for the same keys go first."""
+    BURST = "burst"
+    """The client's scripts wait for others that it is about to send."""
     REPLICAS = "replicas"
     SAVE = "save"
     PEERS = "peers"

@@ -33,6 +33,7 @@ These events detach a connection until it is idle again:
   (`redraft.commands.table.version_gate`).
 - The node is overloaded, the client's user changes, or CLIENT LIST or the idle `timeout` inspects the client.
 - A transaction or a local command arrives while MONITOR is running or SLOWLOG logs every command.
+- Input arrives while a script is in flight, and rounds are long (`redraft.server.clients.script_bursts`).
 - A transaction's group is over `maxmemory`.
 
 The connection then continues in Python as if it had been there all along.  Its pipeline in flight and any
@@ -334,6 +335,10 @@ class FastPath:
         front.counters.bytes_out += sent
         for fd in readable:
             front.reactor.modify(fd, EVENTS)
+        if readable and bundle.group == SCRIPTS:
+            numbers = {fd: number for number, fd, _count, _size in MEMBER.iter_unpack(bundle.members)}
+            for each in filter(None, [front.connections.get(numbers[fd]) for fd in readable]):
+                each.expect_scripts(1, has_input=True)
         if not left:
             return
         members = list(MEMBER.iter_unpack(bundle.members))

@@ -156,6 +156,7 @@ def execute_calls(connection: Session, requests: Sequence[bytes]) -> None:
             size += len(reply)
             replies[job] = reply if size <= TRANSACTION_REPLIES_BYTES_MAX else error(REPLIES_TOO_LARGE)
         if len(replies) == len(calls):
+            connection.expect_scripts(len(calls), has_input=connection.reader.readable)
             connection.send_replies([replies[call] for call in calls])
 
     connection.block(BlockedOn.SCRIPT)

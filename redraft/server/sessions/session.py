@@ -19,6 +19,7 @@ from redraft.commands.acl.permissions import User
 from redraft.commands.errors import ARGUMENT_TOO_LONG
 from redraft.commands.gates import NUMBERED_DATABASES
 from redraft.commands.generic.dialects import Dialect
+from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.node_messages import Published
 from redraft.node.transport.reactor import Reactor
@@ -33,6 +34,7 @@ from redraft.server.clients.connection import Connection
 from redraft.server.clients.connection_set import ConnectionSet
 from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.clients.rdb_sync import RdbSync
+from redraft.server.clients.script_bursts import ScriptBursts
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.cluster.machine_settings import MachineSettings
 from redraft.server.cluster.migration_history import MigrationHistory
@@ -102,11 +104,11 @@ class Session(Connection):
     """
 
     __slots__ = (
-        "_fast_path", "author", "capabilities", "connected_ms", "database", "dialect", "front", "has_waited",
-        "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name", "lib_version", "name",
-        "needs_admission", "no_evict", "no_touch", "readonly", "reply_mode", "scanner", "standby_owner",
-        "subscriptions", "tracking", "transaction", "user", "wants_functions_only", "wants_rdb_only",
-        "watched",
+        "_fast_path", "author", "bursts", "capabilities", "connected_ms", "database", "dialect", "front",
+        "has_waited", "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name",
+        "lib_version", "name", "needs_admission", "no_evict", "no_touch", "readonly", "reply_mode", "scanner",
+        "standby_owner", "subscriptions", "tracking", "transaction", "user", "wants_functions_only",
+        "wants_rdb_only", "watched",
     )  # fmt: skip
 
     def __init__(
@@ -126,6 +128,7 @@ class Session(Connection):
         self.last_command = -1  # The last command's index in the command table.
         self.last_subcommand = b""  # The last subcommand, as the client spelled it.
         self.has_waited = False  # Whether the next commands have already yielded to woken blocked clients.
+        self.bursts: ScriptBursts | None = None
         self.transaction: multi.CommandQueue | None = None  # This is set between MULTI and EXEC.
         self.watched: multi.WatchedKeys | None = None
         self.subscriptions: Subscriptions | None = None
@@ -334,10 +337,18 @@ class Session(Connection):
             self.reader.unscanned = None
             self._fast_path.take_back(self, bytes(data[offset:]))
 
+    def expect_scripts(self, answered: int, *, has_input: bool) -> None:
+        """Note replies to scripts, whose callers may send their next ones in a burst."""
+        if (answered > 1 or has_input) and self.front.node.latches.round_ms >= LONG_ROUND_MS:
+            self.bursts = self.bursts or ScriptBursts()
+            self.bursts.answered(answered, has_input=has_input)
+            if self.bursts.expected:
+                self.leave_fast_path()
+
     def _suits_fast_path(self) -> bool:
         if self.is_checked or self.transaction or self.subscriptions or self.tracking or self.no_touch:
             return False
-        return not (self.reply_mode or self in self.front.monitors)
+        return not (self.reply_mode or self in self.front.monitors or (self.bursts and self.bursts.expected))
 
     def _attach(self) -> bool:
         self.needs_admission = self.needs_admission and self.clients.admission.is_on
