@@ -5,7 +5,7 @@ All calls are synchronous, and must be made on the event loop's thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -14,7 +14,7 @@ from redraft.base.configuration.config import Config
 from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.node.parts import NodeParts
-from redraft.node.requests.barriers import Barrier
+from redraft.node.requests.barriers import Barrier, IsGathered
 from redraft.node.requests.leased_reads import LeasedView
 from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.awake import ALWAYS, NEVER
@@ -119,7 +119,7 @@ class NodeApi:
         return leases.view(replica)
 
     def barrier_in(
-        self, groups: Iterable[int], keys: list[bytes], has_priority: bool, is_gathered: Callable[[], bool]
+        self, groups: Iterable[int], keys: list[bytes], has_priority: bool, is_gathered: IsGathered
     ) -> Barrier | None:
         """Return a barrier for work on `keys`, or None unless this node leads all their `groups`."""
         replicas = [self.replicas.get(group) if group else None for group in sorted(groups)]

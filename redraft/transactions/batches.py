@@ -22,6 +22,8 @@ from msgspec import Struct
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
 from redraft.node.runtime.overload import STARVED_SLOWDOWN
+from redraft.node.runtime.timers import Action
+from redraft.transactions.returning_jobs import ReturningJobs
 
 BATCH_CLIENTS_MAX: Final = 2048
 READ_BATCH_CLIENTS_MAX: Final = 256
@@ -67,13 +69,13 @@ class QueueHistory(Struct):
 class RunningBatch(Generic[Item]):
     """A handle on a batch in flight.  Calling the handle lets the queue start its next batch."""
 
-    __slots__ = ("_clients", "_queue", "_size", "history", "is_contended", "name")
+    __slots__ = ("_clients", "_queue", "_size", "history", "is_contended", "name", "returning")
 
     def __init__(self, queue: _Queue[Item]) -> None:
         self._queue = queue
         self._clients = self._size = 0
         self.is_contended = False
-        self.name, self.history = queue.name, queue.history
+        self.name, self.history, self.returning = queue.name, queue.history, queue.returning
 
     def take_waiting(self) -> list[Item]:
         """Move waiting commands from the queue into this batch until it is full, and return them."""
@@ -113,9 +115,14 @@ class RunningBatch(Generic[Item]):
         """Let the next batch wait for this one's clients for a fraction of the round that they would lose."""
         self._queue.window.slack_ms = round_ms * ROUND_SHARE
 
-    def is_gathered(self) -> bool:
+    def is_gathered(self, writers: int, retry: Action) -> bool:
         """Return whether the clients that the queue has just answered have had time to send again."""
-        return not self._queue.window.expects_clients(self._queue.window.now_ms())
+        queue, window = self._queue, self._queue.window
+        if window.expects_clients(window.now_ms()):
+            window.timers.start_soon(retry)
+            return False
+        has_room = self._size + queue.size < queue.history.size_max
+        return not (has_room and self.returning.are_awaited(writers, retry))
 
 
 Execute = Callable[[list[Item], RunningBatch[Item]], object]
@@ -133,6 +140,7 @@ class _Queue(Generic[Item]):
         self.backlog: deque[Callable[[], None]] = deque()
         """The callbacks that will add commands when there is room, in the order of their arrival."""
         self.history = QueueHistory()
+        self.returning = ReturningJobs(window.timers, window.now_ms)
         self.delay = BatchDelay(window, self._start_if_due)
         self.started_ms = window.now_ms()
 
@@ -183,6 +191,8 @@ class Batches(Generic[Item]):
         queue.clients += clients
         queue.size += size
         queue.delay.arrived(clients)
+        if not clients:  # The commands are another node's.
+            queue.returning.arrived(len(items))
         is_full = queue.clients >= queue.clients_max or queue.size >= BATCH_BYTES_MAX
         if is_full and not (queue.running and queue.running.is_contended):
             queue.start()

@@ -537,6 +537,7 @@ class Batch(Generic[JobT]):
                     self._hand_back([each])
                 return False
         self._enter(BatchPhase.COMMITTING)
+        sent_ms = self._node.now_ms()
         try:
             attempt.commit(workspace, self._jobs[0].author if len(outcomes) == 1 else 0, delegations)
         except AbortError as failure:
@@ -555,6 +556,9 @@ class Batch(Generic[JobT]):
         for action in workspace.deferred:
             action()
         own, decided = by_origin[None], attempt.decided
+        if attempt.has_barrier and (round_ms := self._node.latches.round_ms) >= LONG_ROUND_MS:
+            commit_ms = min(self._node.now_ms() - sent_ms, 2 * round_ms)  # A stall must not be repeated.
+            self._running.returning.answered(len(outcomes) - len(own), len(own), commit_ms)
         attempt.delays_commit = decided is not None and len(own) == len(self._jobs) and decided.may_be_delayed
         self._answer(0, own, next_may_start=decided is None or attempt.delays_commit)
         return True

@@ -45,6 +45,7 @@ from redraft.transactions import (
     mixed_commit,
     mixed_writes,
     optimistic,
+    returning_jobs,
     writes,
 )
 from redraft.transactions.batches import RunningBatch
@@ -254,6 +255,15 @@ HEURISTICS = {
     ),
     "barrier-waits-longer-in-long-rounds": Heuristic(
         setting(batches, ROUND_SHARE=0), SHARED_SCRIPTS._replace(pause_us=700), "entries", 1.1
+    ),
+    "barrier-waits-for-other-nodes": Heuristic(
+        setting(returning_jobs, WAIT_SHARE=0), SHARED_SCRIPTS, "slowest_rounds", 1.3
+    ),
+    "barrier-waits-only-for-prompt-jobs": Heuristic(
+        setting(returning_jobs, PROMPT_SHARE_MIN=0),
+        Load((SCRIPT,) * 4, (1,), nodes=(2, 3), pause_us=12_000, measured_rounds=40),
+        "rounds",
+        1.05,
     ),
     "barrier-gives-way": Heuristic(
         fixed(Barrier, "give_way", None),

@@ -16,6 +16,14 @@ from math import inf
 
 from redraft.node.requests.pending_work import GroupQueues, PendingWork
 from redraft.node.runtime.scheduler import Event, wait
+from redraft.node.runtime.timers import Action
+from redraft.replica.request import count_connections
+
+IsGathered = Callable[[int, Action], bool]
+"""Returns False for the short time in which more clients are about to join a task.
+
+It gets the number of local clients whose writes wait too, and an action to call when the answer may change.
+"""
 
 
 class Barrier(Event[None]):
@@ -24,12 +32,8 @@ class Barrier(Event[None]):
     __slots__ = ("are_keys_free", "give_way", "groups", "is_gathered", "was_free")
 
     def __init__(
-        self,
-        groups: Sequence[Barriers],
-        are_keys_free: Callable[[], bool],
-        is_gathered: Callable[[], bool],
+        self, groups: Sequence[Barriers], are_keys_free: Callable[[], bool], is_gathered: IsGathered
     ) -> None:
-        """`is_gathered` returns False for the short time in which more clients are about to join the task."""
         super().__init__()
         self.groups, self.are_keys_free, self.is_gathered = groups, are_keys_free, is_gathered
         self.was_free = True
@@ -93,12 +97,11 @@ class Barriers:
         """Open the first barrier that is ready.  Return whether the group may propose entries."""
         barrier = next(filter(Barrier.is_ready, self.waiting.copy()), None)
         if barrier is not None and all(group._is_drained for group in barrier.groups):
-            if barrier.is_gathered():
+            writers = count_connections(self._gateway.proposals.pending)
+            if barrier.is_gathered(writers, self.retry):
                 for group in barrier.groups:
                     group.is_open = True
                 barrier.notify()
-            else:
-                self._work.timers.start_soon(self.retry)
         return barrier is None or self.is_open
 
     @property

@@ -52,7 +52,7 @@ class BatchWindow:
     def __init__(
         self, timers: Timers, now_ms: Callable[[], float], overload: Overload, clients_max: int
     ) -> None:
-        self._timers = timers
+        self.timers = timers
         self._overload, self._waves = overload, 0
         self.now_ms = now_ms
         self.clients_max = clients_max
@@ -120,7 +120,7 @@ class BatchWindow:
     def delay(self, queue: BatchDelay, retry: Action) -> None:
         """Register a delayed queue, whose `retry` is called when its batch may be able to go."""
         if not self.waiting:  # One timer retries all queues.
-            self._timers.start(self._retry, self._answers_due_ms)
+            self.timers.start(self._retry, self._answers_due_ms)
         self.waiting[queue] = retry
 
     def sent(self, queue: BatchDelay, clients: int) -> None:
@@ -130,7 +130,7 @@ class BatchWindow:
 
     def retry_soon(self) -> None:
         """Call the retry callbacks of all delayed queues in the next flush."""
-        self._timers.start_soon(self._retry)
+        self.timers.start_soon(self._retry)
 
     def _retry(self) -> None:
         waiting, self.waiting = self.waiting, {}

@@ -88,6 +88,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "base.limits": {"SCRIPT_BATCH_BYTES": 20},
         "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2},
         "transactions.plan": {"TOGETHER_MAX": 2},
+        "transactions.returning_jobs": {"PROMPT_SHARE_MIN": 0.0},
     },
     "guesses": {
         "replica.state.stored_reads": {"WHOLE_MEMBERS_MAX": 1},
