@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import repeat
 from operator import itemgetter
 from typing import Final
 
@@ -32,6 +33,8 @@ NOTABLE_SHARE: Final = 1 / 16
 PERIODS_MAX: Final = 120
 KEYS_MAX: Final = 4096
 KEY_BYTES_MAX: Final = 1024
+FEW_KEYS: Final = 16
+"""Up to this many keys are counted faster one by one."""
 REACH_GROUPS_MAX: Final = 3
 """Jobs that have needed more groups count as needing any."""
 RARE_SHARE: Final = 1 / 7
@@ -94,8 +97,9 @@ class ContendedKeys:
         if not self.keys:
             return []
         uses, found = self.keys, {}
-        for key in filter(uses.__contains__, keys):
-            found[key] = uses[key] = uses[key] + 1
+        named = list(filter(uses.__contains__, keys))
+        for key, count in Counter(named).items() if len(named) > FEW_KEYS else zip(named, repeat(1)):
+            found[key] = uses[key] = uses[key] + count
         hot = sorted(most_used(found) if len(found) > 1 else found)
         self._used.update(hot)
         return hot

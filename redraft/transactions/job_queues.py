@@ -78,9 +78,13 @@ class JobQueues(Generic[JobT]):
         """Queue jobs that each come from a different client."""
         now_ms = self._node.request_clock_ms()
         by_queue: defaultdict[Hashable, list[JobT]] = defaultdict(list)
+        last: object = None
         for job in jobs:
             job.queued_ms, job.pipeline = now_ms, None
-            by_queue[self._queue_of(job, job.keys)].append(job)
+            # With several quorums, choosing a queue also counts the uses of contended keys.
+            if (traits := (job.keys, job.writes, job.has_priority)) != last or not self._steps.has_one_quorum:
+                last, own = traits, by_queue[self._queue_of(job, job.keys)]
+            own.append(job)
         for queue, own in by_queue.items():
             self.batches.add(queue, own, len(own))
 

@@ -440,7 +440,7 @@ class Batch(Generic[JobT]):
         return are_new
 
     def _fetch_declared(self, reads: GuessingReads) -> None:
-        keys = keys_of(self._jobs[: self._jobs_max])
+        keys = list(dict.fromkeys(keys_of(self._jobs[: self._jobs_max])))
         del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
         reads.waits_for_late_groups = not self.is_mixed
         reads.prefetch(keys, needs_all=self._requeue is None)

@@ -14,7 +14,7 @@ import re
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from statistics import mode
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
@@ -30,6 +30,8 @@ WORDS_MAX: Final = 32
 """The number of words that are examined of a command, and of commands of a transaction."""
 KEY_BYTES_MAX: Final = 1024
 _PREFIX: Final = re.compile(rb"[^:\d]{0,32}:?")
+
+_Job = TypeVar("_Job")
 
 
 class CrossSlot(Struct):
@@ -78,6 +80,13 @@ class CrossSlotMeter:
         self._offered += commands
         odds = max(self._offered, self._offered_before) / (SAMPLES * commands)
         return max(1.0, odds) if self.random.random() * odds < 1 else 0.0
+
+    def draw_among(self, jobs: Sequence[_Job]) -> dict[_Job, float]:
+        """Map the sampled jobs of a batch to how many each stands for."""
+        self._offered += len(jobs)
+        odds = max(self._offered, self._offered_before, SAMPLES) / SAMPLES
+        count = min(len(jobs), int(len(jobs) / odds + self.random.random()))
+        return dict.fromkeys(self.random.sample(jobs, count), odds) if count else {}
 
     def examine(self, requests: Sequence[bytes], weight: float) -> None:
         """Record a sampled command, or a transaction with its EXEC, unless it calls a script."""

@@ -107,7 +107,10 @@ class ScriptHost(Host[Job]):
     ) -> None:
         super().__init__(workspace, denial)
         self._cross_slot = cross_slot
+        self.sampled: dict[Job, float] = {}
+        """Maps the jobs whose keys go to the meter to their weights."""
         self._node = long_scripts.node
+        self._semantics = self._node.semantics
         self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
         self.script = RunningScript(long_scripts, workspace.reads)
@@ -125,21 +128,8 @@ class ScriptHost(Host[Job]):
 
     def run(self, job: Job, now_ms: float) -> Outcome:
         """Run a script call or a transaction, and return the outcome that holds if the workspace commits."""
-        if not (weight := self._cross_slot.draw(1)) or not (isinstance(job, Call) or job.calls):
-            return self._run(job, now_ms)
-        workspace = self._workspace
-        uses, writes = dict(workspace.usage.uses), workspace.count_writes()
-        outcome = self._run(job, now_ms)
-        keys = job.keys + [key for key, count in workspace.usage.uses.items() if count != uses.get(key)]
-        name, queued = (job.name, ()) if isinstance(job, Call) else (b"multi", job.commands)
-        is_write = workspace.count_writes() > writes or any(
-            isinstance(each, ClientCommand) and each.row.kind is CommandKind.WRITE for each in queued
-        )
-        commands = weight * (1 + len(queued))
-        workspace.deferred.append(partial(self._cross_slot.add, name, keys, commands, is_write=is_write))
-        return outcome
-
-    def _run(self, job: Job, now_ms: float) -> Outcome:
+        if job in self.sampled and (isinstance(job, Call) or job.calls):
+            return self._run_sampled(job, now_ms, self.sampled.pop(job))
         self._is_delegated = job.delegation is not None
         if isinstance(job, Call):
             return Executed([self._counted(job.failure or self.run_call(job, now_ms))])
@@ -148,6 +138,19 @@ class ScriptHost(Host[Job]):
                 return Failed(call.failure)
         self._caller = job.caller
         return self._run_commands(self._run_queued, job.commands, job.watched)
+
+    def _run_sampled(self, job: Job, now_ms: float, weight: float) -> Outcome:
+        workspace = self._workspace
+        uses, writes = dict(workspace.usage.uses), workspace.count_writes()
+        outcome = self.run(job, now_ms)
+        keys = job.keys + [key for key, count in workspace.usage.uses.items() if count != uses.get(key)]
+        name, queued = (job.name, ()) if isinstance(job, Call) else (b"multi", job.commands)
+        is_write = workspace.count_writes() > writes or any(
+            isinstance(each, ClientCommand) and each.row.kind is CommandKind.WRITE for each in queued
+        )
+        commands = weight * (1 + len(queued))
+        workspace.deferred.append(partial(self._cross_slot.add, name, keys, commands, is_write=is_write))
+        return outcome
 
     def _run_queued(self, command: Call | ClientCommand) -> bytes:
         if isinstance(command, Call):
@@ -225,7 +228,7 @@ class ScriptHost(Host[Job]):
             if self._may_write and self._deny_oom is True:
                 raise CommandError(OVER_MEMORY)
         is_checked = caller.is_checked or self._deny_oom
-        plain, self._in_c = _CHECKED if is_checked else _plain(self._node.semantics, self._may_write)
+        plain, self._in_c = _CHECKED if is_checked else _plain(self._semantics, self._may_write)
         self._unchecked = plain if caller.permits is None else {}
         self._workspace.allow(self._in_c, caller.permits, self._database)
 

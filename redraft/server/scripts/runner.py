@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Final
+from typing import Final, cast
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.denial import Denial
@@ -104,6 +104,7 @@ class ScriptRunner:
             # Discard the audit entries of an earlier attempt, which had no effect.
             self.audit.pending.pop(job.caller, None)
         host = ScriptHost(self.interpreters, self.long_scripts, workspace, denial, self._cross_slot)
+        host.sampled = self._cross_slot.draw_among(jobs)
         host.script.must_be_short = any(map(_DELEGATION, jobs))
         if not (workspace.reads.views and workspace.reads.leads(workspace.reads.views)):
             host.costs = self.costs
@@ -143,4 +144,6 @@ class ScriptRunner:
 
 
 def _calls_of(jobs: Sequence[Job]) -> list[Call]:
+    if set(map(type, jobs)) == {Call}:  # The usual batch needs no Python code per job.
+        return cast("list[Call]", list(jobs))
     return [call for job in jobs for call in ((job,) if isinstance(job, Call) else job.calls)]

@@ -51,6 +51,17 @@ def test_scripts_of_one_batch_count_apart(site):
     assert site.fronts[1].stats.traffic.cross_slot.take() == CrossSlot(4, 0, 1, "eval", "k")
 
 
+@pytest.mark.parametrize("size", [1, 40, 4000])
+def test_few_jobs_stand_for_batches_of_any_size(size):
+    meter, weights = CrossSlotMeter(), []
+    for _ in range(10):
+        for _ in range(4000 // size):
+            weights += meter.draw_among(range(size)).values()
+        meter.take()
+    assert len(weights) < 20 * SAMPLES
+    assert sum(weights) == pytest.approx(40_000, rel=0.2)
+
+
 def test_few_samples_estimate_a_periodic_load():
     meter = CrossSlotMeter()
     for _ in range(6):
