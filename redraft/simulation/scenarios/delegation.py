@@ -8,12 +8,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
 
 from redraft.base.limits import PROMPT_CLOSE_MS
 from redraft.commands.reply import OK, bulk, integer
 from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import ScriptHost
+from redraft.server.sessions import session as server_session
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
 from redraft.simulation.scenarios.splits import begin_split
@@ -21,7 +23,9 @@ from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.server import Session
 from redraft.simulation.world.violations import Checker
+from redraft.transactions import optimistic, returning_jobs
 
 ONE_GROUP = Shape(front_ends=True, settings={"request_timeout_ms": 5000, "leader_wait_ms": 3000})
 TWO_GROUPS = replace(ONE_GROUP, groups=2)
@@ -306,3 +310,26 @@ def delegated_script_is_forbidden(stage: Stage) -> None:
     client = _Client(stage, 1)
     client.delegate([[b"AUTH", b"guest", b"any"], client.script(b"x")])
     client.expect(b"", error=b"-")
+
+
+@scenario(ONE_GROUP)
+def gathered_scripts(stage: Stage) -> None:
+    """Clients of both followers keep sending scripts on one key, which wait for each other in long rounds."""
+    key, sizes = b"count" + tags_of_group(stage.cluster, 1)[0], [2, 2, 1] * 6
+    script, counts = [b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", key], list[bytes]()
+
+    def send(client: Session, rest: list[int], replies: list[bytes] | None) -> None:
+        counts.extend(replies or ())
+        if rest:
+            client.send([script] * rest[0], partial(send, client, rest[1:]))
+
+    with (
+        replaced(optimistic, LONG_ROUND_MS=0),
+        replaced(server_session, LONG_ROUND_MS=0),
+        replaced(returning_jobs, WAIT_SHARE=2),
+    ):
+        for node in (2, 3):
+            send(stage.process(node).server.session(), sizes, [])
+        stage.until(lambda: len(counts) == 2 * sum(sizes), "the replies to the scripts")
+    expected = {integer(each + 1) for each in range(len(counts))}
+    Checker.REPLIES.require(set(counts) == expected, f"scripts that count have replied {counts}")
