@@ -367,7 +367,7 @@ def test_migration_leaves_cold_reads_to_threads_and_fills_no_cache(
     cluster.change(1, CreateGroup((1,)))
     fetch, trips, looked_up = Prefetch.fetch, [], []
     monkeypatch.setattr(StoreReader, "is_cold", True)
-    monkeypatch.setattr(StoreReader, "_range_of_store", None)
+    monkeypatch.setattr(StoreReader, "_timed", None)
     monkeypatch.setattr(StoreReader, "get", lambda _reader, key: looked_up.append(key))
     monkeypatch.setattr(Prefetch, "fetch", lambda *each: trips.append(fetch(*each)))
     monkeypatch.setattr(slot_copier, "AHEAD_SLOTS", 16384)

@@ -60,7 +60,7 @@ def _rounds_until_job(stage: Stage, load: Load, worker: int, pusher: int) -> flo
     events, queue = stage.cluster.events, b"queue" + tags_of_group(stage.cluster, 1)[0]
     stage.transfer(1, 1)
     for node in load.nodes * 3:
-        stage.call(node, [b"SET", b"warm", b"up"])
+        assert stage.call(node, [b"SET", b"warm" + queue, b"up"]) == [b"+OK\r\n"]
     served_us: list[int] = []
     session = stage.process(worker).server.session()
     session.send([[b"BRPOP", queue, b"0"]], lambda _replies: served_us.append(events.now_us))

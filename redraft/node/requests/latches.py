@@ -24,6 +24,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
+from redraft.commands.blocking import pop_runs
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.scheduler import Event, Scheduler, wait
@@ -54,7 +55,7 @@ def _words_of(request: Request) -> list[bytes]:
     requests yield no lines, because a transaction must not wait for itself.
     """
     data = request.data
-    if data.find(_INTERNAL, 0, len(_INTERNAL) + 8) >= 0:
+    if data.find(_INTERNAL, 0, len(_INTERNAL) + 8) >= 0 and not data.startswith(pop_runs.REQUEST):
         return []
     return bytes(data[:SEARCHED_BYTES_MAX]).split(b"\r\n")
 

@@ -210,6 +210,8 @@ class BlockedClient(LightTask):
         has_missed, client.has_missed = client.has_missed, False
         if 0 in shares or client.hung_up:
             return False
+        if command.blocks.moves and any(map(self._node.is_group_over_memory, self._groups)):
+            return False  # The try will fail with -OOM.
         if command.reads_streams:
             return len(shares) > 1 and client.backlog_slot not in command.slots
         if has_missed or any(
@@ -534,7 +536,7 @@ class BlockedClients:
         self.probes = Probes(coordinator.node)
         self._by_number: dict[int, BlockedClient] = {}
         self.popped_ms = -inf
-        """The time at which a blocking pop last ended."""
+        """The time at which a blocking pop last ended, or infinity while the fast path has any in flight."""
         self._is_stopping = False
 
     def may_probe(self, command: BlockingCommand) -> bool:
@@ -608,7 +610,7 @@ class BlockedClients:
             connection.calls.began_ms = connection.clients.node.now_ms()
         blocked.leave()
         if blocked.command.written:
-            self.popped_ms = connection.clients.now_ms
+            self.popped_ms = max(self.popped_ms, connection.clients.now_ms)
 
     def stop_popping(self, now_ms: float) -> bool:
         """Suspend all blocking pops for shutdown, and return whether a client may have just popped a job.

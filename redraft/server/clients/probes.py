@@ -76,8 +76,8 @@ class Probe:
         self.size -= len(waiter.command.request)
 
     def hurry(self) -> None:
-        """Read in the next flush cycle, because a client has timed out."""
-        self._node.timers.start_soon(self._due.notify)
+        """Read without waiting for the tick, because a client has timed out."""
+        self._due.notify()
 
     def found_empty(self, conditions: list[WaitCondition], began_ms: float) -> None:
         """Pass the result of a try on to the clients that were already waiting when it began."""

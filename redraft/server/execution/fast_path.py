@@ -53,6 +53,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, compress, islice, pairwise, starmap
+from math import inf
 from operator import itemgetter, not_
 from select import EPOLLIN
 from types import SimpleNamespace
@@ -87,7 +88,7 @@ from redraft.server.diagnostics.command_stats import Calls
 from redraft.server.execution import command_checks, local_calls, queued_commands
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES, profile_of, watch_of
 from redraft.server.execution.local_calls import Afterwards
-from redraft.server.execution.pop_bundles import PopBundle, hand_back
+from redraft.server.execution.pop_bundles import PopBundle, Progress, hand_back
 from redraft.server.execution.script_calls import make_call
 from redraft.server.execution.waves import Waves
 from redraft.server.ports.client_sockets import EVENTS
@@ -165,7 +166,7 @@ class FastPath:
             self._continue_pipeline(connection, inflight)
             # The client may be leaving, and then nothing should be popped for it.
             if (pops := self._pops.get(connection.number)) is not None and self._front.node.withdraw(pops):
-                self._front.node.scheduler.call_later(partial(pops.complete_part, []))
+                self._front.node.scheduler.call_later(pops.withdrawn)
         return bool(unread)
 
     def _continue_pipeline(self, connection: Session, inflight: Sequence[tuple[int, bytes | None]]) -> None:
@@ -255,21 +256,23 @@ class FastPath:
         front, reservations = self._front, self._front.node.reservations
         numbers = list(map(_NUMBER, MEMBER.iter_unpack(bundle.members)))
 
-        def finish(replies: list[bytes], executed: list[int] | None) -> None:
-            front.blocked_clients.popped_ms = front.clients.now_ms
+        def finish(replies: list[bytes], progress: Progress | None) -> None:
             for number in numbers:
                 del self._pops[number]
-            if executed is None:
+            if not self._pops:
+                front.blocked_clients.popped_ms = front.clients.now_ms
+            if progress is None:
                 bundle.complete(replies)
             else:
-                bundle.complete_first(replies, executed)
+                bundle.complete_first(replies, progress)
 
         pops = PopBundle(bundle, finish)
         self._pops.update(dict.fromkeys(numbers, pops))
-        front.blocked_clients.popped_ms = front.clients.now_ms
-        has_left = self._continued and any((number, bundle.group) in self._continued for number in numbers)
-        if has_left or (reservations.holds and reservations.holding(bundle.data)):
-            pops.complete_part([])
+        front.blocked_clients.popped_ms = inf
+        if self._continued and any((number, bundle.group) in self._continued for number in numbers):
+            pops.withdrawn()
+        elif reservations.holds and reservations.holding(bundle.data):
+            finish([], [(0, False)] * len(numbers))
         else:
             front.node.submit(pops)
 
@@ -450,12 +453,12 @@ class Bundle(Request):
         self._fast_path.reply(self, sent)
         self._fast_path.count(self, replies)
 
-    def complete_first(self, replies: list[bytes], executed: list[int]) -> None:
-        """Answer the first `executed` commands of each client, and hand the others back to its connection."""
+    def complete_first(self, replies: list[bytes], progress: Progress) -> None:
+        """Answer the executed commands of each client, and hand the others back to its connection."""
         fast_path, rest = self._fast_path, iter(replies)
         finished, sent = [], []
         shares = MEMBER.iter_unpack(self.members), self.data_by_connection(), fast_path.clients_of(self)
-        for member, data, connection, done in zip(*shares, executed, strict=True):
+        for member, data, connection, (done, was_tried) in zip(*shares, progress, strict=True):
             number, fd, count, _size = member
             own = list(islice(rest, count))[:done]
             if done == count:
@@ -465,9 +468,9 @@ class Bundle(Request):
             requests = split_requests(data)
             if head := b"".join(requests[:done]):
                 fast_path.count(self._part([((number, fd, done, len(head)), head)]), own)
-            fast_path.request_of(number, self.group)
+            del fast_path.request_of(number, self.group).then  # Its pipeline ends here, without a cycle.
             if connection is not None:
-                hand_back(connection, own, requests[done:])
+                hand_back(connection, own, requests[done:], was_tried=was_tried)
         if finished:
             self._part(finished).complete(sent)
 

@@ -25,8 +25,10 @@ from redraft.server.sessions.session import Session
 
 _NO_RESULT: Final = NULL_REPLIES | {REFUSED}
 
-Finish = Callable[[list[bytes], list[int] | None], None]
-"""A callback that takes the replies, and how many of each client's count, or None if all do."""
+Progress = list[tuple[int, bool]]
+"""For each client, the number of executed commands, and whether the next one has had its chance."""
+Finish = Callable[[list[bytes], Progress | None], None]
+"""A callback that takes the replies, and the progress unless all commands were executed."""
 
 
 class PopBundle(Request):
@@ -44,20 +46,30 @@ class PopBundle(Request):
 
     def complete(self, replies: list[bytes]) -> None:
         replies = replies[-self._bundle.count :]
-        self._finish(replies, None if _NO_RESULT.isdisjoint(replies) else self._executed(replies))
+        self._finish(replies, None if _NO_RESULT.isdisjoint(replies) else self._progress(replies))
 
     def complete_part(self, replies: list[bytes]) -> None:
         self.complete(replies + [REFUSED] * (self.count - len(replies)))
 
-    def _executed(self, replies: list[bytes]) -> list[int]:
+    def withdrawn(self) -> None:
+        """Hand back all commands, which were never sent because a client may be leaving."""
+        self._finish([], [(0, True)] * self.connections)
+
+    def _progress(self, replies: list[bytes]) -> Progress:
         ends = (
             reply == REFUSED or (number & (LOOSE - 1) in pop_runs.POPS and reply in NULL_REPLIES)
             for number, reply in zip(scan_args(self._bundle.data)[0][::3], replies, strict=True)
         )
-        return [[*islice(ends, count), True].index(True) for count in self._bundle.counts]
+        progress, first, has_ended = [], 0, False
+        for count in self._bundle.counts:
+            done = [*islice(ends, count), True].index(True)
+            # Once the run has ended, the group refuses the later clients' commands unseen.
+            progress.append((done, done < count and not (has_ended and replies[first + done] == REFUSED)))
+            first, has_ended = first + count, has_ended or done < count
+        return progress
 
 
-def hand_back(connection: Session, replies: list[bytes], requests: list[bytes]) -> None:
+def hand_back(connection: Session, replies: list[bytes], requests: list[bytes], *, was_tried: bool) -> None:
     """Send a detached connection its first replies, and make the other commands its next input."""
     reached("a pop returns from the fast path")
     if connection.database:
@@ -65,8 +77,8 @@ def hand_back(connection: Session, replies: list[bytes], requests: list[bytes]) 
     is_pop = scan_args(requests[0])[0][0] & (LOOSE - 1) in pop_runs.POPS
     later, offset = connection.reader.unscanned or (b"", 0)
     connection.reader.put_back(b"".join(requests) + later[offset:], 0)
-    connection.has_missed = is_pop
-    if is_pop and connection.hung_up:
+    connection.has_missed = is_pop and was_tried
+    if connection.has_missed and connection.hung_up:
         connection.close_after_reply()
         connection.reply(b"".join(replies))
     else:

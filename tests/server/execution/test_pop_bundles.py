@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
 from redraft.accel.native import NATIVE
@@ -91,3 +93,40 @@ def test_pops_stay_off_the_fast_path_while_a_node_is_older(site, monkeypatch):
     monkeypatch.setattr(PopBundle, "__init__", None)
     send(worker := site.client(1), "RPUSH q 1|BLPOP q 0")
     assert [worker.next(), worker.next()] == [1, ["q", "1"]]
+
+
+def test_a_neighbors_empty_pop_does_not_drop_the_pipeline_of_a_half_closed_client(site):
+    neighbor, worker = site.client(2), site.client(2)
+    neighbor.call("RPUSH", "q", 1)
+    site.run(100)
+    send(neighbor, "SET x 1|BLPOP empty 0")
+    send(worker, "BLPOP q 0|SET y 1")
+    site.reactors[2].cycle()
+    site.cluster.paused = {1, 3}
+    site.run(40)
+    worker.sock.shutdown(socket.SHUT_WR)
+    site.reactors[2].cycle()
+    site.cluster.paused = set()
+    site.run(2000)
+    assert site.client(1).call("GET", "y") == "1"
+
+
+def test_a_move_from_an_empty_list_fails_over_maxmemory(site):
+    client = site.client(1)
+    client.call("SET", "x", "y" * 1000)
+    client.call("CONFIG", "SET", "maxmemory", 1)
+    site.run(2000)
+    assert "OOM" in str(client.call("SET", "y", 1))
+    assert "OOM" in str(client.call("BLMOVE", "q", "r", "LEFT", "LEFT", 0.3))
+
+
+def test_a_stopping_node_waits_for_the_report_on_a_slow_pop(site):
+    client = site.client(1)
+    client.call("RPUSH", "q", 1)
+    site.run(50)
+    site.cluster.paused = {2, 3}
+    client.post("BLPOP", "q", 0)
+    site.run(1200)
+    front = site.fronts[1]
+    assert not client.read()
+    assert front.blocked_clients.stop_popping(front.clients.now_ms)

@@ -28,7 +28,7 @@ from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.context import Clients, NoClients, NodeContext, NoTransactions
 from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.runtime.scheduler import Scheduler
-from redraft.node.runtime.timers import SOON, Timers
+from redraft.node.runtime.timers import Timers
 from redraft.node.snapshots.saves import Saves
 from redraft.node.transport.node_messages import Published
 from redraft.replica import stored_scripts
@@ -391,8 +391,6 @@ class FakeNode:
     def start_batches(self) -> bool:
         """Let no command over several groups wait for others; return whether any did."""
         self.latches.send_commits()
-        if self.timers.due_ms == SOON:
-            self.timers.run(SOON)
         queues = [
             queue for each in self.transactions.batches for queue in each.queues.values() if queue.items
         ]
