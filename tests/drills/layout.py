@@ -38,6 +38,8 @@ from tests.support.cluster.wait import wait_until
 
 ADAPTED_S = 90.0
 LOOK_S = 0.2
+RUN_S_MIN = 2.0
+"""The leader idles between two runs of a benchmark, so shorter ones would not saturate it."""
 WORKERS = 4
 BACKLOG_MAX = 20
 MARKERS = [f"marker:{number}" for number in range(200)]
@@ -151,18 +153,20 @@ class ClusterClients(Load):
         self, node: Node, clients: int, requests: int, pipeline: int = 1, rest_s: float = 0.0
     ) -> None:
         super().__init__()
-        self._port, self._requests = node.port, requests
-        self._arguments = f"--cluster -c {clients} -n {requests} -P {pipeline} -t set -r 1000 --csv".split()
+        self._port, self._requests, self._saturates = node.port, requests, not rest_s
+        self._arguments = f"--cluster -c {clients} -P {pipeline} -t set -r 1000 --csv".split()
         self.hands = [Hand(node, self._run, rest_s)]
 
     def _run(self, _client: redis.Redis) -> None:
         began = time.time()
-        said = run("redis-benchmark", self._port, *self._arguments)
+        said = run("redis-benchmark", self._port, "-n", str(self._requests), *self._arguments)
         rows = [row for row in csv.reader(said.splitlines()) if row[:1] == ["SET"]]
         if not rows or "error" in said.lower():
             self.wrong.append(f"redis-benchmark said: {said}")
             return
         self.calls.append(Call(began, time.time(), float(rows[0][-1]) / 1000, self._requests))
+        if self._saturates and time.time() - began < RUN_S_MIN:
+            self._requests *= 2
 
 
 class GrowingQueue(Queue):
