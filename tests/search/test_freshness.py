@@ -195,8 +195,8 @@ def test_query_waits_only_for_locks_on_its_prefixes(site, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keys", [[A, B], ["a", "b"]])
-def test_queries_succeed_beside_steady_transactions(site, monkeypatch, keys):
+@pytest.mark.parametrize(("keys", "late_ms"), [([A, B], 40), ([A, B], 300), (["a", "b"], 40)])
+def test_queries_succeed_beside_steady_transactions(site, monkeypatch, keys, late_ms):
     """One group answers late, so every round meets a transaction.  Those on other keys cost no round."""
     rounds, written, client = [], [], site.client()
 
@@ -211,7 +211,7 @@ def test_queries_succeed_beside_steady_transactions(site, monkeypatch, keys):
         monkeypatch,
         group_query.GroupQuery,
         "select",
-        lambda query: query._read.group.group_id == 1 and sleep(40),
+        lambda query: query._read.group.group_id == 1 and sleep(late_ms),
     )
     before(monkeypatch, groups.Groups, "_send", lambda *_: rounds.append(1))
     site.cluster.nodes[2].api.scheduler.spawn(write)
@@ -220,6 +220,7 @@ def test_queries_succeed_beside_steady_transactions(site, monkeypatch, keys):
         last, found = written[-1], search(client)
         assert found[A] == found[B] >= last if A in keys else not found
     assert len(rounds) > 2 * groups.OPTIMISTIC_TRIES if A in keys else len(rounds) == 2
+    assert len(rounds) <= 2 * (groups.OPTIMISTIC_TRIES + 3)
 
 
 def test_document_that_changes_during_every_selection_takes_two_passes(site, monkeypatch):

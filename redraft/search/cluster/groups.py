@@ -42,7 +42,7 @@ OPTIMISTIC_TRIES: Final = 3
 TRANSACTION_PAUSE_MS: Final = 5
 """How long a query that keeps conflicting holds back new transactions.
 
-The time doubles with each further conflict, and is checked only at ticks.
+After a further conflict, the time doubles or grows to that of the failed round.  It is checked only at ticks.
 """
 
 _decode_reply = msgpack.Decoder(GroupReply).decode
@@ -155,15 +155,15 @@ class Groups:
     def _ask(
         self, definition: Definition, selection: bytes, until_ms: float, need: Callable[[int], None]
     ) -> dict[int, GroupReply]:
-        conflicts, reason = 0, error(TOO_SLOW)
+        conflicts, reason, needs_ms = 0, error(TOO_SLOW), float(TRANSACTION_PAUSE_MS)
         while self._node.now_ms() < until_ms:
             if conflicts < OPTIMISTIC_TRIES:
                 answers: Round | None = self._send(definition, selection, until_ms, need, {})
             else:
                 send = partial(self._send, definition, selection, until_ms, need)
-                needs_ms = TRANSACTION_PAUSE_MS << conflicts - OPTIMISTIC_TRIES
                 answers = self._pauses.send(send, needs_ms, until_ms)
-            if answers is None or not wait(answers, until_ms + WAIT_MS - self._node.now_ms()):
+            sent_ms = self._node.now_ms()
+            if answers is None or not wait(answers, until_ms + WAIT_MS - sent_ms):
                 break
             for each in answers.value.values():
                 if each.has_error():
@@ -176,6 +176,8 @@ class Groups:
             self._known |= {group: reply.applied_index for group, reply in replies.items()}
             if all(reply.found or reply.figures for reply in replies.values()):
                 return replies
+            if conflicts >= OPTIMISTIC_TRIES:
+                needs_ms = max(2 * needs_ms, self._node.now_ms() - sent_ms)
             conflicts, reason = conflicts + 1, error(KEYS_KEPT_CHANGING)
         raise CommandError.of(reason)
 
