@@ -104,7 +104,8 @@ class Trial(Stage):
 
     def _aftermath(self) -> None:
         self._awaited.clear()
-        self.cluster.invariants.on_elected.append(self.check_deposed_leaders)
+        if not self.transactions.counts_keys:  # This check writes keys of its own.
+            self.cluster.invariants.on_elected.append(self.check_deposed_leaders)
         super().wait(self._aim_rng.choice(AFTERMATH_MS))
         self.transactions.read_all()
 

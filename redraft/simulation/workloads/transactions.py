@@ -79,6 +79,8 @@ class Transactions:
         self._active = True
         self._scripts = Scripts(rng)
         self._time = 0
+        self.counts_keys = False
+        """Whether `count_all` has run, which expects no keys of other workloads."""
         self._held: dict[str, dict[bytes, tuple[str, ...]]] = {}
         """Maps the number of each FLUSHALL transaction to the list contents that it deleted."""
         self._strings: dict[bytes, str] = {}
@@ -327,6 +329,7 @@ class Transactions:
             )
             return self._reads(self.names, replies[1:])
 
+        self.counts_keys = True
         self._execute(process, [[b"DBSIZE"], *_ranges(self.names)], (), read)
 
     # ---- strings ----
