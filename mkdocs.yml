@@ -72,6 +72,7 @@ nav:
       - using/errors.md
       - using/scripting.md
       - using/caching.md
+      - using/changes.md
       - using/json.md
       - using/bloom.md
       - using/search.md
@@ -141,6 +142,7 @@ nav:
           - internals/delegation.md
           - internals/local-reads.md
           - internals/messaging.md
+          - internals/change-streams.md
           - internals/search.md
       - Storage:
           - internals/engines.md

@@ -56,6 +56,7 @@ static void begin_command(batch *b) {
     if (b->table->cache) cache_evict_keys(b->table);
     emptied(&b->expired);
     b->member_size = 0;
+    b->captured_event = (slice){0};
 }
 
 static PyObject *end_command(batch *b, PyObject *reply) {
@@ -86,9 +87,21 @@ static PyObject *run_command(batch *b, const request *r) {
     return reply;
 }
 
+/* Return whether C can capture a write's changes, or needn't (redraft/replica/state/change_capture.py). */
+static bool prepare_capture(batch *b, const request *r) {
+    bool is_needed = false;
+    for (int i = 0; i < r->key_count; i++) is_needed |= is_captured(b, r->keys[i].name);
+    if (!is_needed) return true;
+    command_function *f = r->command->function;
+    if (f == set_command || f == setex_command || f == psetex_command) b->captured_event = LITERAL("set");
+    if (f == incr_command || f == incrby_command) b->captured_event = LITERAL("incrby");
+    return b->captured_event.size && b->stored_strings;
+}
+
 PyObject *execute_command(batch *b, const request *r) {
     if ((r->command->writes && !b->may_write) || (b->observed && has_key_in(b, r, is_observed))) return DECLINED;
     begin_command(b);
+    if (b->captured_prefixes && r->command->writes && !prepare_capture(b, r)) return DECLINED;
     bool has_stand_ins = b->table->cache && add_stand_ins(b->table, r);
     PyObject *reply = run_command(b, r);
     if (has_stand_ins) remove_stand_ins(b->table, r);

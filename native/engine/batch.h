@@ -40,6 +40,7 @@ typedef struct {
     PyObject *recent_writes; /* The KeyIndexes of the current generation of recent writes. */
     PyObject *changed_keys; /* The ChangeRecorder's list of changed keys, or NULL. */
     PyObject *writes;       /* The ChangeRecorder's list of writes for keyspace events, or NULL. */
+    PyObject *captured_prefixes, *stored_strings; /* The attributes of the keyspace's ChangeCapture, or NULL. */
     PyObject *guarded;      /* The slots that are locked, reserved or not served here, or None. */
     PyObject *random; /* The context's random generator; NULL until first used. */
     uint64_t random_state;
@@ -49,6 +50,7 @@ typedef struct {
 
     /* The remaining fields belong to the command being executed. */
     slice command;          /* The lower-case command name to record for keyspace events. */
+    slice captured_event;   /* The event to capture with the string that the command stores, or empty. */
     const hashed_key *keys; /* All keys of the command. */
     uint64_t member_size;   /* The average member size of the last collection opened, in bytes. */
     buffer expired;         /* A `hashed_key` for each expired key that the command has found. */
@@ -98,6 +100,8 @@ void init_context(void);
 void count_in_database(const batch *b, hashed_key key, int keys, int expiring);
 /* These two slot checks also return true on an exception. */
 bool is_guarded(const batch *b, int slot);
+/* Return whether the rule of a change stream may cover a key. */
+bool is_captured(const batch *b, slice key);
 bool is_observed(const batch *b, int slot);
 uint64_t new_collection_id(batch *b);
 uint64_t random_below(batch *b, uint64_t bound);

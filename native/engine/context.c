@@ -8,7 +8,8 @@
     EACH(steps_left) EACH(modified) EACH(recent_writes) EACH(key_count) EACH(expiring_count)              \
     EACH(data_bytes) EACH(databases) EACH(changes) EACH(keys) EACH(hits) EACH(misses) EACH(writes)      \
     EACH(guarded) EACH(current) EACH(expiring) EACH(expired_keys) EACH(counts_expired) EACH(collections_made) \
-    EACH(weights) EACH(sizes) EACH(budget) EACH(bytes_left) EACH(batch_end) EACH(copies_rest)
+    EACH(weights) EACH(sizes) EACH(budget) EACH(bytes_left) EACH(batch_end) EACH(copies_rest)             \
+    EACH(capture) EACH(prefixes) EACH(stored_strings)
 
 #define FIELD(name) PyObject *name;
 static struct {
@@ -68,8 +69,17 @@ static bool get_changed_keys(batch *b) {
     return ok;
 }
 
+static bool get_capture(batch *b) {
+    PyObject *capture = PyObject_GetAttr(b->keyspace, names.capture);
+    bool ok = capture && (capture == Py_None || (b->captured_prefixes = PyObject_GetAttr(capture, names.prefixes)));
+    ok = ok && (capture == Py_None || (b->stored_strings = PyObject_GetAttr(capture, names.stored_strings)));
+    if (b->stored_strings == Py_None) Py_CLEAR(b->stored_strings);
+    Py_XDECREF(capture);
+    return ok;
+}
+
 static bool load_for_writes(batch *b) {
-    return get_integer(b->keyspace, names.index, &b->index) && get_changed_keys(b) &&
+    return get_integer(b->keyspace, names.index, &b->index) && get_changed_keys(b) && get_capture(b) &&
            get_by_slot(b->keyspace, names.modified, &b->modified) && get_weights(b) && get_recent_writes(b);
 }
 
@@ -138,6 +148,8 @@ bool save_context(batch *b) {
     Py_CLEAR(b->recent_writes);
     Py_CLEAR(b->changed_keys);
     Py_CLEAR(b->writes);
+    Py_CLEAR(b->captured_prefixes);
+    Py_CLEAR(b->stored_strings);
     Py_CLEAR(b->guarded);
     Py_CLEAR(b->random);
     Py_CLEAR(b->budget);
@@ -182,6 +194,15 @@ static bool has_slot(PyObject *slots, int slot) {
 bool is_guarded(const batch *b, int slot) { return b->guarded != Py_None && has_slot(b->guarded, slot); }
 
 bool is_observed(const batch *b, int slot) { return b->observed && has_slot(b->observed, slot); }
+
+bool is_captured(const batch *b, slice key) {
+    for (Py_ssize_t i = 0; b->captured_prefixes && i < Py_SIZE(b->captured_prefixes); i++) {
+        PyObject *prefix = PyTuple_GetItem(b->captured_prefixes, i);
+        size_t size = (size_t)Py_SIZE(prefix);
+        if (size <= key.size && !memcmp(key.data, PyBytes_AsString(prefix), size)) return true;
+    }
+    return false;
+}
 
 uint64_t new_collection_id(batch *b) {
     int64_t id = 0;

@@ -14,8 +14,8 @@ bool find_value(batch *b, hashed_key key, value *v) {
     if (!load_key(b->table, key)) return false;
     if (read_value(b, key, table_get(b->table, key), v)) return true;
     if (has_expiring_fields(value_of(v->item))) return false;
-    /* A ChangeRecorder tracks expirations separately from other changes, which is left to Python. */
-    if (!b->may_write || b->changed_keys) return false;
+    /* Observers track expirations separately from other changes, which is left to Python. */
+    if (!b->may_write || b->changed_keys || is_captured(b, key.name)) return false;
     memcpy(extend(&b->expired, sizeof key), &key, sizeof key);
     *v = (value){.key = key};
     return true;
@@ -133,6 +133,11 @@ static bool write_key(batch *b, hashed_key key, item *it) {
 void store_record(batch *b, hashed_key key, slice record) {
     assert(record.size > 0);
     assert(!has_members(body_of(record).data[0]) || body_of(record).size >= HEADER_BYTES);
+    if (b->captured_event.size) {
+        append_object(b->stored_strings, new_bytes(b->captured_event));
+        append_object(b->stored_strings, new_bytes(key.name));
+        append_object(b->stored_strings, new_bytes(record));
+    }
     if (!overwrite_record(b, key, record)) write_key(b, key, item_new(key.name, record, NULL));
 }
 

@@ -118,7 +118,7 @@ static bool has_all_values(const key_write *w) {
 
 static bool may_apply(batch *b, const key_write *w) {
     value old;
-    if (!find_value(b, hash_key(w->key), &old) || b->expired.size) return false;
+    if (is_captured(b, w->key) || !find_value(b, hash_key(w->key), &old) || b->expired.size) return false;
     if (!w->record.data) return true;
     if (!w->record.size || (has_deadline(w->record) && (int64_t)deadline_of(w->record) <= b->now_ms)) return false;
     if (has_expiring_fields(w->record)) return false;

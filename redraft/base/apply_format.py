@@ -389,6 +389,21 @@ REGEX_CHARACTERS_PER_STEP: Final = 8
 REGEX_CHUNK_CHARACTERS: Final = 1024
 """The number of characters whose matching is charged at once, so that an early match costs less."""
 
+# ---- change streams ----
+
+OUTBOXES_BYTES_MAX: Final = 64 * _MIB
+"""The undelivered changes that a cluster keeps.  Each group gets the share of its slots."""
+OUTBOX_BYTES_MIN: Final = 8 * _MIB
+"""The undelivered changes that even the smallest group keeps."""
+CHANGE_BATCH_OVERHEAD_BYTES: Final = 160
+"""The estimated memory of one log entry's changes in an outbox, beyond their bytes."""
+CAPTURED_BYTES_MAX: Final = 32 * _MIB
+"""The most changes that one log entry or workspace records."""
+CAPTURED_WORD_BYTES: Final = 24
+"""The estimated memory of a field or value of such a change, beyond its bytes."""
+TRIMMED_CHANGES_MAX: Final = 10_000
+"""The most entries by which one delivery makes its stream shorter."""
+
 assert KEPT_FREE_MS < CLAIM_MS, "a transaction keeps its place while the keys are kept free"
 assert NODES_MAX_0_2 <= NODES_MAX
 assert GROUPS_MAX_0_2 <= GROUPS_MAX < GROUP_ID_MAX

@@ -144,6 +144,13 @@ UNCOPIED_BYTES: Final[Local] = 16 * KIB
 LONG_READ_TRIES: Final = 3
 """After this many restarts because its collection was replaced, a sliced read runs without yielding."""
 
+CHANGE_RULES_MAX: Final = 64
+CHANGE_RULES_BYTES_MAX: Final = 32 * KIB
+"""The total size of the rules of change streams.  Every write is compared with their prefixes."""
+CHANGE_VALUE_BYTES_MAX: Final = MIB
+"""The largest value that an entry of a change stream can have."""
+CHANGE_STREAM_LENGTH: Final = 100_000
+"""The length of a change stream whose rule sets no limit."""
 CHANGES_BYTES_MAX: Final[Local] = 16 * MIB
 """The bytes of changed keys and keyspace events that a replica retains for its listeners."""
 TRACKED_BYTES_MAX = 256 * MIB

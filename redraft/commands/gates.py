@@ -330,3 +330,5 @@ COPIED_RESTS: Final[Replay] = RELEASE_0_7
 """Where writes are buffered, a long trim that leaves few members copies them and drops the old collection."""
 GATHERED_READS: Final[Peers] = RELEASE_0_7
 """One query fetches all records and members that a batch of jobs has missed in a group."""
+CHANGE_STREAMS: Final[Replay] = RELEASE_0_7
+"""Groups record changes in an outbox, and deliver them to streams."""

@@ -63,6 +63,8 @@ def chores_of(node: NodeParts) -> Periodic:
         (EVERY_TICK, node.key_usage.flush_gathered),
         (EVERY_TICK, node.eviction.ask_for_room),
         (OFTEN_MS, node.change_feed.check_leaders),
+        (OFTEN_MS, node.change_delivery.review),
+        (SECOND_MS, node.change_rules.expire),
         (EVERY_TICK, node.publisher.forget_old),
         # Transactions
         (RECOVERY_MS, lambda: context.transactions.review()),  # noqa: PLW0108 - the front end replaces it

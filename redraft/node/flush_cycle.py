@@ -78,6 +78,7 @@ class FlushCycle:
         self._reads = node.read_executor
         self._snapshots = node.snapshots
         self._eviction = node.eviction
+        self._change_delivery = node.change_delivery
         self._topology = node.topology
         self._blocked_keys = node.blocked_keys
         self._context = node.context
@@ -229,7 +230,10 @@ class FlushCycle:
                 self._eviction.advance(gateway.group_id)
             if gateway.group_id == TOPOLOGY_GROUP:
                 self._topology.applied()
+                self._change_delivery.review()
             elif gateway.group_id in blocked_keys.wait_queues:
                 blocked_keys.due[gateway.group_id] = None
+            if replica.applier.keyspace.capture is not None:
+                self._change_delivery.applied(replica)
             if peers := self._context.transactions.applied(replica):
                 self._send_commit_index(replica, peers)

@@ -65,6 +65,7 @@ class NodeApi:
         self.blocked_keys = node.blocked_keys
         self.reservations = node.blocked_keys.reservations
         self.change_feed = node.change_feed
+        self.change_rules = node.change_rules
         self.key_usage = node.key_usage
         self.keys_used = node.key_usage.used
         self.used_bytes = node.health.used_bytes

@@ -27,7 +27,9 @@ from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.hosting.replica_storage import ReplicaStorage
 from redraft.node.hosting.weigher import Weigher
+from redraft.node.keys.change_delivery import ChangeDelivery
 from redraft.node.keys.change_feed import ChangeFeed
+from redraft.node.keys.change_rules import ChangeRules
 from redraft.node.keys.eviction import Eviction
 from redraft.node.memory.memory_budget import MemoryBudget
 from redraft.node.operations import Operations
@@ -261,6 +263,17 @@ class NodeParts:
         )
         self.crash_loops = CrashLoops(
             context, gateways, self.topology, leaders=leaders, links=links, progress=self.progress, work=work
+        )
+        self.change_rules = ChangeRules(
+            context, replicas, self.topology, self.requests.submit, heartbeat.wall_ms
+        )
+        self.change_delivery = ChangeDelivery(
+            context,
+            replicas,
+            topology=self.topology,
+            rules=self.change_rules,
+            submit=self.requests.submit,
+            timers=work.timers,
         )
         self.vitals = PeerVitals(links)
         self.publisher = Publisher(context, links)

@@ -50,6 +50,7 @@ from redraft.replica.request_batch import (
     expired_keys_max,
 )
 from redraft.replica.sessions import ENDED, Sessions
+from redraft.replica.state import change_streams
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
@@ -197,6 +198,8 @@ class Applier:
                 self._begin_timeline(entry)
             if self.keyspace.changes is not None:
                 self.keyspace.changes.end_change(entry.index)
+            if self.keyspace.capture is not None:
+                self._queue_changes(entry)
             self.keyspace.recent_writes.end_entry(entry.index, len(self.keyspace.slots))
             self.applied_index = entry.index
             self.keyspace.engine.commit(entry.index)
@@ -207,6 +210,10 @@ class Applier:
         if notes[guard.applied_word] < self.applied_index:  # noqa: PLR1730 - saves a call
             notes[guard.applied_word] = self.applied_index
         return results
+
+    def _queue_changes(self, entry: Entry) -> None:
+        memory = decode_header(entry.data).memory_bytes_max if entry.kind == _BATCHES else UNLIMITED
+        change_streams.end_entry(self.keyspace, self.clock_ms - self.clock_offset_ms, memory)
 
     @property
     def history(self) -> History:
@@ -255,7 +262,7 @@ class Applier:
 
     def close(self) -> None:
         """Detach the observers that refer back to a discarded state, so that its last user frees it."""
-        self.keyspace.changes = self.keyspace.tracker = None
+        self.keyspace.changes = self.keyspace.tracker = self.keyspace.capture = None
 
     def _apply_rare(self, entry: Entry, results: list[BatchResult]) -> None:
         if entry.kind == _BATCHES:
@@ -457,7 +464,7 @@ class Applier:
         if ownership is not None and ownership.clock_ms > clock_ms:
             clock_ms = ownership.clock_ms
         assert clock_ms >= self.clock_ms, "a group's clock never runs back"
-        self.clock_ms = clock_ms
+        self.clock_ms, self.keyspace.clock_offset_ms = clock_ms, self.clock_offset_ms
 
     def _end_sessions(self, payload: bytes) -> None:
         for origin in decode_ended_sessions(payload):

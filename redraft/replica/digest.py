@@ -57,6 +57,8 @@ class DigestBuilder:
             self._sum += _hash(b"changes by key", msgspec.msgpack.encode((forgotten_index, by_key)))
         if keyspace.transactions.is_used:
             self._sum += _hash(b"transactions", keyspace.transactions.encode())
+        if keyspace.outbox.version:
+            self._sum += _hash(b"outbox", msgspec.msgpack.encode(keyspace.outbox))
         if keyspace.databases.keys:
             counts = sorted(keyspace.counts_by_database.items())
             self._sum += _hash(b"databases", msgspec.msgpack.encode(counts))

@@ -2,7 +2,7 @@
 
 The result is the same for any state of the parent between the split's BEGIN and END entries, and the parent
 is not modified.  The child gets the keys of its slots and their counts, and the parent's index, clock,
-timelines, semantics version and last collection id as of BEGIN.  It gets no sessions, transaction votes or
+timelines, outbox, semantics version and last collection id as of BEGIN.  It gets no sessions, votes or
 WATCH history, because those refer to the parent.  Scripts and functions are unaffected, because they live in
 the topology group.  See docs/internals/splits.md.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import chunks_of_slot, encode_checkpoint, open_checkpoint
+from redraft.replica.state import change_streams
 from redraft.replica.state.splits import outgoing_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
@@ -75,6 +76,9 @@ def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:
     child.clock_ms, child.clock_offset_ms = point.clock_ms, point.clock_offset_ms
     child.semantics = point.semantics
     keyspace.timelines = parent.history.through(point.index).timelines
+    if (outbox := parent.keyspace.outbox.children.get(migration)) is not None:
+        keyspace.outbox.inherit(outbox)
+        change_streams.follow_rules(keyspace)
     keyspace.engine.commit(point.index)
     return outgoing.slots
 

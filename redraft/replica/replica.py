@@ -51,6 +51,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.expiry import is_expired
 from redraft.storage.keyspace.group_votes import GroupVotes
+from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership
 from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.cluster_map import Group
@@ -305,6 +306,10 @@ class Replica:
     def records_changes(self) -> bool:
         """Whether the replica records changed keys for the change feed."""
         return (changes := self.applier.keyspace.changes) is not None and changes.has_listeners
+
+    @property
+    def outbox(self) -> Outbox:
+        return self.applier.keyspace.outbox
 
     def lazy_free(self) -> bool:
         """Free some of the memory that the state no longer uses; return whether there is more."""

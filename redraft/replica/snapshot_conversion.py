@@ -15,16 +15,20 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+import msgspec
+
 from redraft.base.errors import CorruptionError
 from redraft.commands.gates import SLOT_WEIGHTS
 from redraft.raft.history import History
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
+from redraft.replica.state import change_streams
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Chunk, Engine, Rows
 from redraft.storage.engine.store_format import CHECKPOINT_KEY, DiskReadView, metadata_in
 from redraft.storage.engine.value_record import collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import (
     BLOCK_BYTES,
@@ -36,6 +40,7 @@ from redraft.storage.snapshot.format import (
     Header,
     Item,
     ModifiedIndexes,
+    OutboxState,
     OwnershipState,
     SessionState,
     SnapshotCorruptionError,
@@ -167,6 +172,9 @@ class SnapshotLoader:
             self.header = item
         elif isinstance(item, OwnershipState):
             applier.keyspace.set_ownership(SlotOwnership.decode(item.state))
+        elif isinstance(item, OutboxState):
+            applier.keyspace.outbox = msgspec.msgpack.decode(item.state, type=Outbox)
+            change_streams.follow_rules(applier.keyspace)
         elif isinstance(item, TransactionsState):
             applier.keyspace.transactions.load(item.state)
             applier.keyspace.keys_locked(applier.keyspace.transactions.locked)
@@ -236,6 +244,8 @@ def _state_without_keys(applier: Applier, group: int, term: int, configuration: 
     transactions = applier.keyspace.transactions
     if transactions.is_used:
         items += map(TransactionsState, transactions.parts())
+    if applier.keyspace.outbox.version:
+        items.append(OutboxState(msgspec.msgpack.encode(applier.keyspace.outbox)))
     counts = applier.keyspace.databases
     for database, keys in sorted(counts.keys.items()):
         items.append(DatabaseState(database, dict(keys), dict(counts.expiring.get(database, {}))))

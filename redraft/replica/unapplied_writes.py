@@ -26,7 +26,7 @@ from redraft.commands.transaction import segments_of, watched_keys
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.replica import Replica
 from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header
-from redraft.replica.state import group_reads, group_transactions, stored_reads, write_sets
+from redraft.replica.state import change_streams, group_reads, group_transactions, stored_reads, write_sets
 from redraft.replica.state.request_slots import keys_of_request, requests_in
 from redraft.topology.slots import SLOTS
 
@@ -91,6 +91,8 @@ def _keys_of_internal_write(words: list[bytes]) -> list[bytes] | None:
         return group_transactions.locks_of_step(words)[1]
     if words[1] == write_sets.NAME:
         return write_sets.keys_of_write_set(words)
+    if words[1] == change_streams.NAME:
+        return change_streams.keys_of_step(words)
     return [] if words[1] in {PRIORITY, pop_runs.NAME} else None
 
 

@@ -40,6 +40,7 @@ from redraft.commands.splitmix import SplitMix64
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Event, wait
+from redraft.replica.state.change_capture import ChangeCapture
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
 from redraft.replica.state.execute_native import native_limits
@@ -160,6 +161,8 @@ class Workspace:
         keyspace.settings, keyspace.modified = settings, _MODIFIED
         if settings.event_classes:
             keyspace.changes = ChangeRecorder(keyspace)
+        if rules := node.change_rules.in_force.rules:
+            keyspace.capture = ChangeCapture(keyspace, rules)
         self._context = context = Context(keyspace)
         context.prefetch = reads.prefetch
         context.begin(
@@ -198,6 +201,7 @@ class Workspace:
         if self._overlay is not None:
             self._overlay.close()
         self.engine.close()
+        self._keyspace.capture = None  # The two refer to each other.
         for name, count in self._calls_in_c.items():
             self.calls[name, False] += count
 
@@ -323,6 +327,8 @@ class Workspace:
             reply = (
                 self._on_all_keys(command.name, words) if command.all_groups else command.handler(ctx, words)
             )
+            if keyspace.capture is not None:
+                keyspace.capture.on_commit(command.name, words)
         except CommandError as refused:
             if budget.refusal:
                 raise AbortError(error(budget.refusal)) from None
@@ -362,7 +368,7 @@ class Workspace:
     def _use_clock_of(self, slot: int) -> None:
         view = self.reads.view_of(slot)
         self._context.now_ms = self._keyspace.now_ms = view.clock_ms + view.shift_ms
-        self._context.clock_offset_ms = self.reads.clock_offset_ms
+        self._context.clock_offset_ms = self._keyspace.clock_offset_ms = self.reads.clock_offset_ms
 
     def has_changed(self, watched: Sequence[WatchedKey]) -> bool:
         """Return whether a watched key has changed or expired.  If none has, the commit checks them again."""
@@ -370,6 +376,8 @@ class Workspace:
             slot = key_slot(each.key)
             self._use_clock_of(slot)
             self._keyspace.find(slot, each.key)
+            if self._keyspace.capture is not None:
+                self._keyspace.capture.on_commit(b"watch", ())
             self._keyspace.journal.clear()
             if (
                 self.engine.is_cleared
@@ -386,6 +394,8 @@ class Workspace:
         # Even a failed command may have left events for expired fields.
         if self._keyspace.changes is not None:
             self._take_events(self._keyspace.changes)
+        for event in self._keyspace.capture.to_carry() if self._keyspace.capture is not None else ():
+            self.events.setdefault(slot_map[key_slot(event[1])], []).append(event)
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(self.reads.too_large)
         found: dict[int, list[KeyWrite]] = defaultdict(list, {group: [] for group in self.events})

@@ -16,6 +16,7 @@ from types import ModuleType
 from tests.rules import (
     Rule,
     Section,
+    change_rules,
     cluster_rules,
     delegation_rules,
     raft_rules,
@@ -25,7 +26,15 @@ from tests.rules import (
 )
 
 TESTS = Path(__file__).resolve().parents[1]
-MODULES = (raft_rules, request_rules, storage_rules, transaction_rules, delegation_rules, cluster_rules)
+MODULES = (
+    raft_rules,
+    request_rules,
+    storage_rules,
+    transaction_rules,
+    delegation_rules,
+    change_rules,
+    cluster_rules,
+)
 """The modules that define rules, in the order of the manual's page."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

@@ -7,6 +7,7 @@ databases, have to write each key.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from itertools import accumulate
 from operator import itemgetter
 from typing import Final
@@ -60,19 +61,43 @@ def check_flush_mode(args: list[bytes]) -> None:
 def flushall(ctx: Context, args: list[bytes]) -> bytes:
     """FLUSHALL [ASYNC|SYNC]."""
     check_flush_mode(args)
-    ctx.keyspace.clear(list(ctx.keyspace.engine.occupied(runs_of(ctx.covered_slots))))
+    with _captured_as_flush(ctx, None):
+        _empty_slots(ctx)
     return OK
 
 
 def flushdb(ctx: Context, words: list[bytes]) -> bytes:
     """FLUSHDB [ASYNC|SYNC]."""
-    (database, args), keyspace = split_database(words), ctx.keyspace
-    if not database and not keyspace.databases.keys:
-        return flushall(ctx, args)
+    database, args = split_database(words)
     check_flush_mode(args)
-    check_size(ctx, words)
+    with _captured_as_flush(ctx, database):
+        if database or ctx.keyspace.databases.keys:
+            check_size(ctx, words)
+            _empty_database(ctx, database)
+        else:
+            _empty_slots(ctx)
+    return OK
+
+
+@contextmanager
+def _captured_as_flush(ctx: Context, database: int | None) -> Iterator[None]:
+    """Give change streams one entry for a flush that succeeds, instead of one for each key."""
+    capture, ctx.keyspace.capture = ctx.keyspace.capture, None
+    try:
+        yield
+    finally:
+        ctx.keyspace.capture = capture
+    if capture is not None:
+        capture.on_flush(database, ctx.covered_slots)
+
+
+def _empty_slots(ctx: Context) -> None:
+    ctx.keyspace.clear(list(ctx.keyspace.engine.occupied(runs_of(ctx.covered_slots))))
+
+
+def _empty_database(ctx: Context, database: int) -> None:
+    keyspace, unshared = ctx.keyspace, []
     keyspace.notify_flush()
-    unshared = []
     for slot, count in list(slots_with_keys(ctx, database)):
         if count == keyspace.engine.slot_size(slot):
             unshared.append(slot)
@@ -81,7 +106,6 @@ def flushdb(ctx: Context, words: list[bytes]) -> bytes:
             keyspace.remove(slot, key)
         keyspace.commit_command()
     keyspace.clear(unshared)
-    return OK
 
 
 def swapped_databases(args: list[bytes]) -> dict[int, int]:
@@ -106,7 +130,7 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
     keyspace.notify_flush()
     for slot in sorted({slot for database in others for slot, _ in slots_with_keys(ctx, database)}):
         keyspace.rename_all(slot, renamed(key for key, _ in keyspace.engine.items(slot)))
-        keyspace.commit_command()
+        keyspace.commit_command(b"swapdb")
     return OK
 
 

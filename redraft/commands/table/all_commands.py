@@ -12,6 +12,7 @@ from redraft.accel.words import split_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.generic.data_types import DATA_TYPES
 from redraft.commands.table.bitmaps import BITMAPS
+from redraft.commands.table.changes import CHANGES
 from redraft.commands.table.cluster import CLUSTER
 from redraft.commands.table.diagnostics import DIAGNOSTIC
 from redraft.commands.table.generic import GENERIC
@@ -35,6 +36,7 @@ COMMANDS: tuple[Command, ...] = (
     *CLUSTER,
     *SCRIPTING,
     *SEARCH,
+    *CHANGES,
 )
 """All top-level commands.  Subcommands are nested in their containers."""
 

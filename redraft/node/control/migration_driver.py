@@ -331,7 +331,10 @@ class SlotMigration:
         self._phase, self._frozen_ms = Phase.FROZEN, self._context.now_ms()
         while copy.changed:
             self._send(copy, IMPORT_BYTES)
-        state = msgspec.msgpack.encode(SourceState(clock_ms, copy.collections_made, copy.count_keys()))
+        outbox = self.replica.outbox.copy_for(self.record.target) if self.replica.outbox.version else None
+        state = msgspec.msgpack.encode(
+            SourceState(clock_ms, copy.collections_made, copy.count_keys(), outbox)
+        )
         return (
             self._put(self.record.target, "ACCEPT", self._attempt, self._import_number, state).reply
             == ACCEPTED

@@ -203,9 +203,13 @@ class TopologyFollower:
 
     def _hurry_followers(self, new: Topology) -> None:
         """Send followers the commit index at once if slots, users or settings change, since requests wait."""
-        replica, old = self._replicas[TOPOLOGY_GROUP], self.current
+        old = self.current
         has_other_layout = new.migrations or new.gathering != old.gathering
-        if replica.leads and (has_other_layout or new.acl != old.acl or new.settings != old.settings):
+        if has_other_layout or new.acl != old.acl or new.settings != old.settings:
+            self.announce_commits()
+
+    def announce_commits(self) -> None:
+        if (replica := self._replicas[TOPOLOGY_GROUP]).leads:
             for peer in replica.raft.progress:
                 replica.raft.send_commit_index(peer)
             self._work.stepped(replica)

@@ -19,8 +19,8 @@ from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.base.prefix_map import PrefixMap
 from redraft.commands.generic.data_types import CLASS_OF
 from redraft.commands.strings.uploads import is_upload
-from redraft.replica.state.keyspace_events import Written, events_of
-from redraft.storage.engine.value_record import STRING, deadline_of, with_deadline
+from redraft.replica.state.keyspace_events import events_of, written_keys
+from redraft.storage.engine.value_record import STRING, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import KeyWatcher
 
@@ -115,16 +115,9 @@ class ChangeRecorder:
         """Record the keys and events of a command that has just succeeded, using its undo journal."""
         self._take_writes()
         keyspace = self._keyspace
-        written: dict[bytes, Written] = {}
-        for slot, key, old in keyspace.journal:
-            if type(slot) is not int or key in written or is_upload(key):
-                continue
-            new = keyspace.engine.get(slot, key)
-            if old is None or (deadline_ms := deadline_of(old)) is None or deadline_ms > keyspace.now_ms:
-                written[key] = old, new
-            else:
-                self.on_removed(b"expired", key)
-                written[key] = None, new
+        written, expired = written_keys(keyspace)
+        for key in expired:
+            self.on_removed(b"expired", key)
         if self.watchers or not self._is_flushed:
             self.keys += written
         if classes := keyspace.settings.event_classes:

@@ -55,7 +55,7 @@ from redraft.commands.table.all_commands import (
     COMMANDS_BY_NAME,
     scan_table,
 )
-from redraft.replica.state import admission, group_reads, group_transactions, write_sets
+from redraft.replica.state import admission, change_streams, group_reads, group_transactions, write_sets
 from redraft.replica.state.execute_native import execute_native, native_table
 from redraft.replica.state.internal_commands import INTERNAL
 from redraft.replica.state.request_slots import keys_of_requests
@@ -347,6 +347,10 @@ def _write_set(ctx: Context, words: list[bytes]) -> Reply:
     return write_sets.write_set_once(ctx, words, execute_served)
 
 
+def _outbox_step(ctx: Context, words: list[bytes]) -> bytes:
+    return change_streams.execute_step(ctx, words, _execute_segment)
+
+
 def _lookup(ctx: Context, words: list[bytes]) -> bytes:
     return group_reads.lookup(ctx, words, execute_served)
 
@@ -397,6 +401,7 @@ _INTERNAL: Final = {
     **INTERNAL,
     b"UPLOADED": replace(INTERNAL[b"UPLOADED"], handler=_uploaded),
     group_reads.NAME: replace(INTERNAL[group_reads.NAME], handler=_lookup),
+    change_streams.NAME: replace(INTERNAL[change_streams.NAME], handler=_outbox_step),
     write_sets.NAME: replace(INTERNAL[write_sets.NAME], handler=_write_set),
     group_transactions.NAME: replace(INTERNAL[group_transactions.NAME], handler=_transaction_step),
 }

@@ -12,16 +12,24 @@ from typing import Final
 from redraft.commands import semantics
 from redraft.commands.blocking import pop_runs, reserved_keys
 from redraft.commands.command import Command, make_command
+from redraft.commands.context import Context
 from redraft.commands.costs import PLAIN
 from redraft.commands.generic import keyspace_commands
 from redraft.commands.reply import OK
 from redraft.commands.strings import uploads
-from redraft.replica.state import stored_reads, write_sets
+from redraft.replica.state import change_streams, stored_reads, write_sets
 from redraft.replica.state.migration import migration_commands
 
 _internal = partial(make_command, cost=PLAIN, group="server", since="7.0.0")
 _marker = partial(_internal, handler=lambda _ctx, _words: OK)
 """Makes a command that only tells `redraft.replica.state.slot_guard` how to treat the following ones."""
+
+
+def _migrate(ctx: Context, words: list[bytes]) -> bytes:
+    reply = migration_commands.migrate(ctx, words)
+    change_streams.follow_rules(ctx.keyspace)  # Accepted slots may bring newer rules.
+    return reply
+
 
 INTERNAL: Final[dict[bytes, Command]] = {
     b"MOVE": _internal(
@@ -29,7 +37,7 @@ INTERNAL: Final[dict[bytes, Command]] = {
         -4,
         "readonly",
         summary="A step of a slot migration",
-        handler=migration_commands.migrate,
+        handler=_migrate,
     ),
     b"UPLOAD": _internal(
         "redraft|upload",
@@ -83,6 +91,13 @@ INTERNAL: Final[dict[bytes, Command]] = {
         4,
         "readonly",
         summary="Ends a run of requests at a blocking pop that finds nothing",
+    ),
+    change_streams.NAME: _internal(
+        "redraft|outbox",
+        5,
+        "readonly",
+        semantics=semantics.RELEASE_0_7,
+        summary="A step of the recording or delivery of changes",
     ),
     b"SLOTS": _internal(
         "redraft|slots",

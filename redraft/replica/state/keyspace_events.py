@@ -11,8 +11,10 @@ from typing import Final
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import database_of
 from redraft.commands.generic.data_types import CLASS_OF
+from redraft.commands.strings.uploads import is_upload
 from redraft.commands.table.all_commands import ROWS
-from redraft.storage.engine.value_record import deadline_of
+from redraft.storage.engine.value_record import deadline_of, has_expired
+from redraft.storage.keyspace.keyspace import Keyspace
 
 Written = tuple[bytes | None, bytes | None]
 """A key's stored record before and after a command, with None if the key didn't exist."""
@@ -26,6 +28,18 @@ _REPLACING: Final = frozenset((b"del", b"expire", b"incrby", b"incrbyfloat", b"s
 """The events that are replaced by `del` if the command leaves no key, as are all `...store` events."""
 _ADDING: Final = frozenset((b"copy_to", b"restore"))
 """The events that are preceded by `new` even if the command overwrote an existing key."""
+
+
+def written_keys(keyspace: Keyspace) -> tuple[dict[bytes, Written], dict[bytes, bytes]]:
+    """Return the keys in the current command's journal, and the old records of those that had expired."""
+    written: dict[bytes, Written] = {}
+    expired = {}
+    for slot, key, old in keyspace.journal:
+        if type(slot) is int and key not in written and not is_upload(key):
+            if old is not None and has_expired(old, keyspace.now_ms):
+                expired[key] = old
+            written[key] = None if key in expired else old, keyspace.engine.get(slot, key)
+    return written, expired
 
 
 def events_of(name: bytes, words: Sequence[bytes], written: Mapping[bytes, Written]) -> Iterator[KeyEvent]:

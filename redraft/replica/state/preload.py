@@ -24,7 +24,7 @@ from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.collections.key_reader import has_many_keys
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
-from redraft.replica.state import group_reads, group_transactions, write_sets
+from redraft.replica.state import change_streams, group_reads, group_transactions, write_sets
 from redraft.replica.state.execute import execute_served
 from redraft.replica.state.migration.imported_keys import replaced_keys
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
@@ -121,7 +121,7 @@ def preload_expiry(keyspace: Keyspace, cutoff_ms: int, limit: int) -> bool:
 
 def _runs_in_c(keyspace: Keyspace) -> bool:
     """Return whether writes are unobserved, and so needn't go to Python handlers that read old records."""
-    return keyspace.tracker is None and keyspace.changes is None and not keyspace.readers
+    return keyspace.tracker is None and not (keyspace.changes or keyspace.capture or keyspace.readers)
 
 
 class _Survey:
@@ -170,6 +170,8 @@ class _Survey:
             self._add_nested(b"".join([request for branch in branches for request in branch.requests]))
         elif words[1] == group_reads.NAME and self._engine.reader.is_cold:
             self.add(b"".join(group_reads.requests_of_lookup(words)), may_be_long=True)
+        elif words[1] == change_streams.NAME:
+            self._keys += change_streams.keys_of_step(words)
         elif words[1] == b"UPLOADED":
             self._keys += words[5 + 3 * int(words[3]) :][:1]
         elif words[1:3] == [b"MOVE", b"IMPORT"] and len(words) > 7:

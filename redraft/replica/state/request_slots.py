@@ -3,7 +3,7 @@
     EXEC segments ...        the slots of all queued commands and watched keys; all slots with FLUSHALL
     SCAN cursor              the cursor's slot
     CLUSTER ...INSLOT slot   the given slot
-    REDRAFT SLOTS ranges     the given slots
+    REDRAFT SLOTS ranges     the given slots, as for OUTBOX
     REDRAFT UPLOAD slot      the given slot, as for UPLOADED
     anything else            the slots of its keys
 
@@ -23,7 +23,7 @@ from redraft.commands.generic.sort import patterns_leave_slot
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
-from redraft.replica.state import group_transactions, write_sets
+from redraft.replica.state import change_streams, group_transactions, write_sets
 from redraft.storage.keyspace.group_votes import slot_set_of
 from redraft.topology.slots import SLOTS
 
@@ -64,7 +64,7 @@ def slots_of_request(number: int, slot: int, words: Sequence[bytes]) -> Collecti
     if number == _CLUSTER and len(words) > 2:
         return (int(words[2]),) if words[2].isdigit() and int(words[2]) < SLOTS else ()
     if number == _REDRAFT and len(words) > 3:
-        if words[1].lower() == b"slots":
+        if words[1].lower() == b"slots" or (words[1] == change_streams.NAME and words[2]):
             return slot_set_of(words[2])
         if words[1] in {b"UPLOAD", b"UPLOADED"}:
             return (int(words[2]),)
@@ -80,6 +80,8 @@ def keys_of_request(number: int, words: Sequence[bytes]) -> Collection[bytes] | 
         return keys_of_exec(words)
     if number == _REDRAFT and words[1] == b"SLOTS" and words[3] == COMMITS:
         return ()
+    if number == _REDRAFT and words[1] == change_streams.NAME:
+        return change_streams.keys_of_step(words)
     command = COMMANDS[number]
     if number in {_CLUSTER, _REDRAFT, _SCAN} or command.all_groups or has_patterns(words):
         return None

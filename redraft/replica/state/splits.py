@@ -48,6 +48,7 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
         if known is not None and known.split is not None:
             keyspace.drop_slots(known.slots, step.counts)
             del ownership.outgoing[step.migration]
+            keyspace.outbox.children.pop(step.migration, None)
             ownership.close(step.migration)
             ownership.owned = sorted(set(ownership.owned).difference(known.slots))
             keyspace.set_ownership(ownership)
@@ -63,6 +64,8 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
             keyspace.transactions.drain(slots, point.clock_ms)
             return
         outgoing.frozen, outgoing.split = True, point
+        if keyspace.outbox.version:
+            keyspace.outbox.children[step.migration] = keyspace.outbox.copy_for(step.child)
     ownership.outgoing[step.migration] = outgoing
     keyspace.set_ownership(ownership)
 

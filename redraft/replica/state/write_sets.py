@@ -30,6 +30,7 @@ from redraft.commands.context import Context
 from redraft.commands.reply import OK
 from redraft.commands.transaction import Execute
 from redraft.replica.state import receipts
+from redraft.replica.state.change_capture import CARRIED
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.replica.state.stored_reads import ConflictError, check_keys
 from redraft.storage.engine.value_record import collection_id, collection_size, deadline_of, with_id
@@ -117,8 +118,14 @@ def write_set(ctx: Context, words: list[bytes]) -> bytes:
             _write_collection(keyspace, slot, write, write.record)
         else:
             keyspace.put(slot, write.key, write.record)
+    changes = []
     for event, key in msgspec.msgpack.decode(words[5]) if len(words) > 5 else ():
-        keyspace.notify(event, key)
+        if event.startswith(CARRIED):
+            changes.append((event, key))
+        else:
+            keyspace.notify(event, key)
+    if changes and keyspace.capture is not None:
+        keyspace.capture.commit_carried(changes)
     keyspace.expired_fields += msgspec.msgpack.decode(words[6]) if len(words) > 6 else 0
     return OK
 

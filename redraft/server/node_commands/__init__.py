@@ -14,6 +14,7 @@ from redraft.server.node_commands import (
     acl,
     admin,
     backup,
+    changes,
     client,
     client_tracking,
     cluster,
@@ -40,6 +41,7 @@ from redraft.server.sessions.session import Services
 
 SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     b"acl": acl.SUBCOMMANDS,
+    b"changes": changes.SUBCOMMANDS,
     b"client": client.SUBCOMMANDS | client_tracking.SUBCOMMANDS,
     b"commandlog": diagnostics.COMMAND_LOG,
     b"config": config.SUBCOMMANDS,

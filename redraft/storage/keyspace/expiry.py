@@ -81,6 +81,7 @@ def expire_due(keyspace: Keyspace, cutoff_ms: int, limit: int) -> int:
     is_observed = (
         keyspace.tracker is not None
         or (keyspace.changes and keyspace.changes.has_listeners)
+        or keyspace.capture is not None
         or keyspace.readers
     )
     table = keyspace.engine.native_table

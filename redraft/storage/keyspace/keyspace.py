@@ -58,6 +58,7 @@ from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.database_counts import DatabaseCounts, totals
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.observers import (
+    Capture,
     ChangeObserver,
     ExpiringHash,
     Journal,
@@ -65,6 +66,7 @@ from redraft.storage.keyspace.observers import (
     Reservations,
     WriteObserver,
 )
+from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
@@ -97,7 +99,9 @@ class Keyspace:
     __slots__ = (
         "_split_off_bytes",
         "budget",
+        "capture",
         "changes",
+        "clock_offset_ms",
         "collections_made",
         "counts_expired",
         "data_bytes",
@@ -121,6 +125,7 @@ class Keyspace:
         "misses",
         "modified",
         "now_ms",
+        "outbox",
         "ownership",
         "readers",
         "recent_writes",
@@ -183,11 +188,14 @@ class Keyspace:
         self.emptied = 0
         """Counts deletions of slots or long ranges, which are not reported to the long reads in `readers`."""
         self.changes: ChangeObserver | None = None
+        self.outbox = Outbox()
+        self.capture: Capture | None = None
+        """Collects the changes for `outbox`, or is None if that has no rules."""
         self.settings = DEFAULT_SETTINGS
         """The settings that the last log entry with commands carried."""
         self.hits = self.misses = 0
         """The numbers of successful and failed key lookups by reads on this replica."""
-        self.now_ms = 0
+        self.now_ms = self.clock_offset_ms = 0
         self.writing = False
         self.expired_keys = 0
         """The replicated count of expired keys.  It includes lazy expiry only if `counts_expired` is set."""
@@ -524,6 +532,8 @@ class Keyspace:
         """Make the current command's writes final, and report them to observers and to WATCH."""
         if self.changes is not None:
             self.changes.on_commit(name, words)
+        if self.capture is not None:
+            self.capture.on_commit(name, words)
         if self.tracker is not None:
             self.tracker.on_write(self.journal)
         for reader in self.readers:
@@ -721,7 +731,10 @@ class Keyspace:
         try:
             opened = Keyspace.open_expiring_hash(self, slot, key, HASH, record)
             fields = opened.remove_expired(self.now_ms, limit)
-            is_deleted = self.engine.get(slot, key) is None
+            is_deleted = (rest := self.engine.get(slot, key)) is None
+            # Fields that were hidden earlier have already been captured.
+            if self.capture is not None and next_expiry_of(record) <= self.now_ms:
+                self.capture.on_change(b"hexpired", key, record, rest)
             for reader in self.readers:
                 reader.on_write(self.journal)
             if self.tracker is not None and is_deleted:
@@ -745,6 +758,8 @@ class Keyspace:
             self.tracker.on_key_deleted(slot, key)
         if self.changes is not None:
             self.changes.on_removed(event, key)
+        if self.capture is not None:
+            self.capture.on_change(event, key, old, None)
         self._mark_key(slot, key)
 
     def next_deadline_ms(self) -> int | None:

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from redraft.base.changes import Author, KeyEvent
 from redraft.storage.keyspace.group_votes import Vote
+from redraft.topology.change_rules import ChangeRule
 
 Journal = list[tuple[Any, Any, Any]]
 """A command's undo log, in the order of its writes.
@@ -103,6 +104,26 @@ class ChangeObserver(Protocol):
 
     def end_change(self, index: int, author: Author | None = None) -> None:
         """Close the changes of log entry `index`, or of one request by `author` within that entry."""
+
+
+class Capture(Protocol):
+    """Collects the entries of change streams.  `redraft.replica.state.change_capture` has the details."""
+
+    stored_strings: list[bytes] | None
+
+    def follow(self, rules: Sequence[ChangeRule]) -> None: ...
+
+    def take(self) -> tuple[dict[int, list[tuple[bytes, ...]]], list[tuple[int, bytes]]]: ...
+
+    def on_commit(self, name: bytes, words: Sequence[bytes]) -> None: ...
+
+    def on_change(self, event: bytes, key: bytes, old: bytes | None, new: bytes | None) -> None: ...
+
+    def on_flush(self, database: int | None, slots: Sequence[int]) -> None: ...
+
+    def to_carry(self) -> Iterable[KeyEvent]: ...
+
+    def commit_carried(self, events: Iterable[KeyEvent]) -> None: ...
 
 
 class ExpiringHash(Protocol):

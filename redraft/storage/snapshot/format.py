@@ -11,6 +11,7 @@
     TRANSACTIONS = `TransactionsState.state`; may repeat; missing if there is no transaction state
     DATABASE  = msgpack of `DatabaseState`; one for each database with keys, except 0
     FIELDS    = msgpack of `FieldExpiryState`; missing if no hash field has a deadline, and none has expired
+    OUTBOX    = `OutboxState.state`; missing if the group never had a rule of a change stream
     FOOTER    = msgpack of `Footer`
 
 Numbers are little-endian.  The crc is the CRC-32C of the rest of the block, continued from the crc of the
@@ -41,6 +42,7 @@ from redraft.storage.engine.interface import Chunk
 MAGIC: Final = b"rdrsnap1"
 # Format
 HEADER, KEYS, SESSION, FOOTER, MEMBERS, MODIFIED, OWNERSHIP, TRANSACTIONS, DATABASE, FIELDS = range(1, 11)
+OUTBOX: Final[Format] = 11
 HISTORY_ORIGIN: Final[Format] = -1
 """The origin of a pseudo session whose only reply is the group's `History`, once that has a timeline.
 
@@ -113,6 +115,12 @@ class TransactionsState(msgspec.Struct, frozen=True, array_like=True):
     state: bytes
 
 
+class OutboxState(msgspec.Struct, frozen=True, array_like=True):
+    """A group's rules and undelivered changes (`redraft.storage.keyspace.outbox`), in MessagePack."""
+
+    state: bytes
+
+
 class DatabaseState(msgspec.Struct, frozen=True, array_like=True):
     """A database's numbers of keys and of expiring keys in each slot."""
 
@@ -140,6 +148,7 @@ Item = (
     Header
     | OwnershipState
     | TransactionsState
+    | OutboxState
     | DatabaseState
     | FieldExpiryState
     | History
@@ -155,9 +164,10 @@ _PACKED: Final[dict[int, type[Item]]] = {
     FIELDS: FieldExpiryState,
 }
 """The types of blocks whose payload is an item in MessagePack, apart from the header and the footer."""
-_OPAQUE: Final[dict[int, type[OwnershipState | TransactionsState]]] = {
+_OPAQUE: Final[dict[int, type[OwnershipState | TransactionsState | OutboxState]]] = {
     OWNERSHIP: OwnershipState,
     TRANSACTIONS: TransactionsState,
+    OUTBOX: OutboxState,
 }
 _BLOCK_TYPES: Final = {kind: block_type for block_type, kind in (_PACKED | _OPAQUE).items()}
 
@@ -199,7 +209,7 @@ class Encoder:
             elif isinstance(item, History):
                 state = SessionState(HISTORY_ORIGIN, 0, 0, {0: [msgspec.msgpack.encode(item)]})
                 yield from self._session_block(state, state.replies)
-            elif isinstance(item, OwnershipState | TransactionsState):
+            elif isinstance(item, OwnershipState | TransactionsState | OutboxState):
                 yield from self._any_block(_BLOCK_TYPES[type(item)], item.state)
             elif type(item) in _BLOCK_TYPES:
                 yield self._block(_BLOCK_TYPES[type(item)], msgspec.msgpack.encode(item))

@@ -28,7 +28,7 @@ Only `redraft recover` writes these, with the semantics of release 0.4:
 
 The commands are idempotent.  A command that is invalid in the current state changes nothing and returns one
 of the `-MOVE` errors below.  Numbers are decimal.  The blob of ACCEPT is a msgpack array with the source's
-clock, its `collections_made` and the number of keys in the slots, all as of FREEZE or later.
+clock, its `collections_made`, its outbox and the number of keys in the slots, all as of FREEZE or later.
 
 RESUME and `progress` need the semantics of release 0.3.  The target stores the `progress` of the last import
 (`redraft.replica.state.migration.slot_copy`).  If it has none, RESUME starts over and returns an empty
@@ -66,6 +66,7 @@ from redraft.replica.state.migration.imported_keys import (
 )
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.slot_ownership import (
     ImportDecision,
     IncomingMigration,
@@ -96,6 +97,8 @@ class SourceState(msgspec.Struct, array_like=True, frozen=True):
     collections_made: int
     keys: int | None = None
     """The number of keys in the slots.  Releases before 0.7 omit it, and ignore it."""
+    outbox: Outbox | None = None
+    """A copy of the source's outbox, if it has ever had a rule."""
 
 
 class MigrationStatus(msgspec.Struct, frozen=True):
@@ -268,6 +271,8 @@ def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
     ctx.now_ms = keyspace.now_ms = max(ctx.now_ms, source_ms)
     # Imported collections keep their ids, so this group must never assign those ids again.
     keyspace.collections_made = max(keyspace.collections_made, source.collections_made)
+    if source.outbox is not None:
+        keyspace.outbox.inherit(source.outbox)
     keyspace.mark_modified(known.slots)
     keyspace.set_ownership(ownership)
     return ACCEPTED

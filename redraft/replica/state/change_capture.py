@@ -1,0 +1,212 @@
+"""Turns the writes of commands into the entries of change streams (`Keyspace.capture`).
+
+The result is replicated state, so it must not depend on whether a command ran in C.  C therefore leaves the
+writes of keys under `prefixes` to Python, except for a few that only store a string.
+
+A workspace captures its own changes, since its write sets have only each key's last value.  They travel among
+the write sets' keyspace events.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
+from redraft.base.apply_format import CAPTURED_BYTES_MAX, CAPTURED_WORD_BYTES, Format
+from redraft.base.changes import KeyEvent
+from redraft.base.databases import MARK, STANDBY_KEY, database_of, name_of, prefix_of
+from redraft.base.long_reply import whole
+from redraft.base.resp import CommandError
+from redraft.commands.context import Context
+from redraft.commands.gates import CHANGE_STREAMS
+from redraft.commands.generic.data_types import data_type_of
+from redraft.commands.json.table import JSON_DOCUMENTS
+from redraft.commands.strings.uploads import is_upload
+from redraft.commands.table.all_commands import ROWS
+from redraft.replica.state.keyspace_events import events_of, written_keys
+from redraft.storage.engine.value_record import (
+    STREAM,
+    STRINGS,
+    body_of,
+    collection_size,
+    deadline_of,
+    payload,
+    type_of,
+)
+from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.change_rules import ChangeRule
+from redraft.topology.slots import encode_ranges, ranges_of
+
+Fields = tuple[bytes, ...]
+"""The alternating fields and values of a stream entry."""
+CARRIED: Final = b"\0"
+"""The first byte of a write set's event that carries a rule's ID and `Fields`, which are empty if lost."""
+
+_KEY_AT: Final[Format] = 3
+_TYPE_AT: Final[Format] = 5
+_GETTERS: Final = {b"string": b"get", b"hash": b"hgetall", JSON_DOCUMENTS.name: b"json.get"}
+_decode_carried: Final = msgspec.msgpack.Decoder(tuple[int, Fields]).decode
+
+
+class ChangeCapture:
+    """Collects the changes that some rules cover, for one log entry or workspace at a time."""
+
+    def __init__(self, keyspace: Keyspace, rules: Sequence[ChangeRule] = ()) -> None:
+        self._keyspace = keyspace
+        self.stored_strings: list[bytes] | None = None
+        """The event, key and new record of each write that C has made, or None if C must make none."""
+        self._changes: defaultdict[int, list[Fields]] = defaultdict(list)
+        self._lost: dict[tuple[int, bytes], None] = {}
+        """The (rule ID, key) of the changes that came after CAPTURED_BYTES_MAX."""
+        self._bytes = 0
+        self._carried: dict[tuple[int, bytes], Fields] = {}
+        """The last change that the current write set has carried for each (rule ID, key)."""
+        self.follow(rules)
+
+    def follow(self, rules: Sequence[ChangeRule]) -> None:
+        """Replace the rules, and keep what has been captured."""
+        self._take_strings()
+        self._rules = {rule.id: rule for rule in rules}
+        self._streams = {rule.stream for rule in rules}
+        self.prefixes = tuple({prefix_of(rule.database) + each for rule in rules for each in rule.prefixes})
+
+    def take(self) -> tuple[dict[int, list[Fields]], list[tuple[int, bytes]]]:
+        """Return each rule's changes since the last call, and the (rule ID, key) of those that were lost."""
+        self._take_strings()
+        taken = self._changes, list(self._lost)
+        self._changes, self._lost, self._bytes = defaultdict(list), {}, 0
+        return taken
+
+    # ---- writes ----
+
+    def on_commit(self, name: bytes, words: Sequence[bytes]) -> None:
+        """Capture one change for each key that a command has written."""
+        journal, prefixes = self._keyspace.journal, self.prefixes
+        if not any(type(slot) is int and key.startswith(prefixes) for slot, key, _old in journal):
+            return
+        written, expired = written_keys(self._keyspace)
+        for key, record in expired.items():
+            self.on_change(b"expired", key, record, None)
+        events: dict[bytes, bytes] = {}
+        for event, key in events_of(name, words, written):
+            if event != b"new":
+                events.setdefault(key, event)
+        other = name.replace(b"|", b"-") if name in ROWS else b"write"
+        for key, (old, new) in written.items():
+            if old or new:
+                self.on_change(events.get(key, other), key, old, new)
+
+    def on_change(self, event: bytes, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Capture a key's change, given its records.  Changes of the rules' own streams would never end."""
+        if self.stored_strings:
+            self._take_strings()
+        if key == STANDBY_KEY or is_upload(key):
+            return
+        if key in self._streams and (record := new or old) and type_of(record) == STREAM:
+            return
+        database, name = (database_of(key), name_of(key)) if key.startswith(MARK) else (0, key)
+        for number, rule in self._rules.items():
+            if rule.database != database or not name.startswith(rule.prefixes):
+                continue
+            if self._carried and (number, key) in self._carried:
+                continue
+            if self._bytes > CAPTURED_BYTES_MAX:
+                self._lost[number, key] = None
+                continue
+            fields = (b"event", event, b"key", name, *self._describe(key, new, rule.value_bytes_max))
+            self._changes[number].append(fields)
+            self._bytes += sum(map(len, fields)) + CAPTURED_WORD_BYTES * len(fields)
+
+    def on_flush(self, database: int | None, slots: Sequence[int]) -> None:
+        """Capture that one database, or each, has lost its keys in some slots."""
+        self._take_strings()
+        fields = b"event", b"flush", b"slots", encode_ranges(ranges_of(slots))
+        for number, rule in self._rules.items():
+            if slots and database in {None, rule.database}:
+                self._changes[number].append(fields)
+
+    def _take_strings(self) -> None:
+        if stored := self.stored_strings:
+            events, keys, records = stored[::3], stored[1::3], stored[2::3]
+            stored.clear()
+            for event, key, record in zip(events, keys, records, strict=True):
+                self.on_change(event, key, None, record)
+
+    # ---- write sets ----
+
+    def to_carry(self) -> Iterator[KeyEvent]:
+        """Take a workspace's changes, and yield them as events for its write sets."""
+        changes, lost = self.take()
+        for number, own in changes.items():
+            prefix = prefix_of(self._rules[number].database)
+            for fields in own:
+                yield CARRIED + msgspec.msgpack.encode((number, fields)), prefix + fields[_KEY_AT]
+        for number, key in lost:
+            yield CARRIED + msgspec.msgpack.encode((number, ())), key
+
+    def commit_carried(self, events: Iterable[KeyEvent]) -> None:
+        """Commit a write set with the changes that it carries.
+
+        A rule that the workspace didn't know yet gets each key's last state instead.
+        """
+        self._take_strings()
+        keyspace = self._keyspace
+        for event, key in events:
+            number, fields = _decode_carried(event[len(CARRIED) :])
+            self._carried[number, key] = fields
+            if fields:
+                self._changes[number].append(fields)
+            else:
+                self._lost[number, key] = None
+        keyspace.commit_command()
+        carried, self._carried = self._carried, {}
+        for (number, key), last in carried.items():
+            # The key may have expired on the way, or the workspace may have flushed it.
+            if last and last[_TYPE_AT] != b"none" and keyspace.engine.get(key_slot(key), key) is None:
+                event = b"expired" if b"expires" in last[::2] else b"del"
+                self._changes[number].append((b"event", event, b"key", last[_KEY_AT], b"type", b"none"))
+
+    # ---- a key's new state ----
+
+    def _describe(self, key: bytes, record: bytes | None, bytes_max: int) -> Fields:
+        if record is None:
+            return b"type", b"none"
+        kind = data_type_of(record).name
+        fields: Fields = b"type", kind
+        if (deadline_ms := deadline_of(record)) is not None:
+            fields += b"expires", b"%d" % (deadline_ms - self._keyspace.clock_offset_ms)
+        if bytes_max and kind in _GETTERS:
+            fields += self._value(key, kind, body_of(record), bytes_max)
+        return fields
+
+    def _value(self, key: bytes, kind: bytes, body: bytes, bytes_max: int) -> Fields:
+        if body[0] in STRINGS:
+            size = len(value := payload(body))
+            return (b"value", value) if size <= bytes_max else (b"omitted", b"%d" % size)
+        size = int(self._read(b"strlen", key)[1:]) if kind == b"string" else collection_size(body)[1]
+        if size > bytes_max or (reply := self._read(_GETTERS[kind], key)).startswith(b"-"):
+            return b"omitted", b"%d" % size
+        if kind != b"hash":
+            return b"value", payload(reply)
+        words = split_request(reply)
+        words[::2] = [b"value:" + field for field in words[::2]]
+        return tuple(words)
+
+    def _read(self, name: bytes, key: bytes) -> bytes:
+        """Execute a read that expires nothing, and leaves the writer's budget alone."""
+        keyspace, handler = self._keyspace, ROWS[name].handler
+        assert handler is not None
+        before = keyspace.now_ms, keyspace.writing, keyspace.budget
+        reader = Context(keyspace)
+        reader.semantics, keyspace.now_ms, keyspace.writing = CHANGE_STREAMS, -1, False
+        try:
+            return whole(handler(reader, [name, key]))
+        except CommandError as refused:
+            return refused.reply
+        finally:
+            keyspace.now_ms, keyspace.writing, keyspace.budget = before

@@ -1,0 +1,65 @@
+"""The rules of change streams, which are one versioned key of the topology group.
+
+The field names are part of the stored format.  See docs/internals/change-streams.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from redraft.base.apply_format import Format
+
+RULES_KEY: Final = b"{06S}change-rules"
+_EPOCH_STEP: Final[Format] = 1 << 32
+
+
+class ChangeRule(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Says which keys' changes go into which stream.  A limit of 0 is not set."""
+
+    stream: bytes
+    """The stored key of the stream, with its database's prefix."""
+    database: int
+    prefixes: tuple[bytes, ...]
+    value_bytes_max: int = 0
+    length_max: int = 0
+    age_s_max: int = 0
+    id: int = 0
+    """A number that changes whenever the recording has been interrupted."""
+
+
+class RuleSet(msgspec.Struct, frozen=True):
+    """The rules that groups follow.  A higher version replaces a lower one."""
+
+    version: int = 0
+    rules: tuple[ChangeRule, ...] = ()
+
+
+class RuleTable(msgspec.Struct, omit_defaults=True):
+    """The value of RULES_KEY.  Its dictionaries are keyed by the rules' streams."""
+
+    version: int = 0
+    """The number of changes to `rules`.  Renewing a rule doesn't count, so it wakes no group."""
+    rules: dict[bytes, ChangeRule] = {}
+    expires_ms: dict[bytes, int] = {}
+    """The Unix time at which each temporary rule ends.  It outlives the rule until the stream is deleted."""
+
+    @staticmethod
+    def decode(encoded: bytes) -> RuleTable:
+        return msgspec.msgpack.decode(encoded, type=RuleTable) if encoded else RuleTable()
+
+    def is_ending(self, stream: bytes) -> bool:
+        """Return whether a stream's rule has expired, and the stream has yet to be deleted."""
+        return stream in self.expires_ms and stream not in self.rules
+
+    def in_force(self, epoch: int, *, is_standby: bool) -> RuleSet:
+        """Return the rules for the cluster role in the same state of the topology group.
+
+        A standby gets its streams from its source, so it records nothing.  Its promotion renews all IDs.
+        """
+        if not self.version:
+            return RuleSet()
+        rules = [replace(each, id=each.id + epoch * _EPOCH_STEP) for each in self.rules.values()]
+        return RuleSet(self.version + epoch, () if is_standby else tuple(rules))

@@ -1,0 +1,288 @@
+"""Change streams as a client sees them, on a cluster in memory."""
+
+import json
+
+import pytest
+
+from redraft.accel.scan import key_slot
+from redraft.base.limits import CHANGE_RULES_MAX
+from redraft.replica.state import change_capture, change_streams
+from redraft.topology.slots import SLOTS, parse_ranges, slots_in
+from tests.rules import change_rules, checks
+from tests.support.server.served_cluster import ServedCluster
+
+STREAM = "{b}log"
+
+
+@pytest.fixture
+def site():
+    with ServedCluster() as site:
+        yield site
+
+
+@pytest.fixture
+def client(site):
+    return site.client()
+
+
+class Reader:
+    """Adds a rule, and returns the entries since its last call."""
+
+    def __init__(self, client, *options, prefix="", stream=STREAM):
+        self.client, self.stream = client, stream
+        self.last = client.call("CHANGES", "ADD", stream, "PREFIX", prefix, *options)
+
+    def entries(self):
+        end = self.client.call("CHANGES", "SYNC", self.stream)
+        found = self.client.call("XRANGE", self.stream, f"({self.last}", end)
+        assert [number_of(each) for each, _ in found] == [
+            *range(number_of(self.last) + 1, number_of(end) + 1)
+        ]
+        self.last = end
+        return [dict(zip(words[::2], words[1::2], strict=True)) for _, words in found]
+
+    def __call__(self):
+        return [" ".join(text for name, text in each.items() if name not in TIMES) for each in self.entries()]
+
+
+TIMES = ("time", "expires")
+
+
+def number_of(entry_id):
+    return int(entry_id.partition("-")[2])
+
+
+def send(client, *lines):
+    return [client.call(*line.split()) for line in lines]
+
+
+def outboxes(site):
+    return [each.outbox for node in site.cluster.nodes.values() for each in node.api.replicas.values()]
+
+
+def test_each_command_gives_one_entry_for_each_key_that_it_changes(client):
+    read = Reader(client, "VALUES", 30, prefix="{a}")
+    assert client.call("XRANGE", STREAM, "-", "+")[0][1][:2] == ["event", "start"]
+    for line, entries in [
+        ("SET {a}s 1 EX 100", ["set {a}s string 1"]),
+        ("SET {a}s 2 NX", []),
+        ("SET other 1", []),
+        ("LPUSH {a}s x", []),
+        ("INCR {a}s", ["incrby {a}s string 2"]),
+        ("MSET {a}s 3 c 4", ["set {a}s string 3"]),
+        ("RENAME {a}s {a}t", ["rename_from {a}s none", "rename_to {a}t string 3"]),
+        ("RENAME c {a}t", ["rename_to {a}t string 4"]),
+        ("SETRANGE {a}t 30 x", ["setrange {a}t string 31"]),
+        ("SETRANGE {a}t 9999999 x", ["setrange {a}t string 10000000"]),
+        ("UNLINK {a}t {a}missing", ["del {a}t none"]),
+        ("RPUSH {a}l x", ["rpush {a}l list"]),
+        ("BLPOP {a}l 1", ["lpop {a}l none"]),
+        ('JSON.SET {a}j $ {"n":1}', ['json.set {a}j ReJSON-RL {"n":1}']),
+    ]:
+        send(client, line)
+        assert read() == entries, line
+
+
+def test_an_entry_has_the_whole_value_and_the_times(client):
+    read, long = Reader(client, "VALUES", 1 << 20), "x" * 5000
+    send(client, f"HSET a key 1 long {long}", "PEXPIREAT a 99999999999999")
+    entry = read.entries()[1]
+    assert abs(int(entry.pop("time")) - int(read.last.partition("-")[0])) < 1000
+    assert entry == {
+        "event": "expire", "key": "a", "type": "hash", "expires": "99999999999999",
+        "value:key": "1", "value:long": long,
+    }  # fmt: skip
+    client.call("JSON.SET", "c", "$", json.dumps([long] * 20))
+    send(client, "JSON.SET c $[3] 7")
+    assert read.entries()[1]["value"] == client.call("JSON.GET", "c")
+
+
+@checks(change_rules.SYNCED_CHANGES)
+def test_transactions_and_scripts_show_every_value(site, client):
+    read = Reader(client, "VALUES", 10)
+    script = "for _, key in ipairs{'a', 'c', 'a'} do redis.call('INCR', key) end"
+    others = [site.client(node) for node in (1, 2, 2, 3)]
+    for other in others:
+        other.post("EVAL", script, 0)
+    send(client, "MULTI", "INCR a", "INCR c", "INCR a", "EXEC")
+    assert [other.next() for other in others] == [None] * 4
+    entries = read.entries()
+    for key, count in ("a", 10), ("c", 5):
+        assert [int(each["value"]) for each in entries if each["key"] == key] == [*range(1, count + 1)]
+
+
+def test_a_key_that_lives_only_within_a_script_ends_as_gone(client):
+    read = Reader(client)
+    client.call("EVAL", "redis.call('SET', 'a', 1) redis.call('DEL', 'a') redis.call('GET', 'c')", 0)
+    assert read() == ["set a string", "del a none"]
+    client.call("EVAL", "redis.call('SET', 'a', 1) redis.call('FLUSHALL')", 0)
+    assert [each for each in read() if "flush" not in each] == ["set a string", "del a none"]
+
+
+def test_expiry_is_a_change(site, client):
+    read = Reader(client, "VALUES", 200)
+    send(client, "SET a 1 PX 500", "HSET c f 1 g 2", "HPEXPIRE c 500 FIELDS 1 f")
+    assert len(read()) == 3
+    site.run(2000)
+    assert sorted(read()) == ["expired a none", "hexpired c hash 2"]
+
+
+def test_eviction_is_a_change(site, client):
+    read = Reader(client)
+    client.call("SET", "a", "x" * 3_000_000, "EX", 1000)
+    send(client, "CONFIG SET maxmemory-policy volatile-random maxmemory 2000000")
+    site.run(2000)
+    assert read() == ["set a string", "evicted a none"]
+
+
+@pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB"])
+def test_the_entries_of_a_flush_name_each_slot_once(client, command):
+    send(client, "SELECT 1", "SET a 1", "SELECT 0", "SET a 1")
+    read = Reader(client)
+    client.call(command)
+    slots = [slot for each in read.entries() for slot in slots_in(parse_ranges(each["slots"]))]
+    assert sorted(slots) == [*range(SLOTS)]
+
+
+def test_a_rule_covers_one_database(site, client):
+    send(client, "SELECT 5")
+    read, writer = Reader(client, "DB", 1), site.client(2)
+    send(writer, "SET c 1", "FLUSHDB", "SET a 1", "SWAPDB 0 1", "SELECT 1", "MOVE a 2")
+    assert read() == ["swapdb a string", "move_from a none"]
+    assert writer.call("CHANGES", "LIST") == [
+        ["stream", STREAM, "stream-db", 5, "db", 1, "prefixes", [""], "values", 0, "maxlen", 100_000,
+         "maxage", 0, "ttl", -1]
+    ]  # fmt: skip
+
+
+def test_rules_and_consumers_do_not_feed_a_stream(client):
+    first, second = Reader(client), Reader(client, stream="{c}log")
+    send(client, "SET a 1", f"XGROUP CREATE {STREAM} g 0", f"XREADGROUP GROUP g me STREAMS {STREAM} >")
+    assert first() == second() == ["set a string"]
+
+
+def test_a_blocked_reader_is_woken_and_the_outboxes_empty(site, client):
+    client.post("XREAD", "BLOCK", 0, "STREAMS", STREAM, Reader(client).last)
+    site.run(6000)
+    send(site.client(2), "SET a 1")
+    site.run(40)
+    assert client.messages()[0][0][1][0][1][:4] == ["event", "set", "key", "a"]
+    site.run(1000)
+    assert not any(each.size for each in outboxes(site))
+
+
+def test_a_stream_is_trimmed_by_length_and_by_age(site, client):
+    Reader(client, "MAXLEN", 3)
+    send(client, *["INCR a"] * 9, f"CHANGES SYNC {STREAM}")
+    assert [number_of(each) for each, _ in client.call("XRANGE", STREAM, "-", "+")] == [8, 9, 10]
+    read = Reader(client, "MAXAGE", 1)
+    site.run(1100)
+    send(client, "INCR a")
+    assert (read(), client.call("XLEN", STREAM)) == (["incrby a string"], 1)
+
+
+@checks(change_rules.CHANGES_ONCE)
+def test_changes_wait_for_their_stream_through_a_move_and_a_restart(site, client):
+    read = Reader(client, "VALUES", 10, prefix="a")
+    send(client, f"SET {STREAM} in-the-way", "INCR a", f"REDRAFT MOVE-SLOTS {key_slot(b'a')} 2")
+    site.run(2000)
+    assert site.cluster.nodes[1].api.group_of_slot[key_slot(b"a")] == 2
+    assert send(client, "INCR a", "SAVE") == [2, "OK"]
+    assert str(client.call("CHANGES", "SYNC", STREAM)).startswith("TRYAGAIN")
+    site.roll_back(site.copy_disks())
+    read.client = site.client()
+    send(read.client, f"DEL {STREAM}")
+    assert [each for each in read() if each != "gap stream-deleted"] == [
+        "incrby a string 1",
+        "incrby a string 2",
+    ]
+
+
+@checks(change_rules.MARKED_GAPS)
+def test_a_full_outbox_leaves_a_gap_and_stops_no_writer(site, client, monkeypatch):
+    monkeypatch.setattr(change_streams, "OUTBOX_BYTES_MIN", 2000)
+    monkeypatch.setattr(change_streams, "OUTBOXES_BYTES_MAX", 0)
+    read = Reader(client, "VALUES", 10, prefix="a")
+    send(client, "MULTI", f"RENAME {STREAM} {{b}}aside", f"SET {STREAM} in-the-way", "EXEC")
+    assert send(client, *["INCR a"] * 32) == [*range(1, 33)]
+    assert max(each.size for each in outboxes(site)) <= 2000
+    send(client, f"RENAME {{b}}aside {STREAM}")
+    gap, *rest = read()
+    assert gap == "gap overflow"
+    assert rest == [f"incrby a string {value}" for value in range(33 - len(rest), 33)] != []
+
+
+def test_too_many_changes_at_once_leave_a_gap(client, monkeypatch):
+    monkeypatch.setattr(change_capture, "CAPTURED_BYTES_MAX", 1000)
+    read = Reader(client)
+    assert client.call("EVAL", "for i = 1, 20 do redis.call('INCR', 'a') end", 0) is None
+    assert send(client, "MULTI", *["INCR a"] * 20, "EXEC")[-1][-1] == 40
+    assert read() == ["gap overflow"] * 2
+
+
+@checks(change_rules.MARKED_GAPS)
+def test_whatever_interrupts_a_stream_leaves_a_gap(client):
+    read = Reader(client)
+    send(client, f"DEL {STREAM}")
+    assert read() == ["gap stream-deleted"]
+    assert send(client, *[f"CHANGES DROP {STREAM}"] * 2, "SET a 1") == [1, 0, "OK"]
+    assert "No rule" in str(client.call("CHANGES", "SYNC", STREAM))
+    Reader(client)
+    assert read() == ["gap interrupted"]
+    read.last = client.call("XADD", STREAM, "99999999999999-7", "by", "hand")
+    send(client, "SET a 1")
+    assert read() == ["gap stream-changed", "set a string"]
+
+
+def test_a_temporary_rule_and_its_stream_go_unless_renewed(site, client):
+    read = Reader(client, "EX", 2)
+    for _ in range(3):
+        site.run(1000)
+        Reader(client, "EX", 2)
+    assert read() == []
+    site.run(4000)
+    assert send(client, "CHANGES LIST", "DBSIZE") == [[], 0]
+    assert not any(each.queues for each in outboxes(site))
+
+
+def test_a_user_needs_all_the_keys_and_the_stream(site, client):
+    Reader(client)
+    send(client, "ACL SETUSER app on >secret +@all %R~app:* %W~drop:* ~own:*")
+    app = site.client(2)
+    send(app, "AUTH app secret")
+    for line in (
+        "ADD own:log PREFIX app",
+        "ADD own:log PREFIX drop:",
+        "ADD app:log PREFIX app:",
+        f"DROP {STREAM}",
+    ):
+        assert str(app.call("CHANGES", *line.split())).startswith("NOPERM"), line
+    Reader(app, prefix="app:x", stream="own:log")
+    assert [each[1] for each in app.call("CHANGES", "LIST")] == ["own:log"]
+
+
+def test_bad_rules_are_refused(client):
+    Reader(client, prefix="a")
+    send(client, "SET text 1")
+    for line, complaint in [
+        ("s", "needs the name of a stream, and a PREFIX"),
+        ("s PREFIX", "syntax error"),
+        ("s PREFIX a MAXLEN 0", "MAXLEN needs a number"),
+        ("s PREFIX a VALUES 9999999", "VALUES needs a number"),
+        ("s PREFIX a DB 99", "out of range"),
+        ("s PREFIX " + "x" * 40_000, f"limit is {CHANGE_RULES_MAX} rules"),
+        ("text PREFIX a", "WRONGTYPE"),
+        (f"{STREAM} PREFIX b", "Drop it first"),
+    ]:
+        assert complaint in str(client.call("CHANGES", "ADD", *line.split()))
+    assert "transaction" in str(send(client, "MULTI", "CHANGES LIST", "DISCARD")[1])
+    assert len(client.call("CHANGES", "LIST")) == 1
+
+
+@checks(change_rules.MARKED_GAPS)
+def test_a_standby_records_nothing_and_its_promotion_leaves_a_gap(client):
+    read = Reader(client)
+    send(client, "REDRAFT STANDBY BEGIN me there", "REDRAFT STANDBY ATTACH me")
+    assert send(client, "SET a 1", f"XLEN {STREAM}") == ["OK", 1]
+    send(client, "REDRAFT STANDBY PROMOTE")
+    assert read() == ["gap interrupted"]
