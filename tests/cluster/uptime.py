@@ -2,8 +2,9 @@
 
 Three nodes, each with another engine and a memory cap, serve the same work in every round.  Its keys,
 channels, scripts, users and indexes have new names, but the live data stays constant.  Each round also has a
-snapshot, a split, a merge and a paused node, which loses its groups and falls behind.  The run fails if a
-node's memory, files, threads, disk space or CPU time per round grow from its third quarter to its last.
+snapshot, a split, a merge and a paused node, which loses its groups and falls behind.  The slots are spread,
+idle workers wait at every node, and a stream records all changes.  The run fails if a node's memory, files,
+threads, disk space or CPU time per round grow from its third quarter to its last.
 The worker's lanes and the disk readers start on demand, so threads may grow until all of those exist.
 """
 
@@ -16,12 +17,16 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from contextlib import suppress
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from statistics import median
+from threading import Event
 
 import click
+import redis
 
 from redraft.base.limits import MIB
 from redraft.node.runtime.read_threads import THREADS_MAX
@@ -30,10 +35,12 @@ from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.resources import usage
 
 ENGINES = ("hash", "btree", "rocksdb")
-FLAGS = "--groups 2 --memory-budget 64mb --maxmemory 200mb --snapshot-log-bytes 8mb --log-tail-bytes 1mb"
+FLAGS = "--groups 3 --memory-budget 64mb --maxmemory 200mb --snapshot-log-bytes 8mb --log-tail-bytes 1mb"
 MEMORY_BYTES = 768 * MIB
 VISITS, LIVE_VISITS = 60, 300
 """The connections in each round, and how many of the latest still have their data."""
+WORKERS = 90
+RECORDING = "CHANGES", "ADD", "changes", "PREFIX", "", "VALUES", 1000, "MAXLEN", 10_000
 GROWTH_MAX = {"memory_mb": 1.1, "files": 1.1, "threads": 1.1, "disk_mb": 1.2, "cpu_s": 1.25}
 ROUNDS_MIN = 4 * len(ENGINES)
 
@@ -49,7 +56,7 @@ DELETING = """
     DEL doc:# list:# moved:# set:# json:# bloom:# count:# a:# b:# large:#
     ZREM board m#; ZREM places p#; XGROUP DESTROY events g#"""
 ADMINISTERING = """
-    ACL SETUSER user# on >secret# +get; ACL DELUSER user#; SAVE
+    ACL SETUSER user# on >secret# +get; ACL DELUSER user#; SAVE; CHANGES ADD log:# PREFIX a: EX 5
     FT.CREATE i# PREFIX 1 doc: SCHEMA tag TAG; FT.SEARCH i# *; FT.DROPINDEX i#"""
 
 
@@ -65,6 +72,39 @@ def visit(cluster: Cluster, node, number: int) -> None:
         client.set(f"large:{number}", os.urandom(number * 7919 % 200_000))
         send(client, STORING, number)
         send(client, DELETING, number - LIVE_VISITS)
+
+
+def work(cluster: Cluster, number: int, stop: Event) -> None:
+    """Wait for jobs on two queues.  Requests may fail while the worker's node is paused."""
+    with cluster.client(number % len(ENGINES)) as client:
+        while not stop.is_set():
+            with suppress(redis.RedisError):
+                if client.brpop(["urgent", f"jobs:{number % 5}"], 5):
+                    client.rpush("done", number)
+
+
+@contextmanager
+def idle_workers(cluster: Cluster) -> Iterator[None]:
+    stop = Event()
+    with ThreadPoolExecutor(WORKERS) as pool:
+        workers = [pool.submit(work, cluster, number, stop) for number in range(WORKERS)]
+        try:
+            yield
+        finally:
+            stop.set()
+    for worker in workers:
+        worker.result()
+
+
+def check_followers(client, last_id: bytes) -> bytes:
+    """Check that a worker takes a job, and that the stream has one round's changes.  Return its new end."""
+    client.rpush("urgent", "job")
+    assert client.blpop("done", 10)
+    end = client.execute_command("CHANGES", "SYNC", "changes")
+    keys = [fields[b"key"] for _id, fields in client.xrange("changes", b"(" + last_id, end)]
+    assert keys.count(b"board") >= VISITS
+    assert keys.count(b"done") == 2
+    return end
 
 
 def play_round(cluster: Cluster, number: int) -> None:
@@ -134,15 +174,19 @@ def main(minutes: float, round_seconds: float, local_reads: bool) -> None:
     with (
         tempfile.TemporaryDirectory(prefix="redraft-uptime-") as folder,
         Cluster(Path(folder), command=command, launcher=launcher) as cluster,
+        idle_workers(cluster),
     ):
         with cluster.client(0, single_connection_client=True) as client:
             send(client, "FT.CREATE docs PREFIX 1 doc: SCHEMA text TEXT tag TAG", 0)
+            last_id = client.execute_command(*RECORDING)
         for number in count():
             if number >= ROUNDS_MIN and time.monotonic() > end_s:
                 break
             next_round_s = time.monotonic() + round_seconds
             before = [usage(node.process.pid).cpu_s for node in cluster.nodes]
             play_round(cluster, number)
+            with cluster.client(0, protocol=2) as client:
+                last_id = check_followers(client, last_id)
             for engine, figures in zip(ENGINES, map(measure, cluster.nodes, before), strict=True):
                 print(json.dumps({"round": number, "engine": engine, **figures}), flush=True)
                 for name, figure in figures.items():
