@@ -395,10 +395,12 @@ OUTBOXES_BYTES_MAX: Final = 64 * _MIB
 """The undelivered changes that a cluster keeps.  Each group gets the share of its slots."""
 OUTBOX_BYTES_MIN: Final = 8 * _MIB
 """The undelivered changes that even the smallest group keeps."""
+OUTBOX_BURST_MS: Final = 2000
+"""A group may exceed its share while its oldest undelivered change is younger than this."""
 CHANGE_BATCH_OVERHEAD_BYTES: Final = 160
 """The estimated memory of one log entry's changes in an outbox, beyond their bytes."""
 CAPTURED_BYTES_MAX: Final = 32 * _MIB
-"""The most changes that one log entry or workspace records."""
+"""Beyond this size of a log entry's or workspace's changes, each rule gets only an equal share of it."""
 CAPTURED_WORD_BYTES: Final = 24
 """The estimated memory of a field or value of such a change, beyond its bytes."""
 TRIMMED_CHANGES_MAX: Final = 10_000

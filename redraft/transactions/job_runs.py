@@ -76,7 +76,7 @@ class Run(Generic[JobT]):
             if (
                 workspace.has_seen_push
                 or time_ms > end_ms
-                or workspace.size + host.reply_bytes > SCRIPT_BATCH_BYTES
+                or workspace.batch_size + host.reply_bytes > SCRIPT_BATCH_BYTES
             ):
                 break
             if time_ms > task.slice_end_ms:

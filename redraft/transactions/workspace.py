@@ -240,6 +240,11 @@ class Workspace:
         """The approximate number of bytes that the workspace has read, written and deferred."""
         return self.engine.written_bytes + self.reads.size + self._deferred_bytes
 
+    @property
+    def batch_size(self) -> int:
+        """The `size` with the changes for change streams, which may end a batch but fail no job."""
+        return self.size + (self._keyspace.capture.size if self._keyspace.capture is not None else 0)
+
     def after_commit(self, action: Callable[[], None], size: int) -> None:
         """Defer a side effect, such as PUBLISH, until after the commit.
 

@@ -63,7 +63,8 @@ class ChangeCapture:
         self._changes: defaultdict[int, list[Fields]] = defaultdict(list)
         self._lost: dict[tuple[int, bytes], None] = {}
         """The (rule ID, key) of the changes that came after CAPTURED_BYTES_MAX."""
-        self._bytes = 0
+        self.size = 0
+        self._size_by_rule: defaultdict[int, int] = defaultdict(int)
         self._carried: dict[tuple[int, bytes], Fields] = {}
         """The last change that the current write set has carried for each (rule ID, key)."""
         self.follow(rules)
@@ -79,7 +80,8 @@ class ChangeCapture:
         """Return each rule's changes since the last call, and the (rule ID, key) of those that were lost."""
         self._take_strings()
         taken = self._changes, list(self._lost)
-        self._changes, self._lost, self._bytes = defaultdict(list), {}, 0
+        self._changes, self._lost, self.size = defaultdict(list), {}, 0
+        self._size_by_rule.clear()
         return taken
 
     # ---- writes ----
@@ -115,12 +117,16 @@ class ChangeCapture:
                 continue
             if self._carried and (number, key) in self._carried:
                 continue
-            if self._bytes > CAPTURED_BYTES_MAX:
+            if (
+                self.size > CAPTURED_BYTES_MAX
+                and self._size_by_rule[number] * len(self._rules) > CAPTURED_BYTES_MAX
+            ):
                 self._lost[number, key] = None
                 continue
             fields = (b"event", event, b"key", name, *self._describe(key, new, rule.value_bytes_max))
             self._changes[number].append(fields)
-            self._bytes += sum(map(len, fields)) + CAPTURED_WORD_BYTES * len(fields)
+            self.size += (size := sum(map(len, fields)) + CAPTURED_WORD_BYTES * len(fields))
+            self._size_by_rule[number] += size
 
     def on_flush(self, database: int | None, slots: Sequence[int]) -> None:
         """Capture that one database, or each, has lost its keys in some slots."""
@@ -129,6 +135,9 @@ class ChangeCapture:
         for number, rule in self._rules.items():
             if slots and database in {None, rule.database}:
                 self._changes[number].append(fields)
+                if database in {None, database_of(rule.stream)} and key_slot(rule.stream) in slots:
+                    queue = self._keyspace.outbox.queues[number]
+                    queue.flushed_id = queue.last_id
 
     def _take_strings(self) -> None:
         if stored := self.stored_strings:

@@ -9,12 +9,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
 from redraft.accel.scan import key_slot
-from redraft.base.apply_format import OUTBOX_BYTES_MIN, OUTBOXES_BYTES_MAX, TRIMMED_CHANGES_MAX
+from redraft.accel.words import encode_bulks
+from redraft.base.apply_format import (
+    OUTBOX_BURST_MS,
+    OUTBOX_BYTES_MIN,
+    OUTBOXES_BYTES_MAX,
+    TRIMMED_CHANGES_MAX,
+)
 from redraft.base.rare_states import reached
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
@@ -143,12 +149,12 @@ def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int) -> None:
             queue.overflow_ms = unix_ms
         elif number in changes:
             queue.append(ChangeBatch(*place, msgspec.msgpack.encode(changes[number])))
-        elif not queue.pending and not queue.delivered:
-            queue.append(ChangeBatch(*place))  # The first delivery marks the start of the recording.
-        elif not queue.pending and _has_lost_stream(keyspace, queue.rule):
-            queue.append(ChangeBatch(*place, gap=b"stream-deleted"))
-    share = min(OUTBOXES_BYTES_MAX, memory_bytes_max) * len(keyspace.slots) // SLOTS
-    outbox.shrink(max(OUTBOX_BYTES_MIN, share), unix_ms)
+        elif not queue.pending and (not queue.delivered or _has_lost_stream(keyspace, queue.rule)):
+            queue.append(ChangeBatch(*place))  # Its delivery begins the stream with a marker.
+    if outbox.size > OUTBOX_BYTES_MIN:
+        room = max(OUTBOX_BYTES_MIN, min(OUTBOXES_BYTES_MAX, memory_bytes_max))
+        outbox.shrink(max(OUTBOX_BYTES_MIN, room * len(keyspace.slots) // SLOTS), unix_ms, OUTBOX_BURST_MS)
+        outbox.shrink(room, unix_ms)
 
 
 def _has_lost_stream(keyspace: Keyspace, rule: ChangeRule) -> bool:
@@ -176,7 +182,8 @@ def _deliver(ctx: Context, queue: ChangeQueue, batches: list[ChangeBatch], execu
     id_ms, last = max(unix_ms, stored_id[0], queue.last_id[0]), max(stored_id[1], queue.last_id[1])
     entries = [*_openings(queue, stored_id, unix_ms), *_entries_of(new)]
     requests = [
-        encode_request((b"XADD", key, b"%d-%d" % (id_ms, number), *fields))
+        b"*%d\r\n" % (3 + len(fields))
+        + encode_bulks([b"XADD", key, b"%d-%d" % (id_ms, number), *fields], (0,))
         for number, fields in enumerate(entries, last + 1)
     ]
     if requests:
@@ -194,6 +201,8 @@ def _openings(queue: ChangeQueue, stored_id: tuple[int, int], unix_ms: int) -> I
         yield _gap(b"interrupted" if is_new else b"stream-changed", unix_ms)
     elif is_new:
         yield b"event", b"start", b"time", b"%d" % unix_ms
+    elif not any(stored_id) and queue.flushed_id != queue.last_id:
+        yield _gap(b"stream-deleted", unix_ms)
 
 
 def _entries_of(batches: list[ChangeBatch]) -> Iterator[Fields]:
@@ -230,3 +239,4 @@ def _execute_all(ctx: Context, requests: list[bytes], execute: Execute) -> None:
     finally:
         keyspace.capture, keyspace.budget, ctx.deny_oom, ctx.reply_bytes_left = before
     assert len(replies) == len(requests)
+    assert b"\n-" not in b"\n" + b"".join(cast("list[bytes]", replies)), "no reply is an error"

@@ -109,6 +109,7 @@ class ChangeObserver(Protocol):
 class Capture(Protocol):
     """Collects the entries of change streams.  `redraft.replica.state.change_capture` has the details."""
 
+    size: int
     stored_strings: list[bytes] | None
 
     def follow(self, rules: Sequence[ChangeRule]) -> None: ...

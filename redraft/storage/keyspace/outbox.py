@@ -11,6 +11,7 @@ Invariants of each rule's queue:
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from math import inf
 from operator import attrgetter
 
 import msgspec
@@ -55,6 +56,8 @@ class ChangeQueue(msgspec.Struct):
     delivered: Marks = {}
     last_id: tuple[int, int] = (0, 0)
     """The ID of the last stream entry that the rule is known to have added."""
+    flushed_id: tuple[int, int] = (0, 0)
+    """The `last_id` at which a flush of the rule's keys deleted the stream too, which needs no gap."""
     overflow_ms: int = 0
     """The Unix time at which this group last dropped changes for lack of room, or 0."""
 
@@ -74,8 +77,8 @@ class ChangeQueue(msgspec.Struct):
     def overflow(self, unix_ms: int) -> None:
         """Replace each group's batches by one gap."""
         reached("an outbox overflows")
-        marks, self.overflow_ms = marks_of(self.pending), unix_ms
-        self._keep([ChangeBatch(group, index, unix_ms, gap=b"overflow") for group, index in marks.items()])
+        marks, first_ms, self.overflow_ms = marks_of(self.pending), self.pending[0].unix_ms, unix_ms
+        self._keep([ChangeBatch(group, index, first_ms, gap=b"overflow") for group, index in marks.items()])
 
     def inherit(self, other: ChangeQueue) -> None:
         """Add what the previous owner of some slots knew, and had yet to deliver."""
@@ -84,6 +87,7 @@ class ChangeQueue(msgspec.Struct):
             reached("undelivered changes move with their slots")
             self.pending += batches
         self.last_id = max(self.last_id, other.last_id)
+        self.flushed_id = max(self.flushed_id, other.flushed_id)
         self.note_delivered(other.delivered)
 
     def _keep(self, batches: list[ChangeBatch]) -> None:
@@ -133,9 +137,13 @@ class Outbox(msgspec.Struct):
             if number in self.queues:
                 self.queues[number].inherit(queue)
 
-    def shrink(self, bytes_max: int, unix_ms: int) -> None:
-        """Give up the longest queues until the outbox fits."""
-        for queue in sorted(self.queues.values(), key=attrgetter("size"), reverse=True):
-            if self.size <= bytes_max:
-                return
-            queue.overflow(unix_ms)
+    def shrink(self, bytes_max: int, unix_ms: int, waited_ms: float = -inf) -> None:
+        """Give up the longest of the queues that have waited for some time, until those fit."""
+        due = [
+            each
+            for each in self.queues.values()
+            if each.pending and unix_ms - each.pending[0].unix_ms >= waited_ms
+        ]
+        for queue in sorted(due, key=attrgetter("size"), reverse=True):
+            if sum(each.size for each in due) > bytes_max:
+                queue.overflow(unix_ms)

@@ -212,6 +212,25 @@ def test_a_full_outbox_leaves_a_gap_and_stops_no_writer(site, client, monkeypatc
     assert rest == [f"incrby a string {value}" for value in range(33 - len(rest), 33)] != []
 
 
+def test_only_a_burst_may_exceed_a_groups_share(site, client, monkeypatch):
+    monkeypatch.setattr(change_streams, "OUTBOX_BYTES_MIN", 100)
+    monkeypatch.setattr(change_streams, "OUTBOXES_BYTES_MAX", 3000)
+    read, value = Reader(client, "VALUES", 5000, prefix="a"), "x" * 2000
+    send(client, f"SET a {value}")
+    assert read() == [f"set a string {value}"]
+    send(client, f"SET {STREAM} in-the-way", f"SET a {value}")
+    site.run(2100)
+    send(client, "SET a 1", f"DEL {STREAM}")
+    assert read() == ["gap stream-deleted", "gap overflow"]
+
+
+def test_one_rules_large_values_cost_another_rule_nothing(client, monkeypatch):
+    monkeypatch.setattr(change_capture, "CAPTURED_BYTES_MAX", 2000)
+    large, small = Reader(client, "VALUES", 5000), Reader(client, stream="{c}log")
+    send(client, "MULTI", *["APPEND a " + "x" * 1000] * 4, "EXEC")
+    assert (large(), small()) == (["gap overflow"], ["append a string"] * 4)
+
+
 def test_too_many_changes_at_once_leave_a_gap(client, monkeypatch):
     monkeypatch.setattr(change_capture, "CAPTURED_BYTES_MAX", 1000)
     read = Reader(client)
@@ -225,6 +244,8 @@ def test_whatever_interrupts_a_stream_leaves_a_gap(client):
     read = Reader(client)
     send(client, f"DEL {STREAM}")
     assert read() == ["gap stream-deleted"]
+    send(client, "MULTI", "SET b 1", f"DEL {STREAM}", "EXEC")
+    assert read() == ["gap stream-deleted", "set b string"]
     assert send(client, *[f"CHANGES DROP {STREAM}"] * 2, "SET a 1") == [1, 0, "OK"]
     assert "No rule" in str(client.call("CHANGES", "SYNC", STREAM))
     Reader(client)
