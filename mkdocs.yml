@@ -70,6 +70,7 @@ nav:
       - using/queues.md
       - using/growth.md
       - using/errors.md
+      - using/recipes.md
       - using/scripting.md
       - using/caching.md
       - using/changes.md
