@@ -55,6 +55,7 @@ SUBCOMMANDS = {
     "upgrade": ("admin.upgrade:upgrade", "Hold or finish the switch to a new release."),
     "verify": ("data.verify:verify", "Check that a running cluster loses no writes while you break things."),
     "version": ("version:version", "Show the versions of redraft and its environment."),
+    "watch": ("data.watch:watch", "Print the changes of keys with a prefix, as JSON lines."),
 }
 """Maps each subcommand's name to its import path below `redraft.cli` and its line in `redraft --help`."""
 COMMON_COMMANDS = ("local", "server", "status", "top", "ping", "node", "slots", "backup", "restore", "import")

@@ -1,4 +1,4 @@
-"""The subcommands that back up, restore, import, export and verify data.
+"""The subcommands that back up, restore, import, export, watch and verify data.
 
 They parse options and print results, while `redraft.tools` does the work.  Start with `backup.py`.
 """

@@ -21,7 +21,8 @@ from redraft.tools.client import Endpoint
 
 def renewable_endpoints(source: str, address: Address, timeout_s: float) -> tuple[Endpoint, Endpoint]:
     """Return the endpoints of the running command's source and node."""
-    return _source(source, timeout_s), _node(address, timeout_s)
+    # A replicator checks the cluster's role instead of its ID, because it may fill an empty replacement.
+    return _source(source, timeout_s), replace(renewable_node(address, timeout_s), cluster=None)
 
 
 def _source(source: str, timeout_s: float) -> Endpoint:
@@ -31,7 +32,7 @@ def _source(source: str, timeout_s: float) -> Endpoint:
     return _renewable(source_endpoint(source, timeout_s, given), path, load_tls)
 
 
-def _node(address: Address, timeout_s: float) -> Endpoint:
+def renewable_node(address: Address, timeout_s: float) -> Endpoint:
     context, given, login = click.get_current_context(), login_options.given, given_credentials(address)
     path = None if given["askpass"] else given["password_file"]
     if login is not None and login.directory is not None:
@@ -41,8 +42,7 @@ def _node(address: Address, timeout_s: float) -> Endpoint:
         with context.scope(cleanup=False):  # The caller may be another thread.
             return given_context()
 
-    # A replicator checks the cluster's role instead of its ID, because it may fill an empty replacement.
-    return _renewable(replace(node_endpoint(address, timeout_s), cluster=None), path, load_tls)
+    return _renewable(node_endpoint(address, timeout_s), path, load_tls)
 
 
 def _renewable(

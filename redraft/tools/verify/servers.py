@@ -14,17 +14,15 @@ from __future__ import annotations
 import dataclasses
 import math
 import threading
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
 
-from redraft.base.address import Address, parse_address
-from redraft.base.errors import ConfigError
 from redraft.tools.client import Endpoint, TransferError, UnavailableError
-from redraft.tools.status import NodeRow, Report
+from redraft.tools.members import is_tunnel, member_address
+from redraft.tools.status import Report
 from redraft.tools.verify.connection import Connection
 
 IN_USE_MAX: Final = 16
@@ -133,8 +131,8 @@ class Servers:
         except (TransferError, msgspec.DecodeError, TypeError):
             connection.close()
             return []
-        addresses = {at: each.hex_id for each in members if (at := _address(each, server.endpoint))}
-        if _is_tunnel(server.endpoint.address, addresses):
+        addresses = {at: each.hex_id for each in members if (at := member_address(each, server.endpoint))}
+        if is_tunnel(server.endpoint.address, addresses):
             return []
         with self._lock:
             self._members = {member.hex_id for member in members}
@@ -199,23 +197,3 @@ class Servers:
         for name, count in counters.items():
             if count not in ("0", before[name]):  # A restart resets the counter to 0.
                 self._removal = self._clock(), f"The server at {server.name} {_REMOVERS[name]}."
-
-
-def _is_tunnel(asked: Address, announced: Collection[Address]) -> bool:
-    """Return whether we seem to reach the cluster through a tunnel, so its loopback addresses are remote."""
-    hosts = ("localhost", "127.0.0.1", "::1") if asked.host == "localhost" else (asked.host,)
-    is_announced = any(each.port == asked.port and each.host in hosts for each in announced)
-    return bool(announced) and not is_announced and all(each.is_loopback for each in announced)
-
-
-def _address(member: NodeRow, asked: Endpoint) -> Address | None:
-    """Return a member's client address, or None if the address is unusable from this machine."""
-    with suppress(ConfigError):
-        host, port, _ = address = parse_address(member.address)
-        # A multi-process machine announces only its TLS ports for cluster clients, so reuse the given port.
-        if asked.tls is not None:
-            port = asked.address.port if member.machine else member.tls_port
-        is_elsewhere = address.is_loopback and not asked.address.is_loopback
-        if port and host.isprintable() and not (is_elsewhere or address.is_wildcard):
-            return Address(host, port)
-    return None
