@@ -34,7 +34,7 @@ from redraft.replica.state.change_capture import ChangeCapture, Fields
 from redraft.storage.keyspace.budget import UNLIMITED, RequestBudget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.storage.keyspace.outbox import ChangeBatch, ChangeQueue, Marks, Outbox, marks_of
+from redraft.storage.keyspace.outbox import ChangeBatch, ChangeQueue, Marks, marks_of
 from redraft.topology.change_rules import ChangeRule, RuleSet
 from redraft.topology.slots import SLOTS, encode_ranges
 
@@ -62,10 +62,6 @@ class Delivered(msgspec.Struct, tag=True, array_like=True):
     marks: Marks
 
 
-class Reset(msgspec.Struct, tag=True, array_like=True):
-    """Empties an outbox after `redraft recover`, which reuses the indexes and versions in it."""
-
-
 class ReadProgress(msgspec.Struct, tag=True, array_like=True):
     """Reads a rule's `Progress`."""
 
@@ -83,7 +79,7 @@ class Progress(msgspec.Struct, array_like=True):
     last_id: tuple[int, int] = (0, 0)
 
 
-Step = Install | Deliver | Delivered | Reset | ReadProgress
+Step = Install | Deliver | Delivered | ReadProgress
 _decode_step: Final = msgspec.msgpack.Decoder(Step).decode
 _decode_changes: Final = msgspec.msgpack.Decoder(list[Fields]).decode
 
@@ -105,8 +101,6 @@ def execute_step(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
         case Install():
             outbox.install(step.group, step.rules)
             follow_rules(keyspace)
-        case Reset():
-            keyspace.outbox, keyspace.capture = Outbox(), None
         case _ if step.rule not in outbox.queues:
             return REFUSED  # One of the two groups has yet to install the latest rules.
         case Deliver():

@@ -43,6 +43,7 @@ from redraft.replica.topology_applier import decode_requests
 from redraft.replica.wait_queue import WaitQueue
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.change_rules import RuleSet
 from redraft.topology.cluster_map import ClusterMap, Group, Member, initial_map
 from redraft.topology.records import MigrationRecord, Topology
 from redraft.topology.role import ClusterRole
@@ -266,6 +267,7 @@ class FakeNode:
         return self.is_over_memory
 
     memory = SimpleNamespace(purge=lambda: None, is_purging=False, has_room=lambda _size: True)
+    change_rules = SimpleNamespace(in_force=RuleSet())
     key_usage = SimpleNamespace(flush=lambda: None, idle_seconds=lambda _key: 0, frequency=lambda _key: None)
 
     def keys_used(self, uses: bytes) -> None:
