@@ -30,7 +30,7 @@ from redraft.simulation.workloads.long_operations import OPERATIONS
 from redraft.simulation.world import thresholds
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
-from tests.rules import checks, request_rules, storage_rules
+from tests.rules import change_rules, checks, request_rules, storage_rules
 from tests.support.campaign import first_seed, runs, seeds
 
 PLAIN = RunOptions(kind=Kind.PLAIN)
@@ -165,6 +165,16 @@ def test_simulation_of_expiring_fields_holds(monkeypatch: pytest.MonkeyPatch) ->
         if unseen:
             unseen.difference_update(+check(range(seed, seed + 1), options).counts)
     assert not unseen
+
+
+@checks(change_rules.CHANGES_ONCE)
+@checks(change_rules.SYNCED_CHANGES)
+@pytest.mark.slow
+def test_simulation_of_change_streams_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(random_run, "CHANGES_SHARE", 1.0)
+    totals = check(seeds(3, 60), RunOptions(kind=Kind.RACES, steps=SHORT))
+    for name, floor in {"change": 10, "change_sync": 1, "copied_key": 2}.items():
+        assert totals.counts[name] >= floor * totals.seeds, name
 
 
 @pytest.mark.slow

@@ -191,6 +191,7 @@ def _state(applier: Applier) -> dict[str, Any]:
         "locks": (votes.locked.ranges(), votes._locked_keys, votes._shared, votes._shared_keys),
         "unguarded_locks": [slot for slot in votes.locked if slot not in (keyspace.guarded or ())],
         "ownership": keyspace.ownership and _fields(keyspace.ownership),
+        "outbox": keyspace.outbox,
         "slots": (keyspace.slots, keyspace.foreign.ranges(), keyspace.importing),
         "sessions": {
             origin: (each.incarnation, each.acknowledged_below, each.whole_replies())

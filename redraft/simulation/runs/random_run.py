@@ -47,6 +47,12 @@ FIELDS_SHARE = 0.4
 VALUES_SHARE = 0.7
 """The fraction of the same runs that keep values of every type."""
 DIGESTS_SHARE = 0.25
+CHANGES_SHARE = 0.7
+"""The fraction of runs with change streams, among those without older releases or a kind in `NO_CHANGES`."""
+EARLY_RULE_SHARE = 0.85
+"""The fraction of those runs that wait for their first rule, which faults could delay until the end."""
+OUTBOX_BYTES = (0, 0, 0, 0, 0, 0, 1000, 4000)
+"""The possible values of `Shape.outbox_bytes`."""
 TWO_NODES_SHARE = 0.6
 """The fraction of runs about transactions that have two nodes, and so get three times as many done."""
 ONLY_AIMED_SHARE = 0.6
@@ -89,6 +95,8 @@ class Kind(Enum):
 
 
 ACROSS_GROUPS = (Kind.TRANSACTIONS, Kind.SCRIPTS, Kind.RACES)
+NO_CHANGES = (Kind.BUSY, Kind.CACHES, Kind.LONG)
+"""The kinds of runs whose checks of time or memory leave no room for change streams."""
 SHARES = {
     Kind.PLAIN: 31,
     Kind.BUSY: 3,
@@ -150,6 +158,9 @@ class RandomRun(Run):
             wrong = clocks.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2)
             errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
             shape = replace(shape, wrong_clocks={number: clocks.choice(errors_ms) for number in wrong})
+        changes = random.Random(f"{seed} change streams")
+        if self.kind not in NO_CHANGES and not shape.old_nodes and changes.random() < CHANGES_SHARE:
+            shape = replace(shape, changes=True, outbox_bytes=changes.choice(OUTBOX_BYTES))
         super().__init__(
             seed,
             replace(shape, adaptive=adapts, draws_thresholds=self.kind not in {Kind.LONG, Kind.BUSY}),
@@ -170,9 +181,8 @@ class RandomRun(Run):
     def _provoke(self) -> None:
         rng, kind, events = self._rng, self.kind, self.cluster.events
         self.cluster.invariants.on_elected.append(self.check_deposed_leaders)
-        if (self.shape.front_ends or kind is Kind.CACHES) and not self.shape.old_nodes:
-            events.run(START_MS * MS, self.cluster.is_upgraded, every_us=10 * MS)
-            self._steps += events.processed
+        self._prepare()
+        self._steps += events.processed
         rarer = 1 if kind in {Kind.PLAIN, Kind.CACHES} else BASIC_CLIENT_SLOWDOWN
         self.clients.start(count=rng.choice((4, 8, 12)), think_ms=rng.choice((2, 10, 40)) * rarer)
         if self.shape.all_slots or kind is Kind.CACHES:
@@ -205,6 +215,22 @@ class RandomRun(Run):
             self._start_faults()
         self._step_until(self._steps)
 
+    def _prepare(self) -> None:
+        """Do what precedes the clients and faults, and doesn't count toward the run's steps."""
+        cluster, shape = self.cluster, self.shape
+        if (cluster.has_front_ends or self.kind is Kind.CACHES) and not shape.old_nodes:
+            cluster.events.run(START_MS * MS, cluster.is_upgraded, every_us=10 * MS)
+        if shape.front_ends and not shape.wrong_clocks and self.rng_of("skew").random() < SKEW_SHARE:
+            self.faults.machines.skew_groups()  # A clock must not jump once a reader holds a lease.
+        if shape.changes:
+            self._start_changes()
+
+    def _start_changes(self) -> None:
+        rng, changes = self.rng_of("change clients"), self.changes
+        changes.start(mean_ms=rng.choice((10, 30, 60)))
+        if rng.random() < EARLY_RULE_SHARE:
+            self.cluster.events.run(START_MS * MS, lambda: changes.counts["change_load"])
+
     def _step_until(self, count: int) -> None:
         events = self.cluster.events
         while events.processed < count:
@@ -215,8 +241,6 @@ class RandomRun(Run):
         self.transactions.protocols = self.queues.protocols = (2, 3)
         if not self.shape.all_slots and self.rng_of("logins").random() < USERS_SHARE:
             self.users.start(mean_ms=10)
-        if not self.shape.wrong_clocks and self.rng_of("skew").random() < SKEW_SHARE:
-            self.faults.machines.skew_groups()
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
@@ -293,6 +317,7 @@ class RandomRun(Run):
         ] + self.values.names
         keys += self.queues.names + self.races.tags if shape.front_ends else self.caches.names
         keys += self.searches.writers.tags if shape.search else self.fields.names + self.locks.names
+        keys += self.changes.tags
         migrations = SlotMigrations(self.faults.context, self.administration, rng, keys)
         self._counts.append(migrations.counts)
         rarer = RARER_MIGRATIONS if shape.front_ends else 1

@@ -21,6 +21,7 @@ from redraft.node.keys import change_feed
 from redraft.node.requests import thrifty
 from redraft.node.runtime import overload
 from redraft.node.snapshots import snapshot_receiver
+from redraft.replica.state import change_streams
 from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.availability import Availability
@@ -46,6 +47,7 @@ from redraft.simulation.faults.points import Points
 from redraft.simulation.workloads import layouts, long_operations
 from redraft.simulation.workloads.backups import Backups
 from redraft.simulation.workloads.caches import Caches
+from redraft.simulation.workloads.change_streams import ChangeStreams
 from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.digests import Digests
 from redraft.simulation.workloads.expiring_fields import FieldClients
@@ -110,6 +112,11 @@ class Shape:
     """Whether nodes often act as if overloaded (`redraft.simulation.workloads.overloads`)."""
     search: bool = False
     """Whether search uses tiny time slices (`redraft.simulation.workloads.searches`)."""
+    changes: bool = False
+    """Whether rules record changes (`redraft.simulation.workloads.change_streams`).  Nodes then run the front
+    end in any case."""
+    outbox_bytes: int = 0
+    """If not 0, a limit on waiting changes that is low enough to cause gaps."""
     wrong_clocks: Mapping[int, float] | None = None
     """The first error of each clock that may be wrong, in ms.  If given, the other clocks are exact, and the
     run is checked against true time."""
@@ -166,7 +173,7 @@ class Run(ABC):
             trace=trace,
         )
         cluster.trace_event(0, f"seed {seed}: {shape}")
-        cluster.has_front_ends = shape.front_ends
+        cluster.has_front_ends = shape.front_ends or shape.changes
         cluster.reads_all, cluster.busy_max_s = shape.only_busy, shape.busy_max_s
         for number in shape.old_nodes:
             cluster.machines[number].semantics = cluster.founding_semantics = shape.old_semantics
@@ -184,6 +191,9 @@ class Run(ABC):
         self.searches = Searches(cluster, self.rng_of("searches"))
         self.values = Values(cluster, self.rng_of("values"))
         self.digests = Digests(cluster, self.rng_of("digests"))
+        self.changes = ChangeStreams(
+            cluster, self.rng_of("changes"), all_slots=shape.all_slots, overflows=bool(shape.outbox_bytes)
+        )
         leases = Leases(cluster)
         self.reads, self.writes = Reads(cluster, leases), Writes()
         self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
@@ -203,6 +213,7 @@ class Run(ABC):
             self.users,
             self.searches,
             self.values,
+            self.changes,
         )
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
@@ -220,7 +231,7 @@ class Run(ABC):
             Availability(cluster)
             Contacts(cluster)
         Leadership(cluster)
-        if shape.front_ends:
+        if cluster.has_front_ends:
             contention = Contention()
             self._counts += [contention.counts, Delegations(cluster).counts]
             cluster.on_turn += [LockInvariants().turned, contention.turned]
@@ -278,6 +289,8 @@ class Run(ABC):
             if not self.shape.mixes_writes:
                 stack.enter_context(replaced(coordinator, MIXED_WRITES=semantics.NEWEST + 1))
             stack.enter_context(self.batch_faults.installed())
+            if room := self.shape.outbox_bytes:
+                stack.enter_context(replaced(change_streams, OUTBOX_BYTES_MIN=room, OUTBOXES_BYTES_MAX=room))
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
             if self.shape.draws_thresholds:
@@ -311,6 +324,7 @@ class Run(ABC):
         self.queues.drain()
         self.caches.settle()
         self.searches.settle()
+        self.changes.settle()
         self.clients.read_all()
         self.transactions.read_all()
         self.races.read_all()
@@ -329,6 +343,7 @@ class Run(ABC):
             self.users,
             self.searches,
             self.values,
+            self.changes,
         )
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done

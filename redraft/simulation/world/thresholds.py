@@ -140,6 +140,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
             "PAGE_ROWS_MAX": 4, "PAGE_ROWS_MIN": 2,
         },
     },
+    "deliveries": {"node.keys.change_delivery": {"DELIVERY_BYTES": 400}},
 }  # fmt: skip
 """The values, by family and by the module that defines them.  Related values share a family."""
 

@@ -37,6 +37,7 @@ class Checker(Enum):
     FIELD_EXPIRY = "field expiry"
     TIME_TO_LIVE = "time to live"
     SEARCH = "search"
+    CHANGES = "change streams"
     BACKUPS = "backups"
 
     # ---- progress ----
