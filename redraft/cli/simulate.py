@@ -91,6 +91,7 @@ LARGE_NODES, LARGE_GROUPS = 100, 4000
 @click.option(
     "--races", is_flag=True, help="Like --transactions, but with commands of many kinds on few keys."
 )
+@click.option("--changes", is_flag=True, help="Run scenarios with change streams whose slots keep moving.")
 @click.option(
     "--queues", is_flag=True, help="Run scenarios with blocking commands and transactions on their keys."
 )
@@ -143,6 +144,7 @@ def simulate(
     transactions: bool,
     scripts: bool,
     races: bool,
+    changes: bool,
     queues: bool,
     search: bool,
     caches: bool,
@@ -168,6 +170,7 @@ def simulate(
         Kind.SCRIPTS: scripts,
         Kind.TRANSACTIONS: transactions,
         Kind.RACES: races,
+        Kind.CHANGES: changes,
         Kind.QUEUES: queues,
         Kind.SEARCH: search,
         Kind.CACHES: caches,

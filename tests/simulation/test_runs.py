@@ -170,9 +170,8 @@ def test_simulation_of_expiring_fields_holds(monkeypatch: pytest.MonkeyPatch) ->
 @checks(change_rules.CHANGES_ONCE)
 @checks(change_rules.SYNCED_CHANGES)
 @pytest.mark.slow
-def test_simulation_of_change_streams_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(random_run, "CHANGES_SHARE", 1.0)
-    totals = check(seeds(3, 60), RunOptions(kind=Kind.RACES, steps=SHORT))
+def test_simulation_of_change_streams_holds() -> None:
+    totals = check(seeds(3, 60), RunOptions(kind=Kind.CHANGES, steps=SHORT))
     for name, floor in {"change": 10, "change_sync": 1, "copied_key": 2}.items():
         assert totals.counts[name] >= floor * totals.seeds, name
 

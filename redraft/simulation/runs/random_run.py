@@ -49,8 +49,12 @@ VALUES_SHARE = 0.7
 DIGESTS_SHARE = 0.25
 CHANGES_SHARE = 0.7
 """The fraction of runs with change streams, among those without older releases or a kind in `NO_CHANGES`."""
+ONLY_CHANGES_SHARE = 0.2
+"""The fraction of plain runs and races that are turned into runs about change streams."""
+DELIVERY_MS = (0, 0, 60, 200)
+"""The possible values of `Shape.delivery_ms`."""
 EARLY_RULE_SHARE = 0.85
-"""The fraction of those runs that wait for their first rule, which faults could delay until the end."""
+"""The fraction of runs with change streams that wait for the first rule, which faults would delay."""
 OUTBOX_BYTES = (0, 0, 0, 0, 0, 0, 1000, 4000)
 """The possible values of `Shape.outbox_bytes`."""
 TWO_NODES_SHARE = 0.6
@@ -92,9 +96,10 @@ class Kind(Enum):
     LONG = "long"
     SEARCH = "search"
     RACES = "races"
+    CHANGES = "changes"
 
 
-ACROSS_GROUPS = (Kind.TRANSACTIONS, Kind.SCRIPTS, Kind.RACES)
+ACROSS_GROUPS = (Kind.TRANSACTIONS, Kind.SCRIPTS, Kind.RACES, Kind.CHANGES)
 NO_CHANGES = (Kind.BUSY, Kind.CACHES, Kind.LONG)
 """The kinds of runs whose checks of time or memory leave no room for change streams."""
 SHARES = {
@@ -107,7 +112,7 @@ SHARES = {
     Kind.CACHES: 5,
     Kind.LONG: 1,
 }
-"""The percentage of seeds that draw each kind of run.  Search runs are taken from the plain runs."""
+"""The percentage of seeds that draw each kind of run.  The kinds that are not listed take some of them."""
 ON_DISK_SHARES = {
     Kind.PLAIN: 0.5,
     Kind.QUEUES: 0.3,
@@ -115,6 +120,7 @@ ON_DISK_SHARES = {
     Kind.SCRIPTS: 0.3,
     Kind.RACES: 0.4,
     Kind.SEARCH: 0.4,
+    Kind.CHANGES: 0.4,
 }
 """Maps each kind of run to the fraction of its runs in which most machines use a disk engine."""
 
@@ -138,13 +144,15 @@ class RandomRun(Run):
         (drawn,) = rng.choices(list(shares), list(shares.values()))
         if drawn is Kind.PLAIN and random.Random(f"{seed} search").random() < SEARCH_SHARE:
             drawn = Kind.SEARCH
+        if drawn in {Kind.PLAIN, Kind.RACES} and random.Random(f"{seed} kind").random() < ONLY_CHANGES_SHARE:
+            drawn = Kind.CHANGES
         self.kind = options.kind or drawn
         self._steps = options.steps
         shape = _shape(rng, self.kind, options)
         self._read_mode = {"read_mode": "local"} if options.local_reads else {}
         shape = replace(shape, settings={**shape.settings, **self._read_mode})
         is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"] > 2
-        may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES}
+        may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES, Kind.CHANGES}
         adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
         if random.Random(f"{seed} engines").random() < ON_DISK_SHARES.get(self.kind, 0):
             shape = replace(shape, disk_engines=0.8)
@@ -159,8 +167,10 @@ class RandomRun(Run):
             errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
             shape = replace(shape, wrong_clocks={number: clocks.choice(errors_ms) for number in wrong})
         changes = random.Random(f"{seed} change streams")
-        if self.kind not in NO_CHANGES and not shape.old_nodes and changes.random() < CHANGES_SHARE:
-            shape = replace(shape, changes=True, outbox_bytes=changes.choice(OUTBOX_BYTES))
+        may_record = self.kind not in NO_CHANGES and not shape.old_nodes
+        if self.kind is Kind.CHANGES or (may_record and changes.random() < CHANGES_SHARE):
+            room, period_ms = changes.choice(OUTBOX_BYTES), changes.choice(DELIVERY_MS)
+            shape = replace(shape, changes=True, outbox_bytes=room, delivery_ms=period_ms)
         super().__init__(
             seed,
             replace(shape, adaptive=adapts, draws_thresholds=self.kind not in {Kind.LONG, Kind.BUSY}),
@@ -187,7 +197,7 @@ class RandomRun(Run):
         self.clients.start(count=rng.choice((4, 8, 12)), think_ms=rng.choice((2, 10, 40)) * rarer)
         if self.shape.all_slots or kind is Kind.CACHES:
             self.clients.only_read()
-        elif kind not in {Kind.BUSY, Kind.RACES}:
+        elif kind not in {Kind.BUSY, Kind.RACES, Kind.CHANGES}:
             if (fields := self.rng_of("field clients")).random() < FIELDS_SHARE:
                 self.fields.start(mean_ms=fields.choice((5, 20)))
             if (values := self.rng_of("value clients")).random() < VALUES_SHARE:
@@ -206,7 +216,7 @@ class RandomRun(Run):
             self.layouts.start(mean_ms=self.rng_of("layout changes").choice((300, 600, 1500)))
         if kind is Kind.CACHES:
             self.caches.start(mean_ms=rng.choice((2, 5, 20)), congestions=(0, 0.05, 0.3))
-        if self.shape.front_ends:
+        if self.shape.front_ends and kind is not Kind.CHANGES:
             self._start_front_end_clients()
             self._step_until(events.processed + int((self._steps - events.processed) * CALM_SHARE))
         if kind is Kind.QUEUES and rng.random() < 0.2:  # Check wake-ups under load, without faults.
@@ -317,9 +327,13 @@ class RandomRun(Run):
         ] + self.values.names
         keys += self.queues.names + self.races.tags if shape.front_ends else self.caches.names
         keys += self.searches.writers.tags if shape.search else self.fields.names + self.locks.names
-        keys += self.changes.tags
+        keys = self.changes.tags + ([] if self.kind is Kind.CHANGES else keys)
         migrations = SlotMigrations(self.faults.context, self.administration, rng, keys)
         self._counts.append(migrations.counts)
+        if self.kind is Kind.CHANGES:
+            migrations.repeat(migrations.migrate, rng.choice((30, 100)))
+            migrations.repeat(migrations.split, rng.choice((300, 2000)))
+            return
         rarer = RARER_MIGRATIONS if shape.front_ends else 1
         if shape.groups > 1 and rng.random() < (0.2 if shape.adaptive else 0.4 if shape.front_ends else 0.8):
             migrations.repeat(migrations.migrate, rng.choice((30, 100, 400)) * rarer)
@@ -347,7 +361,7 @@ def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
     if kind is Kind.LONG:  # Moving a replica requires a spare node.
         nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
     is_mixed = rng.random() < (0.3 if kind is Kind.PLAIN else 0.15 if front_ends else 0)
-    is_mixed &= kind not in {Kind.SEARCH, Kind.RACES}  # Older releases lack their commands.
+    is_mixed &= kind not in {Kind.SEARCH, Kind.RACES, Kind.CHANGES}  # Older releases lack their commands.
     return Shape(
         nodes,
         groups,

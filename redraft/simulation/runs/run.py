@@ -17,7 +17,7 @@ from typing import Any
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands import semantics
 from redraft.node.hosting import transfer_directories
-from redraft.node.keys import change_feed
+from redraft.node.keys import change_delivery, change_feed
 from redraft.node.requests import thrifty
 from redraft.node.runtime import overload
 from redraft.node.snapshots import snapshot_receiver
@@ -117,6 +117,8 @@ class Shape:
     end in any case."""
     outbox_bytes: int = 0
     """If not 0, a limit on waiting changes that is low enough to cause gaps."""
+    delivery_ms: int = 0
+    """If not 0, a period of deliveries that is long enough for slots to move while their changes wait."""
     wrong_clocks: Mapping[int, float] | None = None
     """The first error of each clock that may be wrong, in ms.  If given, the other clocks are exact, and the
     run is checked against true time."""
@@ -289,6 +291,8 @@ class Run(ABC):
             if not self.shape.mixes_writes:
                 stack.enter_context(replaced(coordinator, MIXED_WRITES=semantics.NEWEST + 1))
             stack.enter_context(self.batch_faults.installed())
+            if self.shape.delivery_ms:
+                stack.enter_context(replaced(change_delivery, PERIOD_MS=self.shape.delivery_ms))
             if room := self.shape.outbox_bytes:
                 stack.enter_context(replaced(change_streams, OUTBOX_BYTES_MIN=room, OUTBOXES_BYTES_MAX=room))
             if self.shape.long_operations:
