@@ -425,7 +425,7 @@ def parse_time(text: str, option: str = "--to") -> int | None:
 @_parents_option
 @_archive_option
 @identity_option
-@click.option("--flush", is_flag=True, help="Delete all keys, functions and indexes in the cluster first.")
+@click.option("--flush", is_flag=True, help="Delete all keys, functions, indexes and change rules first.")
 @click.option("--data-only", is_flag=True, help="Leave the cluster's users and settings as they are.")
 @work_dir_option
 @timeout_option(60.0)

@@ -15,10 +15,12 @@ from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, Endpoint, Word
+from redraft.tools.transfer.change_rules import add_rules, drop_rules
 from redraft.tools.transfer.parallel_load import load_in_parallel
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.rehearsal import Capacity, Rehearsal, check_permissions
 from redraft.tools.transfer.reporter import Reporter
+from redraft.topology.change_rules import RuleTable
 from redraft.topology.users import UserRecord
 
 _AFTER_KEYS: Final = ("maxmemory", "notify_")
@@ -58,7 +60,7 @@ def restore(
     with_configuration: bool,
     reporter: Reporter,
 ) -> int:
-    """Restore keys, functions, scripts, indexes and optionally settings and users.  Return the key count."""
+    """Restore the keys and definitions, and optionally the settings and users.  Return the key count."""
     settings = restored_settings(state) if with_configuration else {}
     users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
     _check_users(users)
@@ -69,7 +71,10 @@ def restore(
         check_permissions(client, rehearsal.examples.values())
         if indexes := state.indexes():
             _call(client, "FT._LIST")  # A cluster without search fails here, before anything is deleted.
+        if (change_rules := state.change_rules()).rules:
+            _call(client, "CHANGES", "LIST")  # So does one without change streams.
         if flushes:
+            drop_rules(client, kept={})
             _call(client, "FLUSHALL")
             _call(client, "FUNCTION", "FLUSH")
         else:
@@ -88,6 +93,8 @@ def restore(
                 f"the index {quoted(index.name)}",
             )
             client.call_in(0, [("FT.ALIASUPDATE", alias, index.name) for alias in index.aliases])
+        # The streams already have the keys' changes, so their rules come after the keys.
+        add_rules(client, change_rules, RuleTable(), reporter.say)
         _configure(client, settings, after_keys=True)
         if users:
             set_users(client, users)

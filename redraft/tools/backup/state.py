@@ -48,6 +48,7 @@ from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.group_replay import GroupReplay, in_unix_time
 from redraft.tools.backup.log_footprint import LogFootprint
 from redraft.tools.transfer.records import KeyRecord, Loadable
+from redraft.topology.change_rules import RULES_KEY, RuleTable
 from redraft.topology.records import GroupRecord, Topology, decode_topology, encode_topology
 from redraft.topology.role import ROLE_KEY, ClusterRole
 from redraft.topology.scripts import LibraryRecord
@@ -368,6 +369,11 @@ class BackupState:
             for each in self._read(b"HVALS", stored_scripts.INDEXES)
         ]
 
+    def change_rules(self) -> RuleTable:
+        """Return the rules of change streams."""
+        _, encoded = stored_scripts.versioned(stored_scripts.record_of(self._topology.keyspace, RULES_KEY))
+        return RuleTable.decode(encoded)
+
     def standby_owner(self) -> str:
         """Return the ID of the only permitted writer if the cluster is a standby, or else ""."""
         _, encoded = stored_scripts.versioned(stored_scripts.record_of(self._topology.keyspace, ROLE_KEY))
@@ -378,10 +384,11 @@ class BackupState:
         return self._read(b"HVALS", stored_scripts.LOADED)
 
     def stored_definitions(self) -> list[Chunk]:
-        """Return the topology group's keys with the loaded scripts, the libraries and the search indexes."""
+        """Return the topology group's keys with the loaded scripts, libraries, indexes and change rules."""
         versioned = (stored_scripts.LIBRARIES, stored_scripts.INDEXES)
         kept = {
             stored_scripts.LOADED,
+            RULES_KEY,
             *versioned,
             *(each + stored_scripts.VERSION_SUFFIX for each in versioned),
         }

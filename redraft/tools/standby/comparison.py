@@ -16,6 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from redraft.base.databases import STANDBY_KEY
 from redraft.base.plurals import counted
 from redraft.search.model.schema_parser import create_words
@@ -31,6 +33,7 @@ from redraft.tools.standby.role import role_of, tell
 from redraft.tools.transfer.loader import windows
 from redraft.tools.transfer.records import quoted
 from redraft.tools.transfer.reporter import Meter, Reporter
+from redraft.topology.change_rules import ChangeRule
 
 SHOWN_MAX: Final = 20
 """The number of differences that a comparison prints."""
@@ -102,11 +105,18 @@ def _ask_for_cuts(standby: Endpoint, wanted: _Copy, found: _Copy) -> Cuts | None
     return None
 
 
+def _rules_of(state: BackupState) -> set[ChangeRule]:
+    """Return the change rules without their IDs, which each cluster chooses for itself."""
+    return {msgspec.structs.replace(rule, id=0) for rule in state.change_rules().rules.values()}
+
+
 def _differences(wanted: BackupState, found: BackupState, meter: Meter) -> Iterator[str]:
     if wanted.libraries_by_name() != found.libraries_by_name():
         yield "The function libraries differ."
     if sorted(map(create_words, wanted.indexes())) != sorted(map(create_words, found.indexes())):
         yield "The search indexes differ."
+    if _rules_of(wanted) != _rules_of(found):
+        yield "The rules of change streams differ."
     unix_ms, read, has_key, done = wanted.floor_ms, found.key_reader(), wanted.key_finder(), 0
     unmatched = found.key_count - found.key_finder()(0, STANDBY_KEY)
     for window in windows(wanted.records()):

@@ -1,4 +1,4 @@
-"""Computes the changes that make a standby match a backup: keys, functions, scripts, indexes and users."""
+"""Computes the changes that make a standby match the keys and definitions of a backup."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, RefusedError
 from redraft.tools.standby.staged_writes import Write
 from redraft.tools.standby.writer import Writer
+from redraft.tools.transfer.change_rules import add_rules, drop_rules
 from redraft.tools.transfer.indexes import change_index, create_command, definition_of, drop_indexes
 from redraft.tools.transfer.loader import by_database, windows
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.reporter import Meter
 from redraft.tools.transfer.scan_import import differ, read_keys
 from redraft.tools.transfer.values import canonical, commands_for, timed_fields
+from redraft.topology.change_rules import RuleTable
 from redraft.topology.users import DEFAULT_USER, UserRecord
 from redraft.transactions.scripting.programs import dump_libraries
 
@@ -104,6 +106,7 @@ class Definitions(NamedTuple):
     scripts: frozenset[bytes] = frozenset()
     indexes: list[Definition] | None = None
     users: frozenset[UserRecord] = frozenset()
+    change_rules: RuleTable | None = None
 
     def write(self, client: Client, old: Definitions, say: Callable[[str], None]) -> None:
         """Apply the differences from `old` to a standby, except for the client's own user.  Idempotent."""
@@ -116,6 +119,9 @@ class Definitions(NamedTuple):
         )
         if self.indexes != old.indexes:
             _write_indexes(client, self.indexes or [], old.indexes or [], say)
+        if self.change_rules is not None and self.change_rules != old.change_rules:
+            drop_rules(client, kept=self.change_rules.rules)
+            add_rules(client, self.change_rules, old.change_rules or RuleTable(), say)
         if self.users != old.users:
             own, names = client.call_in(0, [("ACL", "WHOAMI"), ("ACL", "USERS")])
             set_users(client, (user for user in self.users - old.users if user.name != own))

@@ -76,6 +76,7 @@ class Mirror:
             frozenset(state.scripts()),
             state.indexes(),
             frozenset(state.topology.acl.users),
+            state.change_rules(),
         )
         definitions.write(self.writer.client, self._definitions, self.reporter.say)
         self._definitions = definitions

@@ -147,3 +147,21 @@ def test_a_stream_that_fits_one_restore_needs_no_other_permission():
     for at in range(1, 3000):
         group.execute([b"XADD", b"stream", b"%d" % at, b"f", b"1"])
     assert commands_in(b"".join(pipelines(group.loadable(range(SLOTS), 0)))) == {b"restore": 1}
+
+
+def test_deliveries_in_the_log_extend_the_snapshots_change_stream(site, monkeypatch):
+    client = site.client()
+    client.call("CHANGES", "ADD", "log", "PREFIX", "", "VALUES", 9)
+
+    def write(_node, words):
+        if words[0] == "BACKUP-INSTANT":
+            client.call("MSET", "a", 1, "b", 2)
+            client.call("CHANGES", "SYNC", "log")
+
+    site.before_call = write
+    site.back_up()
+    assert client.call("XLEN", "log") == 3
+    monkeypatch.setattr(state, "MEMORY_BYTES_MAX", 0)
+    with open_backup(site.backup_dir) as opened:
+        for records in loaded(opened.loadable()), founded(opened):
+            assert records[-1].payload.decode("latin-1") == client.call("DUMP", "log")

@@ -229,3 +229,15 @@ def test_the_logs_are_kept_however_long_the_file_takes(site, monkeypatch):
     monkeypatch.setattr(replication_stream, "write_rdb", write_slowly)
     with site.stream() as stream:
         assert [unit[-1] for unit in units_of(stream)] == [f"SET b {number}" for number in range(20)]
+
+
+def test_deliveries_of_changes_are_sent_as_stream_commands(site):
+    client = site.client()
+    client.call("CHANGES", "ADD", "log", "PREFIX", "", "MAXLEN", 1)
+    with site.stream() as stream:
+        client.call("SET", "a", 1)
+        [(last, fields)] = client.call("XRANGE", "log", client.call("CHANGES", "SYNC", "log"), "+")
+        added = f"XADD log {last} {' '.join(fields)}"
+        assert ["MULTI", added, "XTRIM log MAXLEN = 1", "EXEC"] in [
+            [each for each in unit if each != "SELECT 0"] for unit in units_of(stream)
+        ]
