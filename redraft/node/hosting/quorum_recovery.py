@@ -33,7 +33,7 @@ import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.limits import MIB
-from redraft.commands.gates import SLOT_RECOVERY
+from redraft.commands.gates import CHANGE_STREAMS, SLOT_RECOVERY
 from redraft.commands.semantics import OLDEST
 from redraft.node.hosting.engine_conversion import open_engine_at, write_snapshot
 from redraft.node.hosting.recovered_slots import Holding, SlotRepair, plan_repair
@@ -61,6 +61,7 @@ from redraft.replica.snapshot_conversion import (
     stored_ownership,
 )
 from redraft.replica.state.splits import Action, SplitStep
+from redraft.replica.stored_scripts import record_of, versioned
 from redraft.replica.topology_applier import TopologyApplier, topology_request
 from redraft.replica.witness import Witness
 from redraft.storage.engine.hash_engine import HashEngine
@@ -70,8 +71,10 @@ from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.wal.group_log import GroupLog
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.change_rules import RULES_KEY, RuleTable
 from redraft.topology.group_changes import AdoptSplit, SplitDecided
 from redraft.topology.records import GroupRecord, Topology
+from redraft.topology.scripts import StoreNewer
 from redraft.topology.slots import ranges_of, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Recover
 
@@ -79,6 +82,8 @@ TIMED = (EntryKind.BATCHES, EntryKind.EXPIRE, EntryKind.EVICT, EntryKind.CLOCK_O
 """The kinds of log entries that advance a group's clock."""
 READ_BYTES = 4 * MIB
 """The number of log bytes to read at a time."""
+_RULE_VERSIONS_SKIPPED = 1 << 24
+"""More changes to the rules of change streams than the topology group's log can have lost."""
 _MIGRATION_STEP = b"REDRAFT\r\n$4\r\nMOVE\r\n"
 
 
@@ -102,6 +107,8 @@ class RecoveryPlan:
     """The topology that results from replaying the topology group's whole log."""
     holdings: dict[int, Holding]
     """The final slots and clock of each local group, except children that depend on their parent's state."""
+    rule_renewal: StoreNewer | None
+    """The command that interrupts all change streams, or None if the cluster is too old to have any."""
 
 
 class Survivor(NamedTuple):
@@ -210,7 +217,22 @@ def examine(
         parents,
         last.topology,
         holdings,
+        _rule_renewal(last) if last.semantics >= CHANGE_STREAMS else None,
     )
+
+
+def _rule_renewal(topology: TopologyApplier) -> StoreNewer:
+    """Give the change rules IDs and a version that no group has seen, so that each stream gets a gap.
+
+    Otherwise a stream would discard changes whose log indexes are used again.  An empty table is stored too,
+    because groups may follow rules that the topology has lost.
+    """
+    stored, encoded = versioned(record_of(topology.keyspace, RULES_KEY))
+    table = RuleTable.decode(encoded)
+    table.version += _RULE_VERSIONS_SKIPPED
+    for stream, rule in table.rules.items():
+        table.rules[stream] = msgspec.structs.replace(rule, id=rule.id + _RULE_VERSIONS_SKIPPED)
+    return StoreNewer(RULES_KEY, stored + 1, msgspec.msgpack.encode(table))
 
 
 def _newest_state(
@@ -399,6 +421,8 @@ def recover(survivors: Sequence[Survivor]) -> str:
     for group in sorted(holders.keys() - unborn):
         _end_forgotten_splits(holders[group], group, first.plan.topology, unborn)
     commands = [topology_request(command) for command in _commands(survivors, first, holders, repair)]
+    if first.plan.rule_renewal is not None:
+        commands.append(topology_request(first.plan.rule_renewal))
     _take_over(first, TOPOLOGY_GROUP, survivors)
     _append(first, TOPOLOGY_GROUP, commands, first.plan.clock_ms, SLOT_RECOVERY if repair else OLDEST)
     for each in survivors:
