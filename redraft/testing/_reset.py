@@ -1,8 +1,8 @@
 """Resets a running single node to its initial state, using only commands.
 
-Keys, scripts, functions, clients and statistics are simply cleared.  Settings and users are compared with a
-record made at startup, and changed back.  The comparison is then repeated, so that the caller can start a new
-node if any difference remains.
+Keys, change rules, scripts, functions, clients and statistics are simply cleared.  Settings and users are
+compared with a record made at startup, and changed back.  The comparison is then repeated, so that the caller
+can start a new node if any difference remains.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import json
 from typing import Final, NamedTuple
 
 from redraft.tools.client import Client, Command
+from redraft.tools.transfer.change_rules import drop_rules
 
 _DISCONNECT: Final[list[Command]] = [
     *(("CLIENT", "KILL", "TYPE", kind, "SKIPME", "yes") for kind in ("normal", "pubsub", "replica")),
@@ -56,6 +57,7 @@ def reset(client: Client, clean: State) -> bool:
         _restore(client, state, clean)
         if read_state(client) != clean:
             return False
+    drop_rules(client, kept={})
     client.call_all(_FLUSH)
     # A script keeps running after its client is killed, and more scripts may be queued behind it.
     if not all(str(reply).startswith("NOTBUSY") for reply in client.pipeline(_KILL_SCRIPTS)):

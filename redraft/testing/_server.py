@@ -57,9 +57,9 @@ class Server(BaseNode):
     def reset(self) -> None:
         """Reset the server to its initial state, at the same URL.
 
-        This removes all keys, scripts and functions, disconnects all clients, restores the settings and
-        users, and clears the statistics and the log.  A few commands usually suffice.  Otherwise, for example
-        if the server is dead or stuck in a script, a new process replaces it.
+        This removes all keys, change rules, scripts and functions, disconnects all clients, restores the
+        settings and users, and clears the statistics and the log.  A few commands usually suffice.
+        Otherwise, for example if the server is dead or stuck in a script, a new process replaces it.
         """
         self._process.forget_output()
         if not self._reset_by_commands():

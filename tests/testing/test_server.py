@@ -40,6 +40,7 @@ def visible_state(server: Server) -> dict[str, object]:
             "keyspace": client.info("keyspace"),
             "scripts": client.info("memory")["number_of_cached_scripts"],
             "functions": client.function_list(),
+            "rules": client.execute_command("CHANGES", "LIST"),
             "users": client.acl_list(),
             "settings": client.config_get("*"),
             "slow": client.slowlog_len(),
@@ -73,8 +74,9 @@ def test_the_settings_apply(server: Server) -> None:
         [("CONFIG", "SET", "loglevel", "warning", "client-output-buffer-limit", "pubsub 1 1 1")],
         [("SET", "a", 1), ("CONFIG", "SET", "maxmemory", 1, "slowlog-log-slower-than", 0), ("GET", "a")],
         [("CLIENT", "PAUSE", 600_000, "WRITE")],
+        [("SELECT", 3), ("CHANGES", "ADD", "log", "PREFIX", "", "DB", 0)],
     ],
-    ids=["keys", "scripts", "users", "password", "settings", "aliases", "memory", "pause"],
+    ids=["keys", "scripts", "users", "password", "settings", "aliases", "memory", "pause", "rules"],
 )
 def test_reset_undoes_commands_in_the_same_process(
     server: Server, commands: list[tuple[object, ...]], monkeypatch: pytest.MonkeyPatch
