@@ -266,3 +266,18 @@ groups:
         annotations:
           summary: "The standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind its primary."
           runbook_url: docs/operating/runbooks.md#standby-behind
+
+      - alert: RedraftChangesWaiting
+        expr: max by (job) (redraft_changes_wait_seconds) > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Changes in {{ $labels.job }} have waited {{ $value | humanizeDuration }} for their stream."
+          runbook_url: docs/operating/runbooks.md#change-stream-behind
+
+      - alert: RedraftChangesDropped
+        expr: time() - max by (job) (redraft_changes_overflow_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "A change stream of {{ $labels.job }} has a gap, because too many changes were waiting."
+          runbook_url: docs/operating/runbooks.md#change-stream-behind

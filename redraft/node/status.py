@@ -14,13 +14,14 @@ from typing import Any, Final
 import msgspec
 
 from redraft import __version__
-from redraft.base.databases import name_of
+from redraft.base.databases import database_of, name_of
 from redraft.node.parts import NodeParts
 from redraft.raft.core import Role
 from redraft.raft.messages import DISK_FULL, OVER_MEMORY, SICK
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import LOCKING, Phase
+from redraft.storage.keyspace.outbox import ChangeQueue
 from redraft.topology.cluster_map import Group, Member
 from redraft.topology.machines import by_machine
 from redraft.topology.records import NodeRecord
@@ -31,6 +32,10 @@ SHOWN_LOCKS_MAX: Final = 16
 """The maximum number of lock-holding transactions that the status lists per group."""
 SHOWN_KEYS_MAX: Final = 3
 SHOWN_KEY_BYTES: Final = 64
+SHOWN_WAIT_S_MIN: Final = 2
+"""The status lists a change stream once its changes have waited this long."""
+SHOWN_OVERFLOW_S: Final = 3600
+"""It also lists one for this long after an overflow."""
 
 
 def status_of(node: NodeParts, *, own: bool = False) -> dict[str, Any]:
@@ -205,6 +210,7 @@ def _group_status(
         **statistics.status_fields(replica),
         "sessions": len(applier.sessions),
         "locks": _locks_status(node, replica),
+        "change_streams": list(_change_streams_status(node, replica)),
         "lease_holders": sorted(raft.grants),
         "log_bytes": raft.log.bytes,
         **node.snapshots.status(group.group_id),
@@ -227,9 +233,7 @@ def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
             "prepared": vote.phase is Phase.PREPARED,
             "slots": len(vote.slot_set),
             "keys": None if vote.keys is None else len(set(vote.keys)),
-            "first_keys": [
-                repr(name_of(key)[:SHOWN_KEY_BYTES])[2:-1] for key in (vote.keys or ())[:SHOWN_KEYS_MAX]
-            ],
+            "first_keys": [_shown(key) for key in (vote.keys or ())[:SHOWN_KEYS_MAX]],
             "groups": vote.groups,
             "waits_for": [group for group in vote.groups if not node.has_leader(group)],
         }
@@ -237,11 +241,47 @@ def _locks_status(node: NodeParts, replica: Replica) -> list[dict[str, Any]]:
     ]
 
 
+def _shown(key: bytes) -> str:
+    """Return the beginning of a stored key's name in printable ASCII."""
+    return repr(name_of(key)[:SHOWN_KEY_BYTES])[2:-1]
+
+
+def _change_streams_status(node: NodeParts, replica: Replica) -> Iterator[dict[str, Any]]:
+    """Describe the streams whose changes are held up in a group, or were recently dropped there."""
+    for rule, queue in replica.outbox.queues.items():
+        wait_s, overflow_s = _wait_s(node, queue), _age_s(node, queue.overflow_ms)
+        is_late, has_gap = wait_s >= SHOWN_WAIT_S_MIN, overflow_s < SHOWN_OVERFLOW_S
+        if is_late or has_gap:
+            error = node.change_delivery.running.get((replica.group.group_id, rule), b"")
+            yield {
+                "stream": _shown(queue.rule.stream),
+                "database": database_of(queue.rule.stream),
+                "waiting_bytes": queue.size if is_late else 0,
+                "wait_s": wait_s,
+                "error": error[1:].strip().decode(errors="replace"),
+                "overflow_age_s": overflow_s if has_gap else None,
+            }
+
+
+def _wait_s(node: NodeParts, queue: ChangeQueue) -> float:
+    return _age_s(node, queue.pending[0].unix_ms) if queue.pending else 0
+
+
+def _age_s(node: NodeParts, unix_ms: int) -> float:
+    return round(max(0, node.heartbeat.wall_ms() - unix_ms) / 1000, 3)
+
+
 def info_of(node: NodeParts) -> dict[str, dict[str, object]]:
     """Return INFO's fields by section: sums over the replicas here, and a line per group under `raft`."""
     replicas = {group: replica for group, replica in node.replicas.items() if group != TOPOLOGY_GROUP}
     counts: dict[str, object] = {**node.hosted.counts()}
     del counts["reads"]
+    queues = [queue for replica in replicas.values() for queue in replica.outbox.queues.values()]
+    counts |= {
+        "changes_waiting_bytes": sum(queue.size for queue in queues),
+        "changes_wait_seconds": max((_wait_s(node, queue) for queue in queues), default=0),
+        "changes_overflow_timestamp_seconds": max((queue.overflow_ms // 1000 for queue in queues), default=0),
+    }
     raft: dict[str, object] = {
         "raft_node_id": node.context.node_id,
         "raft_groups": len(node.topology.cluster.groups),

@@ -68,6 +68,18 @@ class LockRow(msgspec.Struct):
     """The transaction's groups that have no leader."""
 
 
+class ChangeStreamRow(msgspec.Struct):
+    """A stream whose changes are held up in a group, or were recently dropped there."""
+
+    stream: str
+    database: int = 0
+    waiting_bytes: int = 0
+    wait_s: float = 0.0
+    error: str = ""
+    """The error of the last delivery.  Only the leader knows it."""
+    overflow_age_s: float | None = None
+
+
 class GroupRow(msgspec.Struct):
     """The status of a Raft group.  `leader` is 0 or None while no leader is known."""
 
@@ -91,6 +103,7 @@ class GroupRow(msgspec.Struct):
     reconfiguring: bool = field(name="moving", default=False)
     dropping: bool = False
     locks: list[LockRow] = []
+    change_streams: list[ChangeStreamRow] = []
     risks: list[Risk] = []
     digest_index: int = 0
     digest: str = ""

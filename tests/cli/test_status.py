@@ -122,11 +122,12 @@ def test_status_shows_nodes_and_groups() -> None:
         "1.2 ms",
         "0-8191, 9000-9000",
         "node 2",
-        "-50 (probe)",
         "in sync",
     ):
         assert expected in text, expected
     assert "0.0 ms" not in text, "a node that is down has no round trip"
+    assert text.rstrip().endswith("1 in sync, 3 down")
+    assert "3 -50 (probe)" in drawn(Report(groups=[group("leader", 5)]))
 
 
 def test_status_names_the_nodes_that_are_loading() -> None:
@@ -222,10 +223,11 @@ async def test_follower_that_keeps_up_with_writes_is_in_sync(monkeypatch, autoju
     assert "1 in sync, 3 -60" in drawn(await status_lags.with_lags(busy(100), HERE, 1.0))
 
 
-def test_status_names_a_full_disk_and_a_refused_login() -> None:
+def test_status_names_a_node_that_cannot_write_and_a_refused_login() -> None:
     nodes = [NodeRow(1, alive=True, disk_full=True), NodeRow(2, alive=True, refuses_login=True)]
     text = drawn(Report(node=1, nodes=nodes, groups=[group("follower", 5)]))
-    assert "disk full" in text
+    assert "can't write" in text
+    assert "disk" not in text, "a lack of open files sets the same flag"
     assert "the leader refused the login" in text
 
 

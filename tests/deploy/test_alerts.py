@@ -52,12 +52,15 @@ CAUSES = {
     "BackupTooOld": ["redraft_backup_age_seconds 99999x40"],
     "NeverBackedUp": ["redraft_standby 0x1600"],
     "StandbyBehind": ["redraft_standby_lag_seconds 61x40"],
+    "ChangesWaiting": ["redraft_changes_wait_seconds 31x40"],
+    "ChangesDropped": ["redraft_changes_overflow_timestamp_seconds 0x30 1800x10"],
 }
 """Each cause lists series as `name [labels] values`, with a value per minute in promtool's notation."""
 HEALTHY = (
     'up 1x40; redraft_ready 1x40; redraft_nodes 2x40; redraft_peer_up peer="2" 1x40; '
     'redraft_group_term group="1" 1x20 2x20; redraft_disk_free_bytes 50x40; redraft_disk_size_bytes 100x40; '
     'redis_errors_total err="WRONGTYPE" 0+9x40; redraft_archive_holes_total 3x40; '
+    "redraft_changes_wait_seconds 1x40; redraft_changes_overflow_timestamp_seconds 0x40; "
     "redraft_pubsub_messages_dropped_total 3x40; redraft_group_unapplied_entries 9x40"
 )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import sys
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -71,6 +72,8 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         refusing[each.text].append(each.node)
     for text, nodes in refusing.items():
         head.append(f"\n{plural(len(nodes), 'Node')} {format_numbers(nodes)}: {text}.", "bold red")
+    for sentence in _change_stream_warnings(report):
+        head.append(f"\n{sentence}", "bold red")
     console.print(head, Text(), sep="\n")
     _print_members(report, console, len(report.nodes) if in_full else NODES_SHOWN_MAX)
     if in_full or len(report.groups) <= GROUPS_SHOWN_MAX:
@@ -88,6 +91,19 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(Text(), migrations_table(report), sep="\n")
     if (operations := operations_table(report)).rows:
         console.print(Text(), operations, sep="\n")
+
+
+def _change_stream_warnings(report: Report) -> Iterator[str]:
+    streams = defaultdict(list)
+    for row in (row for group in report.groups for row in group.change_streams):
+        streams[f"stream '{row.stream}' of database {row.database}"].append(row)
+    for name, rows in streams.items():
+        if size := sum(row.waiting_bytes for row in rows):
+            wait = format_duration(max(row.wait_s for row in rows))
+            reason = max(row.error for row in rows) or "it is locked or moving, or a group is slow or down"
+            yield f"{format_size(size)} of changes have waited {wait} for the {name}: {reason.rstrip('.')}."
+        if ages := [row.overflow_age_s for row in rows if row.overflow_age_s is not None]:
+            yield f"Changes for the {name} overflowed {format_duration(min(ages))} ago, which leaves a gap."
 
 
 def _print_risks(report: Report, console: Console) -> None:
@@ -353,10 +369,9 @@ def _followers(group: GroupRow, report: Report) -> Text:
         text.append(", " if text else "")
         text.append(f"{node} ")
         if _is_down(node, report):
-            text.append("down " if lag else "down", style="bold red")
-            if not lag:
-                continue
-        elif report.is_broken(node, group.leader):
+            text.append("down", style="bold red")
+            continue
+        if report.is_broken(node, group.leader):
             text.append("cut off", style="bold red")
             continue
         text.append("in sync" if lag == 0 else f"-{lag}", style=style)
@@ -378,7 +393,7 @@ def _followers(group: GroupRow, report: Report) -> Text:
 
 def _state(row: NodeRow) -> Text:
     if row.alive and (row.sick or row.disk_full or row.over_memory):
-        problem = "sick" if row.sick else "disk full" if row.disk_full else "over maxmemory"
+        problem = "sick" if row.sick else "can't write" if row.disk_full else "over maxmemory"
         return Text(problem + ", leaving" * row.leaving + ", drained" * row.draining, style="bold red")
     if row.leaving:
         return Text("leaving" if row.alive else "down, leaving", style="yellow")

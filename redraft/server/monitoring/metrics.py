@@ -66,6 +66,7 @@ def all_metrics(observer: Observer) -> Iterator[Family]:
     yield from _migrations(observer.node)
     yield from _operations(observer.node)
     yield from _messages(info)
+    yield from _changes(info)
     yield from _backups(info)
     yield from _standby(info)
 
@@ -323,6 +324,15 @@ def _messages(info: Mapping[str, object]) -> Iterator[Family]:
         ("pubsub_event_gaps", "Gaps in the keyspace events, after which subscribers were disconnected."),
     ):
         yield single(f"redraft_{field}_total", description, number_of(info[field]))
+
+
+def _changes(info: Mapping[str, object]) -> Iterator[Family]:
+    for field, description in (
+        ("changes_waiting_bytes", "Changes that wait for their streams in this node's replicas."),
+        ("changes_wait_seconds", "The longest time for which changes have been waiting."),
+        ("changes_overflow_timestamp_seconds", "When changes were last replaced by a gap, or 0."),
+    ):
+        yield single(f"redraft_{field}", description, number_of(info[field]))
 
 
 def _standby(info: Mapping[str, object]) -> Iterator[Family]:
