@@ -234,7 +234,7 @@ LEFT_OUT: Final = {
     "They use no keys": "@connection @pubsub wait waitaof",
     "They administer or describe servers": """
         @cluster acl bgrewriteaof bgsave command commandlog config debug info lastsave latency lolwut module
-        monitor psync redraft replconf role save shutdown slowlog sync time
+        changes monitor psync redraft replconf role save shutdown slowlog sync time
         memory|doctor memory|malloc-stats memory|purge memory|stats
     """,
     "They return a fixed text": "json.debug|help memory|help object|help xgroup|help xinfo|help",

@@ -59,7 +59,7 @@ class ChangeQueue(msgspec.Struct):
     flushed_id: tuple[int, int] = (0, 0)
     """The `last_id` at which a flush of the rule's keys deleted the stream too, which needs no gap."""
     overflow_ms: int = 0
-    """The Unix time at which this group last dropped changes for lack of room, or 0."""
+    """The Unix time at which changes were last dropped for lack of room, or 0."""
 
     def append(self, batch: ChangeBatch) -> None:
         self.pending.append(batch)
@@ -88,6 +88,7 @@ class ChangeQueue(msgspec.Struct):
             self.pending += batches
         self.last_id = max(self.last_id, other.last_id)
         self.flushed_id = max(self.flushed_id, other.flushed_id)
+        self.overflow_ms = max(self.overflow_ms, other.overflow_ms)
         self.note_delivered(other.delivered)
 
     def _keep(self, batches: list[ChangeBatch]) -> None:

@@ -50,6 +50,8 @@ def test_commands_are_in_the_categories_of_redis(site: Site, redis_7_0: Oracle) 
 
 def test_administration_has_its_own_category() -> None:
     """`+@write` and the like allow none of it, and `-@admin` or `-@dangerous` forbid all of it."""
-    assert set(CATEGORIES[b"redraft"]) == OWN - {b"redraft"}
+    assert set(CATEGORIES[b"redraft"]) == {
+        name for name in OWN if name.startswith((b"redraft|", b"cluster|"))
+    }
     for name in CATEGORIES[b"redraft"]:
         assert set(ROWS[name].categories) == {"redraft", "admin", "dangerous", "slow"}

@@ -19,7 +19,7 @@ from tests.support import redis_server
 from tests.support.commands.oracle import started
 
 RECORDED = Path(__file__).with_name("redis-7.2-replies.msgpack.gz")
-OWN = {name for name in ROWS if name.startswith(b"redraft")} | {b"cluster|migration"}
+OWN = {name for name in ROWS if name.startswith((b"redraft", b"changes"))} | {b"cluster|migration"}
 CATEGORIES_IN_7_2 = list(CATEGORIES)[: list(CATEGORIES).index(b"redraft")]
 LONGER_IN_7_2 = (b"zrank", b"zrevrank")
 NAMES = [b"a", b"b", b"app:1", b"app:22", b"app:*", b"news"]
