@@ -26,6 +26,7 @@ from redraft.commands.command import Words
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.storage.archive.locations import Location, ObjectPath
 from redraft.tools.client import TransferError, encode_command
+from redraft.tools.transfer import compressed_rdb
 from redraft.tools.transfer.append_only import CommandLog, Commands, is_part, listed_files
 from redraft.tools.transfer.follower import OWN_COMMANDS, Follower
 from redraft.tools.transfer.json_dialects import JsonModule, check_commands
@@ -99,7 +100,7 @@ def _open(
 ) -> tuple[RdbFile | None, list[Commands]]:
     try:
         listed = listed_files(path)
-        files = [_map(each, stack) for each in listed or [path]]
+        files = [_unpacked(_map(each, stack), stack, reporter) for each in listed or [path]]
         if listed is None and is_part(path):
             raise _only_a_part(files[0])
     except OSError as error:
@@ -140,6 +141,23 @@ def _map(path: Location, stack: ExitStack) -> Commands:
     if not stat.S_ISREG(path.stat().st_mode):
         raise TransferError(f"{name} is a pipe or a device: specify a regular file.")
     return Commands(name, stack.enter_context(mapped(stack.enter_context(path.open("rb")))), 0)
+
+
+def _unpacked(file: Commands, stack: ExitStack, reporter: Reporter) -> Commands:
+    """Return the file, or an unpacked copy if Valkey has compressed it."""
+    if file.data[: len(compressed_rdb.MAGIC)] != compressed_rdb.MAGIC:
+        return file
+    directory = default_work_directory()
+    try:
+        with (
+            tempfile.TemporaryFile(dir=directory) as copy,
+            reporter.phase("Unpacking", len(file.data), "bytes") as meter,
+        ):
+            copy.writelines(compressed_rdb.unpack(file.data, file.name, meter.update))
+            copy.flush()
+            return file._replace(data=stack.enter_context(mapped(copy)))
+    except OSError as error:
+        raise TransferError(f"{file.name} can't be unpacked in {directory}: {error.strerror}.") from None
 
 
 def _only_a_part(file: Commands) -> TransferError:

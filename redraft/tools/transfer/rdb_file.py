@@ -5,6 +5,7 @@
              | DATABASE length | LIBRARY string(code)
              | AUXILIARY string string | TABLE_SIZES length length | SLOT_SIZES length length length
              | MODULE and what follows the type in the value of a module
+             | HASH_TEMPLATE template | ENTERPRISE_IDLE length | ENTERPRISE_SLOT length
     checksum = 8 bytes: CRC-64/Jones of everything before it, or 0 for none; absent before version 5
 
 Fixed-size numbers are little endian.  `redraft.commands.rdb` has lengths, strings, types and values.  A newer
@@ -30,6 +31,7 @@ from redraft.accel.crc64 import crc64
 from redraft.accel.loading import ExpiryRule, encode_rdb_items
 from redraft.accel.payload import encode_length, encode_string
 from redraft.base.limits import MIB
+from redraft.base.plurals import counted
 from redraft.commands.hashes import hash_payload
 from redraft.commands.rdb.module_value import ModuleReader, is_of_module, name_of
 from redraft.commands.rdb.payload import (
@@ -45,6 +47,7 @@ from redraft.commands.rdb.payload import (
 from redraft.commands.sorted_sets import sorted_set_payload
 from redraft.commands.streams import stream_payload
 from redraft.tools.client import TransferError
+from redraft.tools.transfer import hash_templates
 from redraft.tools.transfer.json_dialects import JsonModule
 from redraft.tools.transfer.records import EncodedKeys, KeyRecord
 from redraft.tools.transfer.values import TYPES, unsupported
@@ -57,6 +60,8 @@ ENCODED_BYTES_MAX: Final = MIB // 8
 _HEADER: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
 _HARMLESS_REST: Final = re.compile(rb"([0-9a-f]{40})?\s*")
 """Matches harmless data after an RDB file: the diskless-transfer marker that redis-cli leaves on stdout."""
+_HARMLESS_END: Final = re.compile(rb"\xff.{8}([0-9a-f]{40}\s*)\Z", re.DOTALL)
+_TAIL_BYTES: Final = 64
 _VALKEY: Final = b"VALKEY"
 _HEADER_BYTES: Final = 9
 _CHECKSUM_SINCE: Final = 5
@@ -73,10 +78,14 @@ _COMPRESSED: Final = (
 )
 COMMANDS_BEGIN: Final = (b"*", b"#")
 """The bytes with which a command or annotation in an append-only file can start."""
-_OPCODES_FROM: Final = 0xF0
+_OPCODES_FROM: Final = 100
+"""Types count up from 0, Redis Enterprise's opcodes up from here, and the other opcodes down from 255."""
 
 
 class _Opcode(IntEnum):
+    ENTERPRISE_IDLE = 107
+    ENTERPRISE_SLOT = 121
+    HASH_TEMPLATE = 0xF2
     SLOT_SIZES = 0xF4
     LIBRARY = 0xF5
     MODULE = 0xF7
@@ -90,7 +99,13 @@ class _Opcode(IntEnum):
     END = 0xFF
 
 
-_LENGTHS: Final[dict[int, int]] = {_Opcode.IDLE: 1, _Opcode.TABLE_SIZES: 2, _Opcode.SLOT_SIZES: 3}
+_LENGTHS: Final[dict[int, int]] = {
+    _Opcode.IDLE: 1,
+    _Opcode.TABLE_SIZES: 2,
+    _Opcode.SLOT_SIZES: 3,
+    _Opcode.ENTERPRISE_IDLE: 1,
+    _Opcode.ENTERPRISE_SLOT: 1,
+}
 
 
 class _SkippedKey(NamedTuple):
@@ -124,6 +139,7 @@ class RdbFile:
         self.modules: set[str] = set()
         """The modules that stored data outside keys, such as index definitions.  That data is skipped."""
         self.has_expiring_fields = False
+        self._templates: dict[int, list[bytes]] = {}
         self.checksum = 0
         reader, checked = PayloadReader(data, room=math.inf), 0
         try:
@@ -137,6 +153,10 @@ class RdbFile:
             self._check_end(reader)
             self.end = reader.offset
         except FormatError:
+            if self._has_right_checksum():
+                raise self._unsupported(
+                    f"data in an unknown format after {counted(self.keys, 'key')}"
+                ) from None
             if reader.offset > len(data):
                 raise TransferError(
                     f"{name} is truncated or damaged: it ends in the middle of an item."
@@ -158,8 +178,14 @@ class RdbFile:
             elif start:
                 start -= 1
             else:
-                payload = add_footer(found.type.to_bytes() + self._data[found.start : found.end], version)
-                yield KeyRecord(found.database, found.key, found.expires_at_ms, payload)
+                contents = found.type.to_bytes() + self._data[found.start : found.end]
+                if found.type in hash_templates.TYPES:
+                    contents = self._plain_hash(PayloadReader(contents, room=math.inf))
+                yield KeyRecord(found.database, found.key, found.expires_at_ms, add_footer(contents, version))
+
+    def _plain_hash(self, reader: PayloadReader) -> bytes:
+        fields = hash_templates.read_fields(reader.byte(), reader, self._templates)
+        return hash_payload.encode(hash_payload.TIMED, [(field, value, None) for field, value in fields])
 
     def _encoded(self, reader: PayloadReader, database: int, rule: ExpiryRule) -> Iterator[EncodedKeys]:
         """Yield the next keys, up to the first item that C declines."""
@@ -181,7 +207,7 @@ class RdbFile:
                 if (type_ := reader.value_type(kind)) not in TYPES:
                     raise self._unless_damaged(unsupported(type_, key))
                 self.has_expiring_fields |= type_ in hash_payload.TIMED_TYPES
-                if _skip_value(type_, reader):
+                if _skip_value(type_, reader, self._templates):
                     yield _SkippedKey(database, key, expires_at_ms, kind, start, reader.offset)
                 expires_at_ms = None
             elif kind == _Opcode.EXPIRY_MS:
@@ -210,25 +236,40 @@ class RdbFile:
         elif kind == _Opcode.MODULE:
             self.modules.add(name_of(reader.value_type(MODULE_VALUE)))
             ModuleReader(reader).skip()
+        elif kind == _Opcode.HASH_TEMPLATE and not self._is_of_valkey:
+            number, fields = reader.length(), reader.strings(reader.count())
+            if self._templates.setdefault(number, fields) != fields:
+                raise FormatError
         elif kind == _Opcode.FREQUENCY:
             reader.byte()
         elif kind in _LENGTHS:
             for _ in range(_LENGTHS[kind]):
                 reader.length()
         else:
-            what = f"an item with the opcode {kind}"
-            advice = "Import from a running server with --method scan, which copies only keys and functions."
-            raise self._unless_damaged(
-                TransferError(f"{self._name} has {what}, which redraft does not support. {advice}")
-            )
+            raise self._unless_damaged(self._unsupported(f"an item with the opcode {kind}"))
+
+    def _unsupported(self, what: str) -> TransferError:
+        return TransferError(
+            f"{self._name} (format {self._data[:_HEADER_BYTES].decode()}) has {what}, which redraft does not "
+            "support. Import from a running server with --method scan, which copies only keys and functions."
+        )
 
     def _unless_damaged(self, error: TransferError) -> Exception:
         """Return the error for an unsupported feature, or FormatError if the file's checksum is wrong."""
         if (self.is_aof_base or self._is_preamble) and self._data[-2:] == b"\r\n":
             return error  # Commands follow the checksum, so its position is unknown.
-        end, self.checksum = len(self._data) - _CHECKSUM.size, 0
+        return error if not self._footer()[1] or self._has_right_checksum() else FormatError()
+
+    def _footer(self) -> tuple[int, int]:
+        """Return the offset and the value of the checksum in a file that can't be parsed to its end."""
+        rest = _HARMLESS_END.search(self._data[-_TAIL_BYTES:])
+        end = len(self._data) - (len(rest[1]) if rest else 0) - _CHECKSUM.size
+        return end, _CHECKSUM.unpack_from(self._data, end)[0]
+
+    def _has_right_checksum(self) -> bool:
+        (end, stored), self.checksum = self._footer(), 0
         self._add_to_checksum(0, end)
-        return error if _CHECKSUM.unpack(self._data[end:])[0] in {0, self.checksum} else FormatError()
+        return stored == self.checksum
 
     def _add_to_checksum(self, start: int, end: int) -> int:
         for at in range(start, end, BLOCK_BYTES):
@@ -265,7 +306,7 @@ def check_unconverted(data: bytes | mmap.mmap, name: str) -> None:
         raise TransferError(f"{name} was corrupted by being saved as text: copy it again in binary mode.")
 
 
-def _skip_value(type_: int, reader: PayloadReader) -> bool:
+def _skip_value(type_: int, reader: PayloadReader, templates: dict[int, list[bytes]]) -> bool:
     """Skip over an RDB value.  Return False for an empty collection, which Redis also drops."""
     if type_ in stream_payload.TYPES:
         stream_payload.skip_entries(reader)
@@ -280,6 +321,8 @@ def _skip_value(type_: int, reader: PayloadReader) -> bool:
         start = reader.offset
         reader.skip_string()
         return reader.offset - start != _EMPTY_BYTES.get(type_)
+    if type_ in hash_templates.TYPES:
+        return bool(hash_templates.read_fields(type_, reader, templates))
     count, steps = reader.length(), _SKIP_ELEMENT[type_]
     for _ in range(count):
         for step in steps:

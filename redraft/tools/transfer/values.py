@@ -37,6 +37,7 @@ from redraft.commands.rdb.payload import (
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import format_id
 from redraft.tools.client import Command, TransferError
+from redraft.tools.transfer import hash_templates
 from redraft.tools.transfer.json_dialects import check_document
 from redraft.tools.transfer.records import KeyRecord, quoted
 
@@ -49,7 +50,7 @@ STRING: Final = 0
 _ZIPMAP: Final = 9
 _ZIPMAP_LONG, _ZIPMAP_END = 254, 255
 _OTHER_TYPES: Final = {6: "a value of a module", 28: "an array"}
-TYPES: Final = frozenset({*BY_RDB_TYPE, _ZIPMAP})
+TYPES: Final = frozenset({*BY_RDB_TYPE, _ZIPMAP, *hash_templates.TYPES})
 
 T = TypeVar("T", bound=tuple[object, ...])
 
@@ -182,13 +183,15 @@ def _unreadable(record: KeyRecord, failure: FormatError) -> TransferError:
 
 
 def _data_type(type_: int) -> DataType:
-    return HASHES if type_ == _ZIPMAP else BY_RDB_TYPE[type_]
+    return HASHES if type_ == _ZIPMAP or type_ in hash_templates.TYPES else BY_RDB_TYPE[type_]
 
 
 def _elements(type_: int, reader: PayloadReader) -> Iterable[tuple[bytes, ...]] | None:
     """Return the arguments that add each element of a collection, or None if no command adds them."""
     if type_ == _ZIPMAP:
         return _zipmap_fields(PayloadReader(reader.string()))
+    if type_ in hash_templates.TYPES:
+        return hash_templates.read_fields(type_, reader, {})
     elements = BY_RDB_TYPE[type_].elements
     return elements(type_, reader) if elements is not None else None
 

@@ -12,6 +12,7 @@ import pytest
 
 from redraft.accel.crc64 import crc64
 from redraft.accel.payload import encode_string
+from redraft.commands.rdb.compact_encodings import write_listpack
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value
 from redraft.commands.rdb.payload import FormatError, PayloadReader, add_footer
 from redraft.tools.client import TransferError
@@ -70,6 +71,58 @@ def test_opcodes_and_versions_are_read() -> None:
         assert (file.keys, file.libraries, file.stream_database) == (2, [b"code"], 3)
 
 
+def test_hints_of_redis_enterprise_are_skipped() -> None:
+    """An expiry time still applies to the key after them."""
+    file = opened(sealed(b"\x79\5\xfd\7\0\0\0\x6b\x41\x2c\0\1a\1x\x6b\2\0\1b\1y"))
+    assert [record[1:3] for record in file.records()] == [(b"a", 7000), (b"b", None)]
+
+
+def listpack(words: bytes) -> bytes:
+    return encode_string(write_listpack(words.split()))
+
+
+TEMPLATES = b"\xf2\0\1\1z" + b"\xf2\5\2\1a\2bb"
+
+
+@pytest.mark.parametrize(
+    ("type_", "value"),
+    [
+        (29, b"\0" + listpack(b"a bb") + listpack(b"9 x 7")),
+        (29, b"\1\2\1a\2bb" + listpack(b"0 x 7")),
+        (30, listpack(b"5 x 7")),
+        (31, b"\0" + listpack(b"a bb") + b"\1x\xc0\7"),
+        (31, b"\1\2\1a\2bb\1x\xc0\7"),
+        (32, b"\5\1x\xc0\7"),
+    ],
+)
+def test_hashes_with_templates_become_plain(type_: int, value: bytes) -> None:
+    """The bytes follow the description of Redis 8.10's format, and don't come from a server."""
+    items = TEMPLATES + bytes([type_]) + b"\1k" + value + b"\0\1s\1v"
+    record, _ = opened(sealed(items, b"REDIS0015")).records()
+    expected = [(b"DEL", b"k"), tuple(b"HSET k a x bb 7".split())]
+    assert list(commands_for(record)) == expected
+    if type_ in {29, 31}:
+        dumped = KeyRecord(0, b"k", None, add_footer(bytes([type_]) + value, 15))
+        assert list(commands_for(dumped)) == expected
+        assert have_same_value(dumped, record)
+
+
+@pytest.mark.parametrize(
+    "item",
+    [
+        b"\x20\1k\6",
+        b"\x1e\1k" + listpack(b"5 x"),
+        b"\x1e\1k" + listpack(b"x x"),
+        b"\x1f\1k\2\1\1a\1x",
+        b"\x1f\1k\1\2\1a\1a\1x\1y",
+        b"\xf2\0\1\1y",
+    ],
+)
+def test_hashes_that_do_not_fit_their_templates_are_refused(item: bytes) -> None:
+    with pytest.raises(TransferError, match="unknown format"):
+        opened(sealed(TEMPLATES + item, b"REDIS0015"))
+
+
 def test_data_of_modules_outside_of_keys_is_skipped_and_named() -> None:
     """Servers with modules write it even if no module is used."""
     identity = b"\x81" + base64.b64decode("scdtype00AA=")
@@ -114,6 +167,11 @@ def test_a_written_file_is_read_and_any_damage_is_noticed() -> None:
         (sealed(b"\x17\1k...", b"VALKEY081"), "of RDB type 23"),
         (sealed(b"\x1c\1k..."), "an array"),
         (sealed(b"\xf3..."), "opcode 243"),
+        (sealed(b"\xf3...") + b"0123456789" * 4, "opcode 243"),
+        (sealed(b"\x65\x3f"), "opcode 101"),
+        (sealed(b"\xf2\0\1\1a", b"VALKEY081"), "VALKEY081.* opcode 242"),
+        (sealed(b"\0\1a\1b\0\1k\xc4...", b"REDIS0019"), "REDIS0019.* unknown format after 1 key"),
+        (sealed(b"\x50\x3f"), "unknown format"),
     ],
     ids=lambda each: each if isinstance(each, str) else "",
 )
