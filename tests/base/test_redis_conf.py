@@ -99,6 +99,13 @@ def test_redis_conf_keeps_plain_connections_out(tmp_path: Path, listen: str) -> 
     assert (config.plain_ports, config.port, config.tls_cluster) == (False, 7000, "yes")
 
 
+def test_a_unix_socket_needs_no_port(tmp_path: Path) -> None:
+    """Only the peer port stays open.  A Sentinel port would need TLS."""
+    assert list(load(tmp_path, "port 0\nunixsocket redis.sock").open_ports) == ["peer_port"]
+    with pytest.raises(ConfigError, match="sentinel_port requires TLS"):
+        load(tmp_path, "port 0\nunixsocket redis.sock\nsentinel-port 26379")
+
+
 def test_toml_is_read_under_any_name(tmp_path: Path) -> None:
     """The content tells the format."""
     assert load(tmp_path, '# comment\ndir = "/a"').dir == Path("/a")
@@ -142,7 +149,7 @@ def test_user_lines_open_nothing_that_was_closed(tmp_path: Path) -> None:
     default = "user default on nopass sanitize-payload ~* &* alldbs +@all\n"
     assert configured_users(load(tmp_path, default)) is None, "protected mode stays"
     assert not configured_users(load(tmp_path, default + "requirepass x"))[b"default"].nopass
-    for wrong in ("user app on >hunter2 db=1", "user app >hunter2 -flushal", default + "aclfile users.acl"):
+    for wrong in ("user app on >hunter2 db=x", "user app >hunter2 -flushal", default + "aclfile users.acl"):
         with pytest.raises(ConfigError, match=r"redis\.conf:1: ") as refused:
             configured_users(load(tmp_path, wrong))
         assert "hunter2" not in str(refused.value)

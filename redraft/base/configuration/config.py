@@ -261,8 +261,10 @@ class Config(Settings):
 
 
 def _check_tls(config: Config) -> None:
-    if not config.tls_port and not config.plain_ports:
-        raise ConfigError("With plain_ports set to no, clients have no port to connect to: set tls_port.")
+    if not (config.tls_port or config.plain_ports or config.unixsocket):
+        raise ConfigError("With plain_ports set to no, clients can't connect: set tls_port or unixsocket.")
+    if config.sentinel_port and not (config.tls_port or config.plain_ports):
+        raise ConfigError("With plain_ports set to no, sentinel_port requires TLS for clients: set tls_port.")
     if not config.tls_port and (config.tls_primary_port or config.tls_replica_port or config.tls_announce):
         raise ConfigError("tls_primary_port, tls_replica_port and tls_announce require tls_port: set it.")
     if config.https_port and not config.tls_port:

@@ -567,6 +567,8 @@ def _log_ports(config: Config) -> None:
         log.info(text, "clients", config.port, config.primary_port, config.replica_port)
     if config.tls_port:
         log.info(text, "TLS clients", config.tls_port, config.tls_primary_port, config.tls_replica_port)
+    elif not config.plain_ports:
+        log.info("serving clients only on the Unix socket %s", config.unixsocket)
 
 
 async def _until_removed(node: Node, peers: Peers, *, task_status: trio.TaskStatus[None]) -> None:

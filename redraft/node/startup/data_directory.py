@@ -462,7 +462,12 @@ class DataDirectory:
 
     def _move(self, kept: Path, names: tuple[str, ...]) -> None:
         for name in names:
-            if (self.path / name).exists():
+            if os.path.ismount(self.path / name):  # A volume can't be renamed.
+                (kept / name).mkdir(exist_ok=True)
+                for each in _contents(self.path / name):
+                    shutil.move(each, kept / name / each.name)
+                fsync_path(self.path / name)
+            elif (self.path / name).exists():
                 (self.path / name).rename(kept / name)
         fsync_path(kept)
         fsync_path(self.path)
@@ -583,7 +588,7 @@ def _read(path: Path) -> Identity:
         with (path / IDENTITY).open("rb") as file:
             content = file.read(IDENTITY_BYTES_MAX)
     except FileNotFoundError:
-        if (path / LOG).exists():
+        if (path / LOG).exists() and any(_has_data(path / name) for name in NODE_FILES):
             raise CorruptionError(
                 f"Data directory {path} has a log but no file {IDENTITY}: restore that file, "
                 "or start the node in an empty directory and join it as a new node."
@@ -610,12 +615,21 @@ def _read(path: Path) -> Identity:
     return identity
 
 
+def _contents(folder: Path) -> list[Path]:
+    return [each for each in folder.iterdir() if each.name != MOUNT_POINT]
+
+
+def _has_data(path: Path) -> bool:
+    """Return whether a path exists, and is more than an empty folder or a new volume."""
+    return bool(_contents(path)) if path.is_dir() else path.exists()
+
+
 def _check_empty(path: Path) -> None:
     """Refuse to create a node in a directory that contains other files."""
     foreign = sorted(
         each.name
-        for each in path.iterdir()
-        if each.name not in OWN and each.name != MOUNT_POINT and not each.name.startswith((DAMAGED, FORMER))
+        for each in _contents(path)
+        if each.name not in OWN and not each.name.startswith((DAMAGED, FORMER))
     )
     if foreign:
         raise DirectoryError(

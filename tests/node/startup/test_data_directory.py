@@ -50,6 +50,29 @@ def test_data_directory_in_use_names_the_process(tmp_path: Path) -> None:
     DataDirectory.open(tmp_path).close()
 
 
+@pytest.mark.parametrize("name", ["log/segment", "snapshots/1", "log-end"])
+def test_empty_log_volume_is_new_unless_a_node_has_left_files(tmp_path: Path, name: str) -> None:
+    """A node that has lost its identity must not pass for a new one."""
+    for folder in ("log/lost+found", "snapshots"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / name).touch()
+    with pytest.raises(CorruptionError, match="no file identity"):
+        DataDirectory.open(tmp_path)
+    (tmp_path / name).unlink()
+    DataDirectory.open(tmp_path).close()
+
+
+def test_log_volume_is_emptied_for_a_rebuild(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The mount point stays, and a new node can use it."""
+    monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path / "log")
+    (tmp_path / "log/lost+found").mkdir(parents=True)
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        (tmp_path / "log/segment").touch()
+        assert os.listdir(directory.set_aside() / "log") == ["segment"]
+    assert os.listdir(tmp_path / "log") == ["lost+found"]
+    DataDirectory.open(tmp_path).close()
+
+
 def test_damaged_identity_is_refused(tmp_path: Path) -> None:
     """A flipped bit is detected, and so is a log without an identity."""
     DataDirectory.open(tmp_path).close()
