@@ -14,10 +14,12 @@ from binascii import crc_hqx
 from functools import cache
 from typing import Final
 
-from redraft.base.apply_format import Format
+from redraft.base.apply_format import Format, Local
 
 MARK: Final = b"\xffredraft"
 PREFIX_BYTES: Final[Format] = len(MARK) + 4
+ALL_DATABASES: Final[Local] = -1
+"""Stands for every database in a check of permissions."""
 STANDBY_KEY: Final = b"redraft:standby-position:5d1c8e47a90b63f2"
 """The key in database 0 that stores how far a standby has followed its source.
 

@@ -149,6 +149,8 @@ class Command:
     handler: Handler | None = None
     subcommands: tuple[Command, ...] = ()
     semantics: int = OLDEST
+    acl_semantics: int = OLDEST
+    """For a command that works before the switch, the version from which ACL rules may name it."""
     newer_options: NewerOptions | None = None
     cost: Cost = UNKNOWN
     check_lengths: Callable[[Sequence[memoryview]], None] | None = None
@@ -209,6 +211,8 @@ class Command:
     """How the first argument names the Lua program that the command runs, if it runs one."""
     databases: KeyFinder | None = None
     """A function that returns the positions of the arguments that are database numbers."""
+    fixed_database: int | None = None
+    """The database that the command reaches whichever one is selected, which may be ALL_DATABASES."""
     channels: slice | None = None
     """The arguments that are channels, for which the user needs permission."""
     secrets: KeyFinder | None = None

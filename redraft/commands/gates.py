@@ -332,3 +332,5 @@ GATHERED_READS: Final[Peers] = RELEASE_0_7
 """One query fetches all records and members that a batch of jobs has missed in a group."""
 CHANGE_STREAMS: Final[Replay] = RELEASE_0_7
 """Groups record changes in an outbox, and deliver them to streams."""
+DATABASE_RULES: Final[Peers] = RELEASE_0_7
+"""An ACL selector can be limited to some databases."""

@@ -22,7 +22,7 @@ CONFLICT: Final = "The users were changed meanwhile."
 
 
 class SelectorRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An ACL selector: a set of allowed commands, and the keys and channels that they may use."""
+    """An ACL selector: a set of allowed commands, and the keys, channels and databases that they may use."""
 
     all_commands: bool = False
     """Whether the ACL command rules start from all commands allowed, rather than from none."""
@@ -33,6 +33,8 @@ class SelectorRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """The allowed key patterns, each with the permission READ, WRITE or both."""
     all_channels: bool = False
     channels: tuple[bytes, ...] = ()
+    databases: tuple[int, ...] | None = None
+    """The allowed databases in ascending order, or None for all.  Releases before 0.7 would ignore them."""
 
 
 class UserRecord(msgspec.Struct, frozen=True, omit_defaults=True):

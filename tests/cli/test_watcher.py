@@ -155,6 +155,13 @@ def test_user_needs_only_the_keys_of_the_prefix(client, watch, capsys) -> None:
         watch(b"ap", login=("app", "secret"))
 
 
+def test_user_needs_only_the_watched_database(client, watch) -> None:
+    client.call("ACL", "SETUSER", "tenant", "on", ">secret", "~*", "+@all", "db=1")
+    watcher = watch(db=1, login=("tenant", "secret"))
+    client.call_in(1, [("SET", "app:key", 1)])
+    assert names(watcher, 1) == ["app:key"]
+
+
 class ScriptedClient(PatientClient):
     """Opens no connection, and reports the members at `hosts`."""
 

@@ -254,7 +254,7 @@ def test_dropping_documents_goes_in_batches_and_can_be_repeated(filled, monkeypa
 ])  # fmt: skip
 def test_one_selector_must_cover_every_possible_key(rules, prefixes, is_allowed):
     user = User(apply_rules(new_user(b"u"), rules.encode().split()))
-    assert user.may_use_prefixes([b"FT.INFO", b"i"], prefixes.encode().split(b" "), READ) == is_allowed
+    assert user.may_use_prefixes([b"FT.INFO", b"i"], 0, prefixes.encode().split(b" "), READ) == is_allowed
 
 
 def test_every_command_checks_the_prefixes(filled, shared_site):

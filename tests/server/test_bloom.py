@@ -66,4 +66,4 @@ def test_rules_name_filters_by_their_own_category_and_by_the_usual_ones() -> Non
     }.items():
         saved = describe(apply_rules(new_user(b"u"), rules.split()))
         user = User(apply_rules(new_user(b"u"), saved.split()[2:]))
-        assert [user.check(words) is None for words in commands] == allowed, rules
+        assert [user.check(words, 0) is None for words in commands] == allowed, rules

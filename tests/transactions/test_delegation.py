@@ -534,3 +534,16 @@ def test_contended_jobs_follow_a_leader_that_hands_over(site):
     with delegations(COMMITTED):
         site.cluster.nodes[LEADER].leader_balance.transfer(site.cluster.map.groups[0], 2)
         assert client.next() == 1
+
+
+@checks(delegation_rules.DELEGATION_KEEPS_PERMISSIONS)
+@pytest.mark.parametrize("database", [2, 3])
+def test_delegated_script_keeps_to_its_users_databases(site, database):
+    client = site.client(ORIGIN)
+    call = known(client, "redis.call('SELECT', ARGV[1]) " + COUNT)
+    client.call("ACL", "SETUSER", "guest", "on", "nopass", "+@all", "~*", "db=0,1", "(+select db=2)")
+    client.call("AUTH", "guest", "any")
+    with delegations(COMMITTED):
+        assert client.call(*call, 1) == 1
+    with delegations(DECLINED):
+        assert "ACL failure" in str(client.call(*call, database))

@@ -145,6 +145,7 @@ class Watcher:
 
     def _usable_streams(self) -> list[Stream]:
         """Return the streams that cover the selection, except those that expire with another client."""
+        self._client.select(self._selection.database)  # The user may be limited to that database.
         rules = filter(self._selection.is_covered_by, map(_as_map, self._client.call("CHANGES", "LIST")))
         streams = (Stream(rule[b"ttl"] >= 0, rule[b"stream-db"], rule[b"stream"]) for rule in rules)
         return sorted(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from redraft.commands.semantics import NEWEST
+from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.commands.table.all_commands import ROWS
 from redraft.commands.table.claims import modules
 from redraft.commands.table.unsupported import reason_for
@@ -46,3 +46,13 @@ def commands_of(name: bytes) -> list[bytes]:
         return CATEGORIES.get(name[1:], [])
     row = ROWS.get(name)
     return [name, *(each.name for each in row.subcommands)] if row is not None else []
+
+
+def known_since(name: bytes) -> int:
+    """Return the semantics version of the first release in whose rules a command or `@category` is valid."""
+    if name.startswith(b"@"):
+        return min(map(known_since, commands_of(name)), default=OLDEST)
+    if name.startswith(_MODULE_PREFIXES):  # The first release with a module accepted the names of all.
+        return min(module.semantics for module in modules(NEWEST))
+    rows = filter(None, (ROWS.get(name), ROWS.get(name.partition(b"|")[0])))
+    return max((max(row.semantics, row.acl_semantics) for row in rows), default=OLDEST)

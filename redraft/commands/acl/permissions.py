@@ -1,8 +1,8 @@
 """Checks whether a user's ACL rules allow a request.
 
-A single selector must allow the command, all its keys and all its channels.  The key specifications in the
-command table say which arguments are keys and how they are accessed.  A check never depends on connections,
-groups or stored data.
+A single selector must allow the command and all its keys, channels and databases.  The key specifications in
+the command table say which arguments are keys and how they are accessed.  A check depends only on the request
+and the selected database.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ from __future__ import annotations
 import hmac
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from functools import cache, cached_property
 from typing import Final, NamedTuple
 
 from redraft.accel.glob import compile_pattern
 from redraft.accel.multiplexer import Permit
+from redraft.base.databases import ALL_DATABASES
 from redraft.base.resp import CommandError
 from redraft.commands.acl.categories import commands_of
 from redraft.commands.acl.rules import hash_password
@@ -27,6 +29,8 @@ from redraft.topology.users import EVERYTHING, READ, WRITE, SelectorRecord, User
 
 PERMIT_SELECTORS_MAX: Final = 4
 """The number of a user's selectors that are compiled for the fast path, at about a millisecond each."""
+_DATA_CATEGORIES: Final = frozenset(("keyspace", "read", "write"))
+"""As in Valkey, a command of these categories needs the selected database even if it has no keys."""
 _OPEN_ENDED: Final = re.compile(rb"(?:[^\\\[]|\\.)*\*", re.DOTALL)
 """Recognizes globs that end in `*`.
 
@@ -40,10 +44,11 @@ class Reason(IntEnum):
     If all selectors deny a request, the highest reason is reported, as in Redis.
     """
 
-    COMMAND = 1
-    KEY = 2
-    CHANNEL = 3
-    SORT_PATTERN = 4
+    DATABASE = 1
+    COMMAND = 2
+    KEY = 3
+    CHANNEL = 4
+    SORT_PATTERN = 5
     """SORT with BY or GET from a user who may not read all keys.  Redis reports this as ERR, not NOPERM."""
 
 
@@ -56,6 +61,8 @@ class Denial(NamedTuple):
 
     def explain(self, user: bytes) -> bytes:
         """Return the explanation that ACL DRYRUN gives for this denial."""
+        if self.reason is Reason.DATABASE:
+            return b"User %b has no permissions to access database %b" % (user, self.subject)
         verb = b"run" if self.reason is Reason.COMMAND else b"access"
         noun = self.reason.name.lower().encode()
         return b"User %b has no permissions to %b the '%b' %b" % (user, verb, self.subject, noun)
@@ -66,6 +73,8 @@ class Denial(NamedTuple):
             return b"ERR %b option of SORT denied due to insufficient ACL permissions." % self.subject.upper()
         if self.reason is Reason.COMMAND:
             return b"NOPERM " + self.explain(user)
+        if self.reason is Reason.DATABASE:
+            return b"NOPERM No permissions to access database"
         return b"NOPERM No permissions to access a " + self.reason.name.lower().encode()
 
 
@@ -77,22 +86,29 @@ class User:
         self.name = record.name
         self.needs_no_password = record.enabled and record.nopass
         self.may_do_everything = EVERYTHING in record.selectors
+        self._named_databases = {number for each in record.selectors for number in each.databases or ()}
+        self._permits: dict[int, tuple[Permit, ...]] = {}
 
     @cached_property
     def _selectors(self) -> list[_Selector]:
         return [_Selector(each) for each in self.record.selectors]
 
-    @cached_property
-    def permits(self) -> tuple[Permit, ...]:
-        """The permissions that the fast path checks, indexed by command ID.
+    def permits(self, database: int, /) -> tuple[Permit, ...]:
+        """Return the permissions that the fast path checks in a database, indexed by command ID.
 
         They allow a subset of what `check` allows.
         """
-        selectors = self._selectors[:PERMIT_SELECTORS_MAX]
-        return tuple(
-            tuple(patterns for each in selectors if (patterns := each.patterns_for(command)) != ())
-            for command in COMMANDS
-        )
+        if database not in self._named_databases:
+            database = ALL_DATABASES
+        if database not in self._permits:
+            usable = [each for each in self._selectors if each.allows_database(database)][
+                :PERMIT_SELECTORS_MAX
+            ]
+            self._permits[database] = tuple(
+                tuple(patterns for each in usable if (patterns := each.patterns_for(command)) != ())
+                for command in COMMANDS
+            )
+        return self._permits[database]
 
     def accepts(self, password: bytes) -> bool:
         """Return whether the user can log in with this password."""
@@ -100,24 +116,26 @@ class User:
         matches = any(hmac.compare_digest(hashed, each) for each in record.password_hashes)
         return record.enabled and (record.nopass or matches)
 
-    def check(self, words: Sequence[bytes]) -> Denial | None:
-        """Return why a request is denied, or None if it is allowed.
+    def check(self, words: Sequence[bytes], database: int) -> Denial | None:
+        """Return why a request is denied in the selected database, or None if it is allowed.
 
         Raises CommandError if the request is malformed.
         """
         command = command_of(words)
         denials = []
         for selector in self._selectors:
-            denial = selector.check(command, words)
+            denial = selector.check(command, words, database)
             if denial is None:
                 return None
             denials.append(denial)
         return max(denials)
 
-    def may_use_prefixes(self, words: Sequence[bytes], prefixes: Sequence[bytes], access: int) -> bool:
+    def may_use_prefixes(
+        self, words: Sequence[bytes], database: int, prefixes: Sequence[bytes], access: int
+    ) -> bool:
         """Return whether one selector allows both the request and `access` to all keys under `prefixes`."""
         return self.may_do_everything or any(
-            each.check(command_of(words), words) is None and each.covers(prefixes, access)
+            each.check(command_of(words), words, database) is None and each.covers(prefixes, access)
             for each in self._selectors
         )
 
@@ -136,12 +154,13 @@ def command_of(words: Sequence[bytes]) -> Command:
 
 class _Selector:
     __slots__ = (
-        "_channels", "_commands", "_first_arguments", "_keys", "_patterns_by_access", "_reads_all_keys",
-        "_record",
+        "_channels", "_commands", "_databases", "_first_arguments", "_keys", "_patterns_by_access",
+        "_reads_all_keys", "_record",
     )  # fmt: skip
 
     def __init__(self, record: SelectorRecord) -> None:
         self._record = record
+        self._databases = None if record.databases is None else frozenset(record.databases)
         self._keys = [(compile_pattern(pattern).match, access) for pattern, access in record.keys]
         self._patterns_by_access = [
             tuple(pattern for pattern, access in record.keys if access & needed == needed)
@@ -166,8 +185,12 @@ class _Selector:
             name, _, argument = rule[1:].partition(b"|")
             self._first_arguments.setdefault(name, set()).add(argument)
 
-    def check(self, command: Command, words: Sequence[bytes]) -> Denial | None:
+    def check(self, command: Command, words: Sequence[bytes], database: int) -> Denial | None:
         name = command.name
+        if self._databases is not None:
+            for at, number in _databases(command, words, database):
+                if number not in self._databases:
+                    return Denial(Reason.DATABASE, at, words[at] if at else name)
         if not (
             name in self._commands
             or "no_auth" in command.flags
@@ -201,10 +224,14 @@ class _Selector:
         A request is allowed if each of its keys, or its only channel, matches one of the patterns.  None
         means that any arguments are allowed, and an empty tuple that the full `check` must decide.
         """
-        record = self._record
-        if not self._commands.issuperset(row.name for row in (command, *command.subcommands)):
+        record, rows = self._record, (command, *command.subcommands)
+        if not self._commands.issuperset(row.name for row in rows):
             return ()
-        specs = [spec for row in (command, *command.subcommands) for spec in row.key_specs]
+        if self._databases is not None and any(
+            row.databases or row.fixed_database is not None for row in rows
+        ):
+            return ()
+        specs = [spec for row in rows for spec in row.key_specs]
         if command.channels is not None:
             if command.channels != slice(1, 2) or any("not_key" not in spec.flags for spec in specs):
                 return ()
@@ -222,11 +249,27 @@ class _Selector:
             needed |= _access(spec.flags) if spec.find_flags is None else READ | WRITE
         return self._patterns_by_access[needed]
 
+    def allows_database(self, database: int) -> bool:
+        return self._databases is None or database in self._databases
+
     def allows_channel(self, name: bytes, *, is_pattern: bool) -> bool:
         """Return whether a channel is allowed.  A subscription pattern must appear literally in the rules."""
         if self._record.all_channels:
             return True
         return name in self._record.channels if is_pattern else any(match(name) for match in self._channels)
+
+
+def _databases(command: Command, words: Sequence[bytes], selected: int) -> Iterator[tuple[int, int]]:
+    """Yield each database that a request reaches, after the position of the argument that names it, or 0."""
+    for at in command.databases(words) if command.databases else ():
+        with suppress(ValueError):  # No command accepts a number that `int` rejects.
+            yield at, int(words[at])
+    if command.fixed_database is not None:
+        yield 0, command.fixed_database
+    elif any("not_key" not in spec.flags for spec in command.key_specs) or not (
+        command.databases or _DATA_CATEGORIES.isdisjoint(command.categories)
+    ):
+        yield 0, selected
 
 
 def _keys(command: Command, words: Sequence[bytes]) -> Iterator[tuple[int, int]]:

@@ -3,15 +3,16 @@
     user      on off nopass resetpass >password <password #hash !hash reset clearselectors (selector)
     selector  ~keys %R~keys %W~keys allkeys resetkeys  &channels allchannels resetchannels
               +command -command +command|sub +command|first-argument +@category allcommands nocommands
+              db=number,number alldbs resetdbs
 
-The error messages match Redis 7.2.
+The error messages match Redis 7.2, and for databases Valkey 9.1.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -19,7 +20,9 @@ from msgspec.structs import replace
 from redraft.base.limits import ACL_RULES_MAX
 from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError
-from redraft.commands.acl.categories import CATEGORIES, is_absent
+from redraft.commands.acl.categories import CATEGORIES, is_absent, known_since
+from redraft.commands.arguments import INT32_MAX
+from redraft.commands.gates import DATABASE_RULES
 from redraft.commands.table.all_commands import ROWS
 from redraft.topology.users import READ, WRITE, SelectorRecord, UserRecord
 
@@ -31,6 +34,7 @@ _AFTER_ALL: Final = (
 )
 _BLANK: Final = re.compile(rb"[\s\0]")
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
+_NUMBER: Final = re.compile(rb"[+-]?\d{1,32}")
 _ACCESS: Final = {b"": READ | WRITE, b"%r": READ, b"%w": WRITE, b"%rw": READ | WRITE, b"%wr": READ | WRITE}
 _ACCESS_SIGN: Final = {READ | WRITE: b"~", READ: b"%R~", WRITE: b"%W~"}
 
@@ -48,7 +52,8 @@ _SELECTOR_WORDS: Final[dict[bytes, dict[str, Any]]] = {
     b"resetkeys": {"all_keys": False, "keys": ()},
     b"allchannels": {"all_channels": True, "channels": ()},
     b"resetchannels": {"all_channels": False, "channels": ()},
-    b"alldbs": {},  # This Valkey rule has no effect, because every user may use all databases.
+    b"alldbs": {"databases": None},
+    b"resetdbs": {"databases": ()},
     b"allcommands": {"all_commands": True, "commands": ()},
     b"nocommands": {"all_commands": False, "commands": ()},
 }
@@ -101,6 +106,16 @@ def apply_rules(user: UserRecord, words: Sequence[bytes]) -> UserRecord:
             text = b"ERR Error in ACL SETUSER modifier '%b': %b" % (rule, str(wrong).encode())
             raise RuleError(text, number, str(wrong)) from None
     return user
+
+
+def newer_rules(users: Iterable[UserRecord], semantics: int) -> set[bytes]:
+    """Return the users' rules that the release with this semantics version could not enforce or restore."""
+    selectors = [selector for user in users for selector in user.selectors]
+    commands = {rule for each in selectors for rule in each.commands}
+    found = {rule for rule in commands if known_since(rule[1:]) > semantics}
+    if semantics < DATABASE_RULES:
+        found.update(filter(None, map(_database_rule, selectors)))
+    return found
 
 
 def _join_selectors(words: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
@@ -157,8 +172,8 @@ def _change_selector(selector: SelectorRecord, rule: bytes) -> SelectorRecord:
     word, sign = rule.lower(), rule[:1]
     if (fields := _SELECTOR_WORDS.get(_ALIASES.get(word, word))) is not None:
         return replace(selector, **fields)
-    if word == b"resetdbs" or word.startswith(b"db="):
-        raise ValueError("A user can't be limited to some databases")
+    if word.startswith(b"db="):
+        return replace(selector, databases=tuple(sorted(set(map(_database, word[3:].split(b","))))))
     if sign in b"+-":
         return _add_command_rule(selector, word)
     if sign in b"~%":
@@ -168,6 +183,14 @@ def _change_selector(selector: SelectorRecord, rule: bytes) -> SelectorRecord:
     if sign != b"&" or _BLANK.search(rule):
         raise ValueError(_SYNTAX)
     return replace(selector, channels=_with(selector.channels, rule[1:]))
+
+
+def _database(word: bytes) -> int:
+    if not _NUMBER.fullmatch(word):
+        raise ValueError(_SYNTAX)
+    if not 0 <= int(word) <= INT32_MAX:
+        raise ValueError("The provided database ID is out of range")
+    return int(word)
 
 
 def _add_key_pattern(selector: SelectorRecord, rule: bytes) -> SelectorRecord:
@@ -217,15 +240,24 @@ def flags_of(user: UserRecord) -> list[bytes]:
 
 
 def rules_by_subject(selector: SelectorRecord) -> dict[str, bytes]:
-    """Return a selector's rules as ACL GETUSER shows them."""
+    """Return a selector's rules as ACL GETUSER shows them.  Unlimited databases are omitted, as in Redis."""
     keys = [_ACCESS_SIGN[access] + pattern for pattern, access in selector.keys]
     if len(keys) > 1:  # `~*` would be parsed as `allkeys`, after which no other pattern is allowed.
         keys = [b"%RW~*" if rule == b"~*" else rule for rule in keys]
-    return {
+    rules = {
         "commands": b" ".join((b"+@all" if selector.all_commands else b"-@all", *selector.commands)),
         "keys": b"~*" if selector.all_keys else b" ".join(keys),
         "channels": b"&*" if selector.all_channels else b" ".join(b"&" + each for each in selector.channels),
     }
+    if selector.databases is not None:
+        rules["databases"] = _database_rule(selector) if selector.databases else b""
+    return rules
+
+
+def _database_rule(selector: SelectorRecord) -> bytes:
+    if selector.databases:
+        return b"db=" + b",".join(b"%d" % each for each in selector.databases)
+    return b"" if selector.databases is None else b"resetdbs"
 
 
 def describe(user: UserRecord) -> bytes:
@@ -243,4 +275,5 @@ def rules_of(user: UserRecord) -> list[bytes]:
 def _describe_selector(selector: SelectorRecord) -> bytes:
     rules = rules_by_subject(selector)
     reset = b"" if selector.all_channels else b"resetchannels"
-    return b" ".join(filter(None, (rules["keys"], reset, rules["channels"], rules["commands"])))
+    databases = _database_rule(selector)
+    return b" ".join(filter(None, (rules["keys"], reset, rules["channels"], databases, rules["commands"])))

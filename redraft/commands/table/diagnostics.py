@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
+from redraft.base.databases import ALL_DATABASES
 from redraft.commands.command import WITH_ARGUMENTS, Command, make_command
+from redraft.commands.semantics import RELEASE_0_3
 
 _server = partial(make_command, group="server", local=True)
 _generic = partial(make_command, group="generic", local=True)
@@ -77,7 +79,7 @@ DIAGNOSTIC: tuple[Command, ...] = (
             summary="Takes snapshots of this node's replicas in the background",
             usage="[SCHEDULE|CANCEL]", audit=WITH_ARGUMENTS),
     _commandlog("commandlog", -2, summary="Shows commands that were slow or large, or had a large reply",
-                complexity=_BY_SUBCOMMAND, subcommands=_COMMANDLOG),
+                complexity=_BY_SUBCOMMAND, subcommands=_COMMANDLOG, acl_semantics=RELEASE_0_3),
     _server("lastsave", 1, "loading stale fast", since="1.0.0", tips="nondeterministic_output",
             summary="Returns when this node last finished a SAVE or BGSAVE, or started",
             categories="admin fast dangerous"),
@@ -85,9 +87,11 @@ DIAGNOSTIC: tuple[Command, ...] = (
             subcommands=_LATENCY),
     _server("module", -2, since="4.0.0", summary="Describes the built-in modules", complexity=_BY_SUBCOMMAND,
             subcommands=_MODULE),
-    _server("monitor", 1, _ADMIN, since="1.0.0", summary="Shows the commands of this node's clients"),
+    _server("monitor", 1, _ADMIN, since="1.0.0", summary="Shows the commands of this node's clients",
+            fixed_database=ALL_DATABASES),
     _server("psync", -3, _SAVING + " no_multi", since="2.8.0", usage="replicationid offset",
-            summary="Starts replication to a Redis replica; always a full resync"),
+            summary="Starts replication to a Redis replica; always a full resync",
+            fixed_database=ALL_DATABASES),
     _server("replconf", -1, _ADMIN + " allow_busy", since="3.0.0", summary="Sets the options of SYNC",
             audit=None),
     _server("role", 1, "noscript loading stale fast", since="2.8.12", summary="Returns the role of the port",
@@ -98,7 +102,8 @@ DIAGNOSTIC: tuple[Command, ...] = (
             usage="[NOSAVE|SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]", audit=WITH_ARGUMENTS),
     _server("slowlog", -2, since="2.2.12", summary="Shows slow commands", complexity=_BY_SUBCOMMAND,
             subcommands=_SLOWLOG),
-    _server("sync", 1, _SAVING + " no_multi", since="1.0.0", summary="Starts replication to a Redis replica"),
+    _server("sync", 1, _SAVING + " no_multi", since="1.0.0", summary="Starts replication to a Redis replica",
+            fixed_database=ALL_DATABASES),
     _generic("wait", 3, since="3.0.0", summary="Waits until replicas have all earlier writes",
              usage="numreplicas timeout", tips="request_policy:all_shards response_policy:agg_min",
              categories="connection slow", in_scripts=True),

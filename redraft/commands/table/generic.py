@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from redraft.base.changes import KeyEvent
-from redraft.base.databases import MARK
+from redraft.base.databases import ALL_DATABASES, MARK
 from redraft.base.denial import ANY_TYPE
 from redraft.commands import costs, semantics
 from redraft.commands.command import ALL_KEYS, ONE_KEY, WITH_ARGUMENTS, Audit, Command, Merge, make_command
@@ -269,7 +269,7 @@ GENERIC: tuple[Command, ...] = (
         "flushall", -1, "write",
         since="1.0.0", summary="Deletes all keys", usage="[ASYNC|SYNC]",
         complexity="O(N) where N is the number of keys", all_groups=True, tips=_EVERYWHERE,
-        handler=database_commands.flushall, merge=Merge.ALL_SUCCEEDED,
+        handler=database_commands.flushall, merge=Merge.ALL_SUCCEEDED, fixed_database=ALL_DATABASES,
         categories="keyspace write slow dangerous", audit=WITH_ARGUMENTS,
     ),
     _server(

@@ -45,7 +45,7 @@ _CONFIG = (
 )
 
 SEARCH: tuple[Command, ...] = (
-    _read("ft._list", 1, summary="Lists the indexes", complexity="O(N)"),
+    _read("ft._list", 1, summary="Lists the indexes", complexity="O(N)", fixed_database=0),
     _read("ft.aggregate", -3, summary="Groups and transforms the matches of a query", complexity="O(N)",
           usage=f"index-name query [step [step ...]] [WITHCURSOR [COUNT count]] {_QUERY}"),
     _write("ft.aliasadd", 3, summary="Gives an index another name", usage="alias index-name",

@@ -6,9 +6,11 @@ import re
 from collections.abc import Sequence
 from functools import partial
 
+from redraft.base.databases import ALL_DATABASES
 from redraft.commands import transaction
 from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
 from redraft.commands.generic import keyspace_commands
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_6
 
 _connection = partial(make_command, group="connection", local=True)
 _server = partial(make_command, group="server", local=True)
@@ -92,7 +94,7 @@ _FILTERS += " [MAXAGE seconds] [IDLE seconds] [SKIPME <YES|NO>]"
 
 _CLIENT = (
     _connection("client|capa", -3, _SELF + " allow_busy", since="8.0.0", usage="capability [capability ...]",
-                summary="Records the client's capabilities; has no other effect"),
+                summary="Records the client's capabilities; has no other effect", acl_semantics=RELEASE_0_3),
     _connection("client|caching", 3, _SELF, since="6.0.0",
                 summary="Sets whether the keys of the next command are tracked", usage="YES|NO"),
     _connection("client|getredir", 2, _SELF, since="6.0.0",
@@ -140,9 +142,10 @@ _REDRAFT = (
             audit=_BACKUP_START),
     _manage("redraft|backup-read", 6, _ADMIN, usage="backup group-id index offset",
             summary="Returns the next part of a backup snapshot; empty at the end", reads_all_keys=True,
-            audit=_BACKUP_START),
+            audit=_BACKUP_START, fixed_database=ALL_DATABASES),
     _manage("redraft|backup-log", -6, _ADMIN, usage="backup group-id after-index last-index [index timeline]",
-            summary="Returns committed entries of a group", reads_all_keys=True, audit=_BACKUP_START),
+            summary="Returns committed entries of a group", reads_all_keys=True, audit=_BACKUP_START,
+            fixed_database=ALL_DATABASES),
     _manage("redraft|backup-instant", -2, _ADMIN, usage="[FROM [group-id index timeline ...]]",
             summary="Returns the log index of every group as of one instant", no_multi=True, audit=None),
     _manage("redraft|backup-news", -2, _ADMIN,
@@ -156,9 +159,10 @@ _REDRAFT = (
             "AT owner unix-time-ms | RETIRE source [group index ...] | PROMOTE [owner]", no_multi=True,
             audit=Audit(shown=lambda _words: (2,),
                         applies=lambda words: b"".join(words[2:3]).upper()
-                        in {b"BEGIN", b"LOADING", b"RETIRE", b"PROMOTE"})),
+                        in {b"BEGIN", b"LOADING", b"RETIRE", b"PROMOTE"}), acl_semantics=RELEASE_0_4),
     _manage("redraft|backup-verified", 3, _ADMIN, usage="unix-time-milliseconds", audit=WITH_ARGUMENTS,
-            summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True),
+            summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True,
+            acl_semantics=RELEASE_0_4),
     _manage("redraft|remove-node", -3, _ADMIN, summary="Removes one or more nodes",
             usage="node-id [node-id ...] [FORCE]", no_multi=True, audit=WITH_ARGUMENTS),
     _manage("redraft|drain-node", -3, _ADMIN,
@@ -187,11 +191,12 @@ _REDRAFT = (
             usage="from-group-id group-id", no_multi=True, audit=WITH_ARGUMENTS),
     _manage("redraft|resume-group", 5, _ADMIN, usage="group-id entry RETRY|SKIP|ACCEPT-LOSS", no_multi=True,
             summary="Lets a group that is set aside retry an entry, or skip the request that crashes it",
-            audit=WITH_ARGUMENTS),
+            audit=WITH_ARGUMENTS, acl_semantics=RELEASE_0_4),
     _manage("redraft|drop-group", 3, _ADMIN, summary="Drops a group that has no slots",
             usage="group-id", no_multi=True, audit=WITH_ARGUMENTS),
     _manage("redraft|upgrade", 3, _ADMIN, usage="HOLD|FINISH", no_multi=True, audit=WITH_ARGUMENTS,
-            summary="Postpones the switch to a new release's behavior, or makes it now"),
+            summary="Postpones the switch to a new release's behavior, or makes it now",
+            acl_semantics=RELEASE_0_6),
     _manage("redraft|defrag", -2, _ADMIN, usage="[STATUS]",
             summary="Starts shrinking this node's LMDB files and returns the progress as JSON",
             audit=Audit(applies=lambda words: len(words) == 2)),
@@ -270,7 +275,7 @@ LOCAL: tuple[Command, ...] = (
     _server("config", -2, since="2.0.0", summary="Reads and changes the server's settings",
             complexity=_BY_SUBCOMMAND, subcommands=_CONFIG),
     _server("debug", -2, _ADMIN, since="1.0.0", summary="Provides tools for testing clients and failovers",
-            complexity=_BY_SUBCOMMAND, audit=Audit(lambda _words: (1,))),
+            complexity=_BY_SUBCOMMAND, audit=Audit(lambda _words: (1,)), fixed_database=ALL_DATABASES),
     _server("info", -1, _ALWAYS, since="1.0.0", summary="Returns information and statistics about the server",
             usage="[section [section ...]]",
             tips="nondeterministic_output request_policy:all_shards response_policy:special",

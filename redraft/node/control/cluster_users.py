@@ -25,7 +25,7 @@ import msgspec
 from redraft.base.limits import ACL_CHANGE_WAIT_MS, ACL_LEASE_MS, LOGIN_WAIT_MS
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.acl.permissions import User
-from redraft.commands.acl.rules import describe
+from redraft.commands.acl.rules import describe, newer_rules
 from redraft.commands.errors import not_upgraded
 from redraft.commands.gates import CLUSTER_USERS
 from redraft.node.control.acl_file import TOO_LARGE, Users, is_too_large
@@ -184,6 +184,10 @@ class ClusterUsers:
             after = edit(dict(before))
             if is_too_large(after):
                 raise CommandError(f"ERR {TOO_LARGE}. Not executed")
+            # Earlier releases stored rules that were too new, and those must not block other changes.
+            present = newer_rules(acl.users, context.semantics)
+            if added := newer_rules(after.values(), context.semantics) - present:
+                raise CommandError(not_upgraded(min(added)))
             closes = is_open(before) and not is_open(after)
             if closes and acl.is_open and not self.lacks_first_users:
                 self._propose(ChangeUsers(acl.version, (), (), is_open=False))
@@ -243,7 +247,9 @@ class ClusterUsers:
             return
         while self.lacks_first_users:
             wait(self._news, 0)
-            if self._context.semantics >= CLUSTER_USERS and not self._context.stopping:
+            semantics = self._context.semantics
+            is_supported = semantics >= CLUSTER_USERS and not newer_rules(users.values(), semantics)
+            if is_supported and not self._context.stopping:
                 with suppress(CommandError):
                     self._propose(_difference(0, {}, users))
                     wait_until(lambda: not self.lacks_first_users)

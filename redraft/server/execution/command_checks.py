@@ -36,6 +36,7 @@ _RULES_CHANGED: Final = (
     b"This command is no longer allowed for the following reason: no permission to "
 )
 _NO_LONGER: Final = {
+    Reason.DATABASE: b"access the database",
     Reason.COMMAND: b"execute the command or subcommand",
     Reason.KEY: b"touch the specified keys",
     Reason.CHANNEL: b"access one of the channels used as arguments",
@@ -91,7 +92,9 @@ def permits(connection: Session, request: bytes) -> bool:
     """Return whether a well-formed command may run in one batch with a command that passed `check`."""
     user = connection.user
     return (
-        user is not None and not connection.front.pause.is_on and user.check(split_request(request)) is None
+        user is not None
+        and not connection.front.pause.is_on
+        and user.check(split_request(request), connection.database) is None
     )
 
 
@@ -165,7 +168,7 @@ def _writes(connection: Session, words: list[bytes]) -> bool:
 
 
 def _check_permissions(connection: Session, user: User, words: list[bytes]) -> None:
-    denial = user.check(words)
+    denial = user.check(words, (connection.transaction or connection).database)
     if denial is not None and not (denial.reason is Reason.SORT_PATTERN and connection.transaction):
         _record(connection, user, denial)
         raise CommandError(denial.error(user.name))
@@ -185,7 +188,7 @@ def _record(connection: Session, user: User, denial: Denial) -> None:
 def _check_queue(connection: Session, user: User, queue: CommandQueue) -> None:
     """Deny the queued commands that the user may not execute now.  As in Redis, the others are executed."""
     for command in queue.commands:
-        if not command.denial and (denial := user.check(split_request(command.sent))):
+        if not command.denial and (denial := user.check(split_request(command.sent), command.database)):
             _record(connection, user, denial)
             # The keys of later commands already carry the selected database's prefix.
             queue.failed |= command.number == _SELECT

@@ -63,7 +63,7 @@ def profile_of(connection: Session) -> Profile:
         scanner.one_slot,
         scanner is not connection.port.scanner,
         prefix_of(connection.database),
-        None if user.may_do_everything else user.permits,
+        None if user.may_do_everything else user.permits(connection.database),
         _NOT_WATCHING if watched is None else watch_of(watched),
         TOGETHER_MAX if connection.writes_several_groups else 0,
     )

@@ -80,9 +80,9 @@ class _Caller:
         databases, is_observed = connection.clients.config.databases, bool(connection.front.monitors)
         return encode_caller(self._user, databases, self.no_touch, is_observed)
 
-    def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
+    def denial(self, words: list[bytes], database: int, *, record: bool) -> bytes | None:
         user, connection = self._user, self._connection
-        if user.may_do_everything or (denial := user.check(words)) is None:
+        if user.may_do_everything or (denial := user.check(words, database)) is None:
             return None
         if record:
             reason = denial.reason.name.lower()

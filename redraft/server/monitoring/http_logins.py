@@ -50,7 +50,7 @@ async def authorize(
         client.login = None
         user = await _log_in(visitor, name, password)
     client.login = login
-    if denial := user.check(command):
+    if denial := user.check(command, 0):
         _record(visitor, "command", denial.subject, name)
         raise HttpError(HTTPStatus.FORBIDDEN, denial.error(name).decode(errors="replace"))
     return user

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.base.address import Audience
+from redraft.base.databases import ALL_DATABASES
 from redraft.commands.acl.permissions import User
 from redraft.node.control.crash_loops import describe
 from redraft.node.node import Node
@@ -237,7 +238,9 @@ class Observer:
             aged = {peer: ((now_ms - ms) / 1000, each) for peer, (ms, each) in self._vitals.items()}
             self._overview = overview_of(self.node, aged, self.front.leaders.tls_ports)
         spans = self._overview.cross_slot
-        if spans is None or (user is not None and user.may_use_prefixes([b"scan", b"0"], [b""], READ)):
+        if spans is None or (
+            user is not None and user.may_use_prefixes([b"scan", b"0"], ALL_DATABASES, [b""], READ)
+        ):
             return self._overview
         return replace(self._overview, cross_slot=replace(spans, prefix=""))
 

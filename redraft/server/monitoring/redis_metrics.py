@@ -25,8 +25,9 @@ _SAME_NAME: Final = """
     tracking_clients tracking_total_items tracking_total_keys tracking_total_prefixes uptime_in_seconds
 """
 _WITH_TOTAL: Final = """
-    acl_access_denied_auth acl_access_denied_channel acl_access_denied_cmd acl_access_denied_key evicted_keys
-    expired_keys expired_subkeys keyspace_hits keyspace_misses rejected_connections
+    acl_access_denied_auth acl_access_denied_channel acl_access_denied_cmd acl_access_denied_db
+    acl_access_denied_key evicted_keys expired_keys expired_subkeys keyspace_hits keyspace_misses
+    rejected_connections
 """
 _WITH_BYTES: Final = """
     aof_current_size client_recent_max_input_buffer client_recent_max_output_buffer total_system_memory

@@ -39,7 +39,7 @@ def change_users(connection: Session, args: list[bytes], edit: Edit) -> Value:
     """Execute a command that changes users, and wait until the change is in force."""
 
     def edit_if_allowed(users: Users) -> Users:
-        if connection.user is None or connection.user.check(args) is not None:
+        if connection.user is None or connection.user.check(args, connection.database) is not None:
             raise CommandError("NOPERM Another change came first and took away the permission. Not executed")
         if connection.is_fenced:  # This check also covers CONFIG SET requirepass.
             raise CommandError(READ_ONLY)
@@ -137,7 +137,7 @@ def _dryrun(connection: Session, args: list[bytes]) -> Value:
     if user is None:
         raise CommandError(b"ERR User '%b' not found" % args[2])
     try:
-        denial = user.check(args[3:])
+        denial = user.check(args[3:], connection.database)
     except CommandError as failure:
         if failure.reply.startswith(b"-ERR unknown"):
             raise CommandError(b"ERR Command '%b' not found" % args[3]) from None

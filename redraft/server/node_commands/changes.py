@@ -23,7 +23,7 @@ def _add(connection: Session, args: list[bytes]) -> Value:
     """CHANGES ADD stream PREFIX prefix ... [DB db] [VALUES bytes] [MAXLEN n] [MAXAGE s] [EX s]."""
     node, user = connection.front.node, connection.user
     rule, life_s = _parse(connection, args)
-    if user is None or not user.may_use_prefixes(args, rule.prefixes, READ):
+    if user is None or not user.may_use_prefixes(args, connection.database, rule.prefixes, READ):
         authentication.record(connection, "key", rule.prefixes[0], user.name if user else b"")
         raise CommandError("NOPERM No permissions to read all keys with these prefixes")
 
@@ -128,7 +128,7 @@ def _list(connection: Session, args: list[bytes]) -> Value:
             "ttl": ttls.get(stream, -1),
         }
         for stream, rule in sorted(table.rules.items())
-        if user is not None and user.check([args[0], b"SYNC", name_of(stream)]) is None
+        if user is not None and user.check([args[0], b"SYNC", name_of(stream)], database_of(stream)) is None
     ]
 
 

@@ -33,7 +33,9 @@ def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
 
         def add(names: Sequence[bytes]) -> None:
             """Subscribe to one slice of the names, rechecking permissions and slots if they have changed."""
-            if connection.user is not user and (not connection.user or connection.user.check([verb, *names])):
+            if connection.user is not user and (
+                not connection.user or connection.user.check([verb, *names], 0)
+            ):
                 connection.close()
                 return
             subscriptions.add(connection, verb, kind, names, group)

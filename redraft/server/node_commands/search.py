@@ -76,7 +76,7 @@ def _authorize(connection: Session, args: list[bytes], definition: Definition, a
             "Cannot create index on db != 0" if is_new else "ERR Indexes can be used only in database 0"
         )
     user = connection.user
-    if user is None or not user.may_use_prefixes(args, definition.prefixes, access):
+    if user is None or not user.may_use_prefixes(args, 0, definition.prefixes, access):
         authentication.record(connection, "key", definition.name, user.name if user else b"")
         raise CommandError("NOPERM User does not have the required permissions to query the index")
 

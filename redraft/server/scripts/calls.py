@@ -39,8 +39,8 @@ class Caller(Protocol):
     """
     no_touch: bool
     """Whether the client has set CLIENT NO-TOUCH."""
-    permits: tuple[Permit, ...] | None
-    """The commands and keys that the user's ACL rules definitely allow, or None if they allow everything."""
+    permits: Callable[[int], tuple[Permit, ...]] | None
+    """Returns what the user's ACL rules definitely allow in a database.  None if they allow everything."""
 
     @property
     def is_on_cluster_port(self) -> bool: ...
@@ -66,7 +66,7 @@ class Caller(Protocol):
     def encode(self) -> bytes:
         """Describe the client for a leader that runs its script, or return b"" if the script must stay."""
 
-    def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
+    def denial(self, words: list[bytes], database: int, *, record: bool) -> bytes | None:
         """Return the error text if the user may not run a command.  With `record`, add it to ACL LOG."""
 
     def execute_local(self, words: list[bytes], proto: int, /) -> bytes:

@@ -159,8 +159,8 @@ class _RemoteCaller:
     def encode(self) -> bytes:
         return b""
 
-    def denial(self, words: list[bytes], *, record: bool) -> bytes | None:
-        if self._user.may_do_everything or self._user.check(words) is None:
+    def denial(self, words: list[bytes], database: int, *, record: bool) -> bytes | None:
+        if self._user.may_do_everything or self._user.check(words, database) is None:
             return None
         if record:
             raise DeclinedError

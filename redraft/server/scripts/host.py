@@ -230,7 +230,7 @@ class ScriptHost(Host[Job]):
         is_checked = caller.is_checked or self._deny_oom
         plain, self._in_c = _CHECKED if is_checked else _plain(self._semantics, self._may_write)
         self._unchecked = plain if caller.permits is None else {}
-        self._workspace.allow(self._in_c, caller.permits, self._database)
+        self._workspace.allow(self._in_c, caller.permits and caller.permits(call.database), self._database)
 
     # ---- what a script calls ----
 
@@ -264,7 +264,8 @@ class ScriptHost(Host[Job]):
         try:
             if command.name == b"select":
                 self._database = self._caller.databases.select(words[1])
-                self._workspace.allow(self._in_c, self._caller.permits, self._database)
+                permits = self._caller.permits
+                self._workspace.allow(self._in_c, permits and permits(self._database), self._database)
                 return OK
             if self._database or command.name in ALWAYS_REWRITTEN or MARK in b"".join(words):
                 words = stored_words(command, words, self._database, self._caller.databases)
@@ -306,8 +307,8 @@ class ScriptHost(Host[Job]):
             return "ERR Wrong number of args calling Redis command from script"
         if name not in _ALLOWED and not (name == b"debug" and self._caller.may_debug):
             return "ERR This Redis command is not allowed from script"
-        if denial := self._caller.denial(words, record=self._is_delegated):
-            self.trace(partial(self._caller.denial, words, record=True), sum(map(len, words)))
+        if denial := self._caller.denial(words, self._database, record=self._is_delegated):
+            self.trace(partial(self._caller.denial, words, self._database, record=True), sum(map(len, words)))
             self.script.must_stay = True
             return denial
         if not self._may_write and (command.kind is CommandKind.WRITE or name in _PUBLISHING):
@@ -338,7 +339,7 @@ class ScriptHost(Host[Job]):
             return error("ERR Invalid command passed to redis.acl_check_cmd()")
         if not command.accepts(len(words)):
             return error("ERR Wrong number of args for redis.acl_check_cmd()")
-        return ZERO if self._caller.denial(words, record=False) else ONE
+        return ZERO if self._caller.denial(words, self._database, record=False) else ONE
 
 
 class LongScripts:

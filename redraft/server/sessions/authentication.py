@@ -72,7 +72,9 @@ def _update(connection: Session, old: User, user: User | None) -> None:
         return
     connection.set_user(user)
     blocked = connection.front.blocked_clients.of(connection)
-    if blocked is not None and (denial := user.check(client_words(blocked.command.words))):
+    if blocked is not None and (
+        denial := user.check(client_words(blocked.command.words), connection.database)
+    ):
         record(connection, denial.reason.name.lower(), denial.subject, user.name)
         blocked.end(error(denial.error(user.name)))
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from redraft.base.limits import ACL_RULES_MAX
 from redraft.base.plurals import counted
 from redraft.base.resp import CommandError
-from redraft.commands.acl.rules import apply_rules, rules_of
+from redraft.commands.acl.rules import apply_rules, newer_rules, rules_of
 from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.state import BackupState
@@ -65,7 +65,13 @@ def restore(
     users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
     _check_users(users)
     with Client(endpoint) as client:
-        rehearsal = Rehearsal(Capacity.of(client, settings))
+        capacity = Capacity.of(client, settings)
+        if newer := newer_rules(users, capacity.semantics):
+            raise BackupError(
+                f"The backup has the ACL rule {quoted(min(newer))}, which is too new for the cluster: finish "
+                "its upgrade first, or pass --data-only."
+            )
+        rehearsal = Rehearsal(capacity)
         with reporter.phase("verify", state.key_count, "keys") as meter:
             count = rehearsal.run(state.loadable(), meter.update)
         check_permissions(client, rehearsal.examples.values())

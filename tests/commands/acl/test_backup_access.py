@@ -12,6 +12,6 @@ from redraft.commands.acl.rules import apply_rules, new_user
 def test_a_backup_needs_read_access_to_all_keys(subcommand: bytes) -> None:
     def is_allowed(keys: bytes) -> bool:
         user = User(apply_rules(new_user(b"operator"), [b"+@redraft", keys]))
-        return user.check([b"REDRAFT", subcommand, b"name", b"1", b"1", b"1"]) is None
+        return user.check([b"REDRAFT", subcommand, b"name", b"1", b"1", b"1"], 0) is None
 
     assert list(filter(is_allowed, [b"resetkeys", b"~app:*", b"%W~*", b"%R~*", b"~*"])) == [b"%R~*", b"~*"]

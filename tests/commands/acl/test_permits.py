@@ -50,10 +50,10 @@ def test_fast_path_takes_only_what_the_user_may_do(seed: int) -> None:
             row = rng.choice(command.subcommands or (command,))
             words = row.name.split(b"|")
             words += rng.choices(NAMES, k=abs(row.arity) - len(words) + rng.randrange(3) * (row.arity < 0))
-            multiplexer.attach(ours.fileno(), 1, Profile(2, groups, permits=user.permits))
+            multiplexer.attach(ours.fileno(), 1, Profile(2, groups, permits=user.permits(0)))
             theirs.send(encode_request(words) + encode_request([b"PING"]) * bool(command.subcommands))
             if not multiplexer.receive([(ours.fileno(), EPOLLIN)], 0.0, ROLES, lambda _group: False)[0]:
-                assert user.check(words) is None, words
+                assert user.check(words, 0) is None, words
                 taken += 1
             multiplexer.detach(ours.fileno())
     assert taken > len(TAKEN) // 4

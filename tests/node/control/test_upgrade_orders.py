@@ -14,7 +14,7 @@ from redraft.base.address import Address
 from redraft.cli.admin.upgrade import newest_node
 from redraft.cli.client.status_report import merge_reports
 from redraft.cli.client.status_view import print_report
-from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_5
+from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, RELEASE_0_6
 from redraft.server.monitoring.screen import screen_of
 from redraft.tools.status import NodeRow, Report
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -182,3 +182,23 @@ def test_status_of_an_old_node_gets_the_upgrade_from_the_others():
     text = printed(merge_reports(old, [Report(node=2, version="7.1.0", upgrade="It waits for node 1.")]))
     assert "It waits for node 1." in text
     assert "7.1.0" in text
+
+
+@pytest.mark.parametrize(
+    ("site", "known", "newer"),
+    [
+        (RELEASE_0_6, "alldbs +redraft|upgrade +@stream", "db=1 resetdbs (db=0) -changes (+changes|add)"),
+        (RELEASE_0_3, "+ft.hybrid +@search", "+redraft|upgrade -redraft|standby"),
+        (RELEASE_0_2, "+eval", "+@json +hexpire|key +commandlog|get"),
+    ],
+    indirect=["site"],
+)
+def test_acl_rules_that_the_old_release_lacks_wait_for_the_switch(site, upgrade_all, known, newer):
+    """After a rollback, it would ignore the databases, and could not restore the other rules."""
+    client = site.client(1)
+    assert client.call("ACL", "SETUSER", "u", *known.split()) == "OK"
+    for rule in newer.split():
+        assert "works once the upgrade" in str(client.call("ACL", "SETUSER", "u", rule)), rule
+    upgrade_all()
+    site.run(2 * DELAY_MS)
+    assert client.call("ACL", "SETUSER", "u", *newer.split()) == "OK"

@@ -153,6 +153,7 @@ def _stats(connection: Requester) -> Fields:
         "acl_access_denied_cmd": front.logins.denials.totals["command"],
         "acl_access_denied_key": front.logins.denials.totals["key"],
         "acl_access_denied_channel": front.logins.denials.totals["channel"],
+        "acl_access_denied_db": front.logins.denials.totals["database"],
         "client_query_buffer_limit_disconnections": front.counters.disconnected_for_input,
         "client_output_buffer_limit_disconnections": front.counters.disconnected_for_output,
     }
