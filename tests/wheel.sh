@@ -38,7 +38,8 @@ test_wheel() (
     "$bin/redraft" version
     "$bin/python" tests/deploy/smoke.py
     "$bin/pytest" --no-skips tests/project/test_standard_library.py tests/accel/test_native.py \
-        tests/accel/test_lua.py tests/storage/engine/test_native_hash_engine.py tests/cluster/clients/test_redis_py.py
+        tests/accel/test_lua.py tests/storage/engine/test_native_hash_engine.py tests/cluster/clients/test_redis_py.py \
+        tests/node/transport/test_peers_tls.py
 
     mkdir "$work/$name-example"
     cd "$work/$name-example" # In a project of its own, pytest has to find the plugin by itself.

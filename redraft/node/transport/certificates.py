@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
+from redraft.node.transport.channel_binding import binding_of, note_bindings
 
 _VERIFY_MODES: Final = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
 _VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
@@ -55,6 +56,9 @@ def load_contexts(config: Config) -> TlsContexts:
     if not config.has_tls_ca:
         return TlsContexts(clients, expiry=expiry)
     acceptor, dialer = _context(config, server_side=True), _context(config, server_side=False)
+    if not _has_tls_unique(config):
+        note_bindings(acceptor)
+        note_bindings(dialer)
     expiry |= _expiry("ca", acceptor.get_ca_certs())
     if config.tls_cluster == "no":
         return TlsContexts(clients, acceptor, expiry=expiry)
@@ -165,6 +169,16 @@ def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | No
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
             raise ConfigError(f"The certificate {certificate} {_OUT_OF_DATE[error.verify_code]}.") from None
         return None
+
+
+def _has_tls_unique(config: Config) -> bool:
+    """Try a handshake, because `ssl.CHANNEL_BINDING_TYPES` doesn't distinguish the versions of TLS."""
+    client, server = _context(config, server_side=False), _context(config, server_side=True)
+    client.verify_mode = server.verify_mode = ssl.CERT_NONE
+    try:
+        return all(map(binding_of, _handshake_in_memory(client, server)))
+    except ssl.SSLError:  # A certificate that can't do TLS 1.3 may still serve clients.
+        return False
 
 
 def _handshake_in_memory(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject, ...]:

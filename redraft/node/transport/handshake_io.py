@@ -215,7 +215,9 @@ async def _run_tls_handshake(connection: TlsSocket) -> bytes:
     while True:
         with suppress(BlockingIOError):
             connection.handshake()
-            return connection.channel_binding
+            if binding := connection.channel_binding:
+                return binding
+            raise LocalRefusalError(None, "this node's Python has no TLS channel binding: use an older one")
         wait = trio.lowlevel.wait_writable if connection.wants_write else trio.lowlevel.wait_readable
         await wait(connection.fileno())
 

@@ -27,6 +27,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from redraft.base.greetings import GREETING_BYTES
 from redraft.base.limits import CLIENT_SEND_BYTES, KIB
+from redraft.node.transport.channel_binding import binding_of
 
 RECORD_BYTES: Final = 16 * KIB
 """The maximum plaintext size of a TLS record."""
@@ -158,11 +159,9 @@ class TlsSocket:
         return bool(self._unsent)
 
     @property
-    def channel_binding(self) -> bytes:
+    def channel_binding(self) -> bytes | None:
         """The client's TLS Finished message, which both ends share unless a proxy decrypts in between."""
-        binding = self._tls.get_channel_binding("tls-unique")
-        assert binding, "the handshake is complete"
-        return binding
+        return binding_of(self._tls)
 
     # ---- receiving ----
 

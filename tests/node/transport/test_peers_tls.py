@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -124,8 +125,56 @@ async def test_tls_and_plain_nodes_refuse_each_other(ca: Authority) -> None:
             await one.peers.introduce(two.address)
 
 
-async def test_proxy_that_decrypts_is_refused(ca: Authority) -> None:
+def withdraw_tls_unique(
+    monkeypatch: pytest.MonkeyPatch, *, raises: bool = True, kept: tuple[object, ...] = ()
+) -> None:
+    """Act like a Python without that binding for TLS 1.3, except in the contexts that are `kept`."""
+    original = ssl.SSLObject.get_channel_binding
+
+    def get_channel_binding(tls: ssl.SSLObject, kind: str) -> bytes | None:
+        if tls.context in kept:
+            return original(tls, kind)
+        if raises:
+            raise ValueError(f"'{kind}' channel binding type not implemented")
+        return None
+
+    monkeypatch.setattr(ssl.SSLObject, "get_channel_binding", get_channel_binding)
+
+
+@pytest.mark.parametrize("raises", [True, False])
+async def test_node_without_tls_unique_connects_to_one_with_it(
+    ca: Authority, monkeypatch: pytest.MonkeyPatch, raises: bool
+) -> None:
+    """Both find the same binding, whichever dials.  The node with `tls-unique` pays for no callback."""
+    async with two_nodes() as (one, two, _):
+        security = Security(Config(**ca.settings(tls_cluster="yes", cluster_secret=OLD)))
+        kept = security.contexts.acceptor, security.contexts.dialer
+        assert [context._msg_callback for context in kept] == [None, None]
+        one.peers.secure(security)
+        withdraw_tls_unique(monkeypatch, raises=raises, kept=kept)
+        secure(two, **ca.settings(tls_cluster="yes"))
+        await one.peers.introduce(two.address)
+        await two.peers.introduce(one.address)
+
+
+async def test_connection_without_a_binding_is_refused(
+    ca: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A handshake that went on without one would let a proxy in."""
+    withdraw_tls_unique(monkeypatch)
+    monkeypatch.setattr(ssl.SSLContext, "_msg_callback", None)
+    async with two_nodes(**ca.settings(tls_cluster="yes")) as (one, two, _):
+        with pytest.raises(PeerRefusedError, match="no TLS channel binding"):
+            await one.peers.introduce(two.address)
+
+
+@pytest.mark.parametrize("has_tls_unique", [True, False])
+async def test_proxy_that_decrypts_is_refused(
+    ca: Authority, monkeypatch: pytest.MonkeyPatch, has_tls_unique: bool
+) -> None:
     """A certificate of the cluster's CA is not enough to stand between two nodes."""
+    if not has_tls_unique:
+        withdraw_tls_unique(monkeypatch)
 
     async def copy(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
