@@ -17,6 +17,10 @@ concurrency:
 
 jobs:
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [tests, slow, lint, manual, wheel, image, programs, oracles, releases, drills, sanitizers]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -33,4 +37,4 @@ jobs:
         run: |
           printf '#!/bin/sh\nexit 101\n' | sudo tee /usr/sbin/policy-rc.d
           sudo chmod +x /usr/sbin/policy-rc.d
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ matrix.stage }}

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
@@ -31,6 +32,11 @@ def test_all_stages_are_listed_and_run_by_default(tmp_path: Path) -> None:
     listed = subprocess.check_output(["bash", ROOT / ".ci/run", "--list"], text=True)
     assert sorted(line.split()[0] for line in listed.splitlines()) == STAGES
     assert run(tmp_path) == (0, STAGES)
+
+
+def test_the_workflow_has_a_job_for_each_stage() -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8"))
+    assert sorted(workflow["jobs"]["ci"]["strategy"]["matrix"]["stage"]) == STAGES
 
 
 def test_only_the_named_stages_run(tmp_path: Path) -> None:
