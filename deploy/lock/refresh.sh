@@ -1,6 +1,6 @@
 #!/bin/sh
-# Locks the image's Python packages to the newest versions that pyproject.toml allows.  It needs uv.
-# run.txt lists what the image contains, and build.txt what compiles redraft.
+# Locks the Python packages to the newest versions that pyproject.toml allows.  It needs uv.
+# run.txt lists what a node needs, and build.txt what compiles redraft.  The image and deploy/install.sh use both.
 # Usage: deploy/lock/refresh.sh
 set -eu
 

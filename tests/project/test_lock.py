@@ -1,4 +1,4 @@
-"""The image's lock files satisfy pyproject.toml.  deploy/lock/refresh.sh writes them again."""
+"""The lock files satisfy pyproject.toml.  deploy/lock/refresh.sh writes them again."""
 
 from __future__ import annotations
 

@@ -106,6 +106,16 @@ def test_pyproject_and_package_agree() -> None:
     assert "Apache License" in (ROOT / "LICENSE").read_text(encoding="utf-8")
 
 
+def test_supported_pythons_are_those_that_ci_tests() -> None:
+    """pip refuses any other in one sentence, and the manual names the same range."""
+    script = (ROOT / ".ci/run").read_text(encoding="utf-8")
+    oldest, newest = map(int, re.findall(r"need_conda \w+ python=3\.(\d+)", script))
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    assert project["requires-python"] == f">=3.{oldest},<3.{newest + 1}"
+    for page in ("README.md", "docs/start/install.md", "pyproject.toml"):
+        assert f"Python 3.{oldest} to 3.{newest}" in (ROOT / page).read_text(encoding="utf-8"), page
+
+
 def test_description_needs_no_other_file() -> None:
     """A package index shows the description alone, so a link or an image would be broken there."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
