@@ -12,6 +12,17 @@ from pathlib import Path
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 
+SHARED_SOURCES = {
+    "bloom": ["engine/bytes.c"],
+    "engine": ["glob.c", "hyperloglog.c"],
+    "frontend": ["glob.c", "scan.c"],
+    "loading": ["engine/bytes.c", "lzf.c"],
+    "lua": ["engine/bytes.c"],
+    "usage": ["engine/bytes.c"],
+    "words": ["engine/bytes.c"],
+}
+"""The files that each module needs from outside its folder.  Extension modules can't link to each other."""
+
 
 class BuildBesideTheSource(build_ext):
     """Leaves the built extension in the source tree too, because tests run from a checkout import that."""
@@ -39,9 +50,10 @@ def extension(folder: Path) -> Extension:
     flags = ["-O2", "-std=c11", "-Wall", "-Wextra", "-fvisibility=hidden", "-include", "native/python/abi3.h"]
     flags += ["-fsigned-char", "-ffp-contract=off"]  # With these, arm64 computes what x86-64 does.
     flags += ["-DNDEBUG"]  # This follows CFLAGS, so only REDRAFT_CFLAGS can turn assertions on.
+    shared = [folder.parent / name for name in SHARED_SOURCES.get(folder.name, ())]
     return Extension(
         f"redraft.accel._{folder.name}",
-        sources=sorted(map(str, folder.glob("*.c"))),
+        sources=sorted(map(str, [*folder.glob("*.c"), *shared])),
         depends=sorted(map(str, folder.parent.rglob("*.[ch]"))),
         define_macros=[("Py_LIMITED_API", "0x030B0000"), ("PY_SSIZE_T_CLEAN", None)],
         py_limited_api=True,

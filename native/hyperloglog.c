@@ -6,8 +6,6 @@
 #include "engine/murmur.h"
 
 /* Format */ enum {
-    INDEX_BITS = 14,
-    REGISTERS = 1 << INDEX_BITS,
     RANK_BITS = 64 - INDEX_BITS,
     SPARSE_VALUE_MAX = 32,
     VALUE = 0x80,

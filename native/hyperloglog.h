@@ -8,6 +8,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+/* Format */ enum { INDEX_BITS = 14, REGISTERS = 1 << INDEX_BITS };
+
 /* cffi: begin */
 
 /* Local */ enum {

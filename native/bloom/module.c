@@ -3,7 +3,7 @@
  * Specification: redraft/accel/bloom.py.
  */
 #include "../engine/apply_format.h"
-#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
+#include "../engine/bytes.h"
 #include "../engine/murmur.h"
 
 /* Format */ enum { PIECE_BITS = 8 * BLOOM_PIECE_BYTES, NAME_BYTES = 4 };

@@ -5,19 +5,9 @@
 
 bool blocks_from_malloc;
 
-void *allocated(void *memory) {
-    if (memory) return memory;
+void exit_without_memory(void) {
     fputs("redraft: The node has no memory left for its keys. Give it more, or set maxmemory.\n", stderr);
     _Exit(EXIT_FAILURE);
-}
-
-slice format_integer(char digits[DECIMAL_BYTES_MAX], int64_t number) {
-    char *end = digits + DECIMAL_BYTES_MAX, *at = end;
-    uint64_t rest = number < 0 ? -(uint64_t)number : (uint64_t)number;
-    do *--at = (char)('0' + rest % 10);
-    while (rest /= 10);
-    if (number < 0) *--at = '-';
-    return (slice){at, (size_t)(end - at)};
 }
 
 bool parse_integer(slice text, int64_t *number) {

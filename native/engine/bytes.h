@@ -25,10 +25,15 @@ typedef struct {
     size_t size, capacity;
 } buffer;
 
+_Noreturn void exit_without_memory(void);
+
 /* Return `memory`, or exit the process if the allocation failed.  A replica can't continue after applying
  * half an entry, and every acknowledged write is safe in the log.
  */
-void *allocated(void *memory);
+static inline void *allocated(void *memory) {
+    if (!memory) exit_without_memory();
+    return memory;
+}
 
 /* Whether items and tree nodes come from malloc instead of Python's allocator.  Python's is faster and more
  * compact for small blocks, but does not reuse their memory for large ones.  A node with a disk engine
@@ -120,7 +125,15 @@ static inline void append_u64(buffer *out, uint64_t number) { write_u64(extend(o
 void append_line(buffer *out, char type, int64_t number);
 void append_bulk(buffer *out, slice bytes);
 
-slice format_integer(char digits[DECIMAL_BYTES_MAX], int64_t number);
+static inline slice format_integer(char digits[DECIMAL_BYTES_MAX], int64_t number) {
+    char *end = digits + DECIMAL_BYTES_MAX, *at = end;
+    uint64_t rest = number < 0 ? -(uint64_t)number : (uint64_t)number;
+    do *--at = (char)('0' + rest % 10);
+    while (rest /= 10);
+    if (number < 0) *--at = '-';
+    return (slice){at, (size_t)(end - at)};
+}
+
 /* Parse a 64-bit integer, accepting only the canonical form that `format_integer` writes. */
 bool parse_integer(slice text, int64_t *number);
 

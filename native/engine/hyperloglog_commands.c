@@ -1,5 +1,5 @@
 /* PFADD, except when the sketch must change its encoding.  Format: redraft/commands/hyperloglog/sketch.py. */
-#include "../hyperloglog.c" /* Compiled in, because extension modules can't link to each other. */
+#include "../hyperloglog.h"
 #include "commands.h"
 
 /* Format */ enum { SKETCH_HEADER_BYTES = 16, ENCODING_AT = 4, STALE_AT = 15, STALE = 0x80, DENSE = 0, SPARSE = 1 };

@@ -8,7 +8,7 @@
 
 #include <structmember.h>
 
-#include "../glob.c" /* Compiled in, because extension modules can't link to each other. */
+#include "../glob.h"
 #include "../scan.h"
 #include "requests.h"
 

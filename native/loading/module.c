@@ -3,9 +3,9 @@
  */
 #include <math.h>
 
-#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
+#include "../engine/bytes.h"
 #include "../engine/doubles.h"
-#include "../lzf.c"
+#include "../lzf.h"
 #include "loading.h"
 
 typedef struct {

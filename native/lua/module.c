@@ -7,7 +7,7 @@
  */
 #include <dlfcn.h>
 
-#include "../engine/bytes.c"
+#include "../engine/bytes.h"
 #include "api.h"
 
 struct lua_api lua;

@@ -1,7 +1,7 @@
 /* The module redraft.accel._usage, which counts commands and key accesses a batch at a time.
  * redraft/accel/usage.py is the specification and describes the formats.
  */
-#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
+#include "../engine/bytes.h"
 
 enum { NAME_BYTES_MAX = 32, USE_BYTES = 8, BUCKET_CELLS = 8, COUNTER_NEW = 5, COUNTER_MAX = 255 };
 /* With more input than this, a word of up to 99 bytes needs no bounds check. */
@@ -34,7 +34,7 @@ static inline slice take_word(slice *rest) {
 
 static uint64_t use_of(slice key) { return (uint64_t)slot_of(key) << 32 | crc32_of(key); }
 
-static void append_use(buffer *out, slice key) { append_u64(out, __builtin_bswap64(use_of(key))); }
+static inline void append_use(buffer *out, slice key) { append_u64(out, __builtin_bswap64(use_of(key))); }
 
 /* A run of consecutive requests for the same command. */
 typedef struct {

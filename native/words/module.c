@@ -1,7 +1,7 @@
 /* The module redraft.accel._words, which splits requests and records into strings, and encodes strings.
  * Specification: redraft/accel/words.py and doubles.py.
  */
-#include "../engine/bytes.c" /* Compiled in, because extension modules can't link to each other. */
+#include "../engine/bytes.h"
 #include "../engine/doubles.h"
 #include "words.h"
 
