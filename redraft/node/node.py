@@ -27,7 +27,7 @@ from redraft.node.runtime.node_log import NodeLog
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP, LoadReport, ProbeRequest, TimeReport
 from redraft.raft.messages import AppendEntries, Ping, Pong, RequestVote
-from redraft.replica.witness import Witness
+from redraft.replica.crash_marker import CrashMarker
 from redraft.storage.snapshot.store import SnapshotStore
 
 _ROUTINE = frozenset((Ping, Pong, LoadReport, ProbeRequest, TimeReport))
@@ -50,7 +50,7 @@ class Node(NodeParts):
         rng: random.Random,
         first_start: bool,
         read_threads: Threads | None = None,
-        witness: Witness | None = None,
+        crash_marker: CrashMarker | None = None,
     ) -> None:
         super().__init__(
             config,
@@ -63,7 +63,7 @@ class Node(NodeParts):
             rng=rng,
             first_start=first_start,
             read_threads=read_threads,
-            witness=witness,
+            crash_marker=crash_marker,
         )
         self.api = NodeApi(self, startup)
         self._handlers = message_handlers(self)

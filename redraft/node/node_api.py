@@ -23,7 +23,7 @@ from redraft.node.runtime.machine_share import MachineShare
 from redraft.node.snapshots.reloads import reload_all
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.status import info_of, status_in_parts, status_of
-from redraft.replica import local_reads
+from redraft.replica import direct_reads
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.group_votes import Phase
@@ -98,7 +98,7 @@ class NodeApi:
         `redraft.replica.stored_scripts` defines the keys.
         """
         replica = self._node.replicas.get(TOPOLOGY_GROUP)
-        return local_reads.latest_record(replica, key) if replica is not None else None
+        return direct_reads.latest_record(replica, key) if replica is not None else None
 
     def leader_time(self, group: int) -> tuple[int, int] | None:
         """Return a group's clock and its offset from Unix time, or None unless this node leads the group.
@@ -129,7 +129,7 @@ class NodeApi:
             return None
         return Barrier(
             [self.gateways[replica.group.group_id].holds.barriers for replica in led],
-            lambda: all(local_reads.are_free(replica, keys, has_priority) for replica in led),
+            lambda: all(direct_reads.are_free(replica, keys, has_priority) for replica in led),
             is_gathered,
         )
 

@@ -62,8 +62,8 @@ from redraft.node.snapshots.index_files import IndexFiles
 from redraft.node.snapshots.log_archiver import LogArchiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
 from redraft.node.startup.startup_state import StartupState
+from redraft.replica.crash_marker import CrashMarker
 from redraft.replica.replica import Replica
-from redraft.replica.witness import Witness
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Lane, Submit
 from redraft.topology.map_builder import topology_group
@@ -85,7 +85,7 @@ class NodeParts:
         rng: random.Random,
         first_start: bool,
         read_threads: Threads | None = None,
-        witness: Witness | None = None,
+        crash_marker: CrashMarker | None = None,
     ) -> None:
         """Build the components.  `read_threads` does disk reads, and defaults to the snapshot worker."""
         # Groups, links and leadership
@@ -150,7 +150,7 @@ class NodeParts:
             leaders=leaders,
             work=work,
             awake=context.awake,
-            witness=witness or Witness(),
+            crash_marker=crash_marker or CrashMarker(),
             scheduler=context.scheduler,
             submit=self.submit_save,
         )

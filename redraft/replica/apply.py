@@ -8,7 +8,7 @@ Entries are applied exactly once and in order, and `applied_index` advances only
 effect.  Each call applies a limited number of bytes, in whole entries, and never waits.
 
 The index of the current entry is written to a file that survives a crash, so that the next start can detect a
-crash loop (`witness`).
+crash loop (`crash_marker`).
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import History, Timeline
 from redraft.raft.log_view import LogView
 from redraft.replica.crash_guard import UNGUARDED, RequestFilter, decode_amended
+from redraft.replica.crash_marker import ENTRY, GROUP_BITS, Suspect
 from redraft.replica.request import postpone_rest
 from redraft.replica.request_batch import (
     PAYLOAD_HEADER,
@@ -56,7 +57,6 @@ from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.splits import Action, apply_step
 from redraft.replica.state.stored_reads import STAMP_REQUEST
-from redraft.replica.witness import ENTRY, GROUP_BITS, Suspect
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.budget import UNLIMITED
@@ -174,7 +174,7 @@ class Applier:
         if incident.sets_aside:
             guard.set_aside, self.is_waiting = incident, True
             return []
-        with guard.witness.observing(incident):
+        with guard.marker.observing(incident):
             results = self.apply_entries((entry,))
         guard.survived(incident)
         return results
@@ -183,7 +183,7 @@ class Applier:
         """Apply the entries that follow `applied_index`, stopping after any that requests a digest."""
         results: list[BatchResult] = []
         guard = self.guard
-        notes = guard.witness.words
+        notes = guard.marker.words
         for entry in entries:
             assert entry.index == self.applied_index + 1, "entries are applied in order, once each"
             if entry.kind != _BATCHES and self._has_to_wait(entry):
@@ -283,11 +283,11 @@ class Applier:
             self._apply_split(entry)
 
     def _apply_filtered(self, skipped: Collection[int], payload: bytes, results: list[BatchResult]) -> None:
-        witness, inner = self.guard.witness, self.keyspace.interceptor
-        self.keyspace.interceptor = RequestFilter(witness, skipped, inner)
+        crash_marker, inner = self.guard.marker, self.keyspace.interceptor
+        self.keyspace.interceptor = RequestFilter(crash_marker, skipped, inner)
         self._apply_batches(payload, results)
         self.keyspace.interceptor = inner
-        witness.note_request(Suspect())
+        crash_marker.note_request(Suspect())
 
     def begin_reads(self, clock_ms: int) -> int:
         """Return the time at which reads execute, given the leader's clock, and drop expired reservations."""

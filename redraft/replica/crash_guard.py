@@ -23,29 +23,29 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.gates import CRASH_LOOP_RECOVERY
 from redraft.raft.entry import Entry, EntryKind
+from redraft.replica.crash_marker import ALWAYS_MS, APPLIED, APPLIED_WORDS, CrashMarker, Incident, Suspect
 from redraft.replica.request_batch import PAYLOAD_HEADER, decode_header, encode_payload
-from redraft.replica.witness import ALWAYS_MS, APPLIED, APPLIED_WORDS, Incident, Suspect, Witness
 
 SKIPPED: Final = b"ERR An operator skipped this request because it crashed the server; not executed"
 
 
 class CrashGuard:
-    """A replica's view of the node's crash records (`witness`), limited to its own group."""
+    """A replica's view of the node's crash records (`crash_marker`), limited to its own group."""
 
-    __slots__ = ("applied_word", "group", "indexes", "set_aside", "witness")
+    __slots__ = ("applied_word", "group", "indexes", "marker", "set_aside")
 
-    def __init__(self, witness: Witness, group: int) -> None:
-        self.witness = witness
+    def __init__(self, marker: CrashMarker, group: int) -> None:
+        self.marker = marker
         self.group = group
         self.applied_word = APPLIED + group % APPLIED_WORDS
-        self.indexes = sorted(index for of, index in witness.incidents if of == group)
+        self.indexes = sorted(index for of, index in marker.incidents if of == group)
         """The indexes of the entries that have a crash record.  New records appear only at startup."""
         self.set_aside: Incident | None = None
         """The crash record of the next entry if the replica refuses to apply that entry, or None."""
 
     def incident(self, index: int) -> Incident:
         """Return the crash record of an entry, which must be listed in `indexes`."""
-        return self.witness.incidents[self.group, index]
+        return self.marker.incidents[self.group, index]
 
     def survived(self, incident: Incident) -> None:
         """Record that an entry that once crashed the node was applied.
@@ -54,7 +54,7 @@ class CrashGuard:
         """
         applied = replace(incident, kills=0, deaths=0, doubt_until_ms=ALWAYS_MS)
         if applied != incident:
-            self.witness.save(applied)
+            self.marker.save(applied)
 
     def as_applied(self, entry: Entry) -> Entry:
         """Return a log entry with its skipped requests noted inside, so that it replays alike elsewhere."""
@@ -66,7 +66,7 @@ class CrashGuard:
         )
 
 
-UNGUARDED: Final = CrashGuard(Witness(), 0)
+UNGUARDED: Final = CrashGuard(CrashMarker(), 0)
 """A dummy crash guard for states outside a running node, such as a backup's.  Its notes are never read."""
 
 
@@ -84,10 +84,10 @@ class RequestFilter:
     """
 
     def __init__(
-        self, witness: Witness, skipped: Collection[int], inner: Callable[..., Reply] | None
+        self, marker: CrashMarker, skipped: Collection[int], inner: Callable[..., Reply] | None
     ) -> None:
         """Wrap `inner`, the keyspace's previous interceptor, if there was one."""
-        self._witness = witness
+        self._marker = marker
         self._skipped = skipped
         self._inner = inner
         self._count = 0
@@ -101,7 +101,7 @@ class RequestFilter:
             suspect = Suspect(self._count, ctx.is_decided, name)
         else:
             suspect = replace(outer, command=f"{name} in {outer.command}")
-        self._witness.note_request(suspect)
+        self._marker.note_request(suspect)
         if suspect.position in self._skipped:
             raise CommandError(SKIPPED)
         is_commit = command.name == b"redraft|transaction" and words[2] == b"COMMIT"

@@ -26,6 +26,7 @@ from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, REMOTE_WAKIN
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult, Select
+from redraft.replica.crash_marker import ENTRY, GROUP_BITS
 from redraft.replica.group_clock import NEAR_MS, GroupClock
 from redraft.replica.request_batch import (
     PAYLOAD_BATCHES_MAX,
@@ -46,7 +47,6 @@ from redraft.replica.state.migration.write_history import WriteHistory, observe
 from redraft.replica.state.preload import preload, preload_expiry
 from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
-from redraft.replica.witness import ENTRY, GROUP_BITS
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.keyspace.expiry import is_expired
@@ -375,7 +375,7 @@ class Replica:
         keyspace, guard, entry = self.applier.keyspace, self.applier.guard, entries[0]
         if entry.index in guard.indexes:
             return 1
-        guard.witness.words[ENTRY] = entry.index << GROUP_BITS | guard.group
+        guard.marker.words[ENTRY] = entry.index << GROUP_BITS | guard.group
         count = 1
         try:
             if entry.kind == _BATCHES:
@@ -393,9 +393,9 @@ class Replica:
                 self.disk.load_keys(slots_of_keys(keys), keys)
         # Any other error crashes the node, and the crash record must then name this entry.
         except NotCachedError:
-            guard.witness.words[ENTRY] = 0
+            guard.marker.words[ENTRY] = 0
             raise
-        guard.witness.words[ENTRY] = 0
+        guard.marker.words[ENTRY] = 0
         return count
 
     # ---- leading ----

@@ -44,7 +44,7 @@ from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, Question, Round, Status, send_all
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait, wait_until
-from redraft.replica import local_reads
+from redraft.replica import direct_reads
 from redraft.replica.proposals import FENCED
 from redraft.replica.state.group_transactions import (
     ALL,
@@ -447,7 +447,7 @@ class Commit:
                     return None
                 node.timers.start(voted.notify, until_ms)
                 wait(voted)
-            if (own := local_reads.predicted_replies(replica, vote, left_out)) is None:
+            if (own := direct_reads.predicted_replies(replica, vote, left_out)) is None:
                 return None
             replies[group] = own
         # A listener or a blocked client may have appeared during the wait.

@@ -21,7 +21,7 @@ from redraft.commands.gates import CONTENTION_NOTICES, CROSS_GROUP_TRANSACTIONS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.replica import local_reads
+from redraft.replica import direct_reads
 from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import YES
 from redraft.replica.state.prediction import is_worth_predicting
@@ -112,7 +112,7 @@ class LockWaits:
             return error(locked_for_group(stalled_by))
         replica = self._node.replicas.get(group)
         if replica is not None:
-            is_migrating = not local_reads.serves(replica, slots)
+            is_migrating = not direct_reads.serves(replica, slots)
         else:
             is_migrating = any(group in {each.source, each.target} for each in self._node.migrations)
         return error(SLOT_MIGRATING if is_migrating else locked)
@@ -161,7 +161,7 @@ class LockWaits:
             if (
                 (replica := node.replicas.get(group)) is not None
                 and (shares or not replica.transactions.locks(slots, keys))
-                and local_reads.is_next_to_lock(replica, transaction_id)
+                and direct_reads.is_next_to_lock(replica, transaction_id)
             ):
                 return True
         return is_granted

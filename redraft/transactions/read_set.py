@@ -38,7 +38,7 @@ from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.gates import LEADER_VIEWS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, send_all
-from redraft.replica import local_reads
+from redraft.replica import direct_reads
 from redraft.replica.state.stored_reads import (
     NOW,
     ConflictError,
@@ -152,7 +152,7 @@ class ReadSet:
         for group, own in () if self.is_guessing else self._by_group(keys).items():
             view = self.views.get(group)
             missing = []
-            if not local_reads.can_read(self._replicas.get(group), 0, own, self._has_priority):
+            if not direct_reads.can_read(self._replicas.get(group), 0, own, self._has_priority):
                 missing = [key for key in dict.fromkeys(own) if view is None or key not in view.fetched]
             if missing or (view is None and not self._view_without_round(group)):
                 self.wanted += missing
@@ -176,8 +176,8 @@ class ReadSet:
         blocked = self.withheld.intersection(keys)
         for group, own in self._by_group(keys).items():
             replica, view = self._replicas.get(group), self.views.get(group)
-            if view is not None and local_reads.can_read(replica, view.index):
-                blocked.update(local_reads.blocked(replica, view.index, own))
+            if view is not None and direct_reads.can_read(replica, view.index):
+                blocked.update(direct_reads.blocked(replica, view.index, own))
         return blocked
 
     def view_of(self, slot: int) -> GroupView:
@@ -203,14 +203,14 @@ class ReadSet:
         """Try to view a group without a linearizable read.  Return True on success."""
         if self._may_use_leases and (view := self._node.leased_view(group)) is not None:
             self.leased[group] = view.unapplied
-            self._add_view(group, *local_reads.begin_leased(self._replicas[group], view.clock_ms))
+            self._add_view(group, *direct_reads.begin_leased(self._replicas[group], view.clock_ms))
             return True
         if not self._may_skip_round or not group or group in self._failures:
             return False
         time = self._node.leader_time(group)
         if time is None or self._node.semantics < LEADER_VIEWS:
             return False
-        self._add_view(group, local_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
+        self._add_view(group, direct_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
         return True
 
     def has_unsettled_keys(self) -> bool:
@@ -257,8 +257,8 @@ class ReadSet:
         key, group, since = watched
         if self.slot_map[key_slot(key)] != group:
             return True
-        if local_reads.can_read(replica := self._replicas.get(group), self.views[group].index):
-            return local_reads.has_changed(replica, key, since)
+        if direct_reads.can_read(replica := self._replicas.get(group), self.views[group].index):
+            return direct_reads.has_changed(replica, key, since)
         return bool(self._fetch_answer(group, HasChanged, key, since))
 
     # ---- the source of an overlay ----
@@ -275,8 +275,8 @@ class ReadSet:
                 raise ConflictError
             if key in view.fetched:
                 record = view.fetched[key]
-            elif local_reads.can_read(replica, view.index, (key,), self._has_priority):
-                record = local_reads.record(replica, view.index, slot, key, is_own, self._has_priority)
+            elif direct_reads.can_read(replica, view.index, (key,), self._has_priority):
+                record = direct_reads.record(replica, view.index, slot, key, is_own, self._has_priority)
             else:
                 record = self._fetch_record(group, key)
             view.records[key] = record
@@ -288,12 +288,12 @@ class ReadSet:
     def table_with(self, slot: int, key: bytes) -> Table | None:
         group = self.slot_map[slot]
         replica, index = self._replicas.get(group), self.views[group].index
-        if not local_reads.can_read(replica, index):
+        if not direct_reads.can_read(replica, index):
             return None
-        if local_reads.index_of(replica) > index:
+        if direct_reads.index_of(replica) > index:
             # Recheck the key, whose record may have come from another node or from before a wait.
             self._read_members(MemberValues, key, ())
-        return local_reads.table_of(replica)
+        return direct_reads.table_of(replica)
 
     def values(self, key: bytes, names: Sequence[bytes]) -> list[bytes | None]:
         return list(self._read_members(MemberValues, key, names))
@@ -313,10 +313,10 @@ class ReadSet:
         group = self.slot_map[key_slot(key)]
         replica, view = self._replicas.get(group), self.views[group]
         is_own = self.locked is None or key in self.locked
-        if local_reads.can_read(replica, view.index):
+        if direct_reads.can_read(replica, view.index):
             query = kind(key, view.records[key], True, *arguments)
             try:
-                return local_reads.members(replica, view.index, key, query, is_own, self._has_priority)
+                return direct_reads.members(replica, view.index, key, query, is_own, self._has_priority)
             except NotCachedError:
                 pass
         return self._fetch_answer(group, kind, key, *arguments)

@@ -31,7 +31,7 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.replica import local_reads
+from redraft.replica import direct_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
 from redraft.transactions import delegation, mixed_writes
@@ -320,7 +320,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
 def _has_changed(node: NodeApi, watched: Sequence[WatchedKey]) -> bool:
     """Return whether the local replicas already show that a watched key has changed, which saves a vote."""
     return any(
-        group in node.replicas and local_reads.has_changed(node.replicas[group], key, since)
+        group in node.replicas and direct_reads.has_changed(node.replicas[group], key, since)
         for key, group, since in watched
     )
 

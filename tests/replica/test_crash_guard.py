@@ -8,8 +8,8 @@ from redraft.commands.semantics import NEWEST
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import SKIPPED, CrashGuard
+from redraft.replica.crash_marker import CrashMarker, Incident
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
-from redraft.replica.witness import Incident, Witness
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
@@ -20,7 +20,7 @@ def test_amended_entry_hides_skipped_requests_from_whoever_replays_it():
     requests = [encode_request([b"INCRBY", b"key", amount]) for amount in (b"1", b"10", b"100")]
     batch = encode_batch(1, 1, 1, 1, True, [mark(1, 2)] * 3, requests)
     entry = Entry(1, 1, EntryKind.BATCHES, encode_payload(1, 0, False, [batch], NEWEST))
-    guard = CrashGuard(Witness(incidents=[Incident(1, 1, 0, skipped=(2,))]), 1)
+    guard = CrashGuard(CrashMarker(incidents=[Incident(1, 1, 0, skipped=(2,))]), 1)
     applier, seen = Applier(Keyspace(HashEngine(), range(SLOTS)), None), []
 
     def intercept(ctx, command, words):

@@ -45,13 +45,13 @@ from redraft.node.node import Node
 from redraft.node.runtime.clock import SystemClock
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.startup.bootstrap import Bootstrap
+from redraft.node.startup.crash_marker_file import CrashMarkerFile
 from redraft.node.startup.data_directory import IDENTITY, DataDirectory, explaining_errors
 from redraft.node.startup.discovery import LoadBackup, find_cluster, form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.other_cluster import ClusterCheck
 from redraft.node.startup.startup_state import AccessSettings, StartupState
-from redraft.node.startup.witness_file import WitnessFile
 from redraft.node.transport.handshake import BootstrapStage
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
@@ -163,8 +163,8 @@ async def _serve_as_one_node(
                 password = directory.new_local_password(
                     supervision.assignment.password if supervision else ""
                 )
-                witness = WitnessFile(directory, first_start=bootstrap.first_start)
-                after_worker.callback(witness.close)
+                crash_marker = CrashMarkerFile(directory, first_start=bootstrap.first_start)
+                after_worker.callback(crash_marker.close)
                 node = _node(
                     config,
                     cluster,
@@ -176,7 +176,7 @@ async def _serve_as_one_node(
                     users,
                     password,
                     readers,
-                    witness,
+                    crash_marker,
                 )
                 reactor.register(readers.fileno(), lambda _mask: readers.take_done(), select.EPOLLIN)
                 node.memory.attach(
@@ -403,7 +403,7 @@ def _node(
     users: Users | None,
     local_password: bytes,
     read_threads: ReadThreads,
-    witness: WitnessFile,
+    crash_marker: CrashMarkerFile,
 ) -> Node:
     identity = directory.identity
     descriptor = bootstrap.descriptor()
@@ -439,7 +439,7 @@ def _node(
         rng=random.Random(),
         first_start=bootstrap.first_start,
         read_threads=read_threads,
-        witness=witness,
+        crash_marker=crash_marker,
     )
 
 

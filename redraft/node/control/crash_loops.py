@@ -10,7 +10,7 @@ on what to do.  docs/internals/crash-loops.md explains why these rules are safe:
 3. A request is skipped only if every replica reports that it is set aside at that entry, in the same round.
    Not even the operator can override this.
 4. The operator must explicitly accept the loss if the request is part of a committed transaction over several
-   groups, or if the entry may have been applied earlier.  The latter is assumed if a node's witness file says
+   groups, or if the entry may have been applied earlier.  The latter is assumed if a node's crash marker says
    so, if the entry predates that file (by the wall clock) or the switch to release 0.4, or if a former
    member's replica no longer exists.
 
@@ -41,9 +41,9 @@ from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.raft.entry import EntryKind
+from redraft.replica.crash_marker import Incident
 from redraft.replica.replica import Replica
 from redraft.replica.request_batch import decode_header
-from redraft.replica.witness import Incident
 
 REPORT_MS: Final = 1200.0
 """How long a report about a set-aside replica stays valid unless it is repeated."""
@@ -104,9 +104,7 @@ class CrashLoops:
             log.error("%s: see docs/operating/recovery.md", describe(group, self._report(replica, incident)))
         elif (decision := self._find_decision(replica, incident)) is not None:
             skipped = incident.skipped + decision.skipped
-            guard.witness.save(
-                replace(incident, kills=0, deaths=0, round=incident.round + 1, skipped=skipped)
-            )
+            guard.marker.save(replace(incident, kills=0, deaths=0, round=incident.round + 1, skipped=skipped))
             guard.set_aside, replica.applier.is_waiting = None, False
             raft.stall(0, wants_snapshot=False)
             how = f"without {listed('request', skipped)}" if skipped else "again"
@@ -144,9 +142,9 @@ class CrashLoops:
         gone = {node for node in then - now if self._has_no_replica(node, group)}
         (entry,) = raft.log.slice(index, index + 1, 0)
         header = decode_header(entry.data) if entry.kind == EntryKind.BATCHES else None
-        is_witnessed = (
+        is_marked = (
             header is not None
-            # After a rollback, release 0.3 applies entries without updating the witness file.
+            # After a rollback, release 0.3 applies entries without updating the crash marker.
             and header.version >= CRASH_LOOP_RECOVERY
             and header.clock_ms - replica.applier.clock_offset_ms > incident.doubt_until_ms
         )
@@ -157,7 +155,7 @@ class CrashLoops:
             suspect.is_branch,
             suspect.command or f"{EntryKind(entry.kind).name.lower()} entry",
             ahead=min(self._progress.nodes_at(group, index), default=0),
-            has_doubt=bool(gone) or not is_witnessed,
+            has_doubt=bool(gone) or not is_marked,
             members=sorted(then - gone),
             newcomers=sorted(now - then),
         )

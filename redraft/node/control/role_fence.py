@@ -24,7 +24,7 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import wait_until
 from redraft.node.startup.startup_state import NodeMetadata
 from redraft.node.transport.node_messages import NO_GROUP, RoleEpoch
-from redraft.replica.local_reads import latest_record
+from redraft.replica.direct_reads import latest_record
 from redraft.replica.replica import Replica
 from redraft.replica.stored_scripts import versioned
 from redraft.topology.role import ROLE_KEY, ClusterRole

@@ -32,8 +32,8 @@ from redraft.raft.configuration import Configuration
 from redraft.replica import statistics
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
+from redraft.replica.crash_marker import CrashMarker
 from redraft.replica.replica import Replica
-from redraft.replica.witness import Witness
 from redraft.storage.snapshot.worker import Submit
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -58,7 +58,7 @@ class HostedReplicas:
         leaders: GroupLeaders,
         work: PendingWork,
         awake: Awake,
-        witness: Witness,
+        crash_marker: CrashMarker,
         scheduler: Scheduler,
         submit: Submit,
     ) -> None:
@@ -70,7 +70,7 @@ class HostedReplicas:
         self._leaders = leaders
         self._awake = awake
         self._work = work
-        self._witness = witness
+        self._crash_marker = crash_marker
         self._scheduler = scheduler
         self._submit = submit
         self._deferred: dict[int, dict[int, Action]] = {}
@@ -97,10 +97,10 @@ class HostedReplicas:
 
     def _review_incidents(self) -> None:
         """Discard the crash records of compacted entries, and add one if the last run died applying."""
-        for group, index in list(self._witness.incidents):
+        for group, index in list(self._crash_marker.incidents):
             if index < self._log.group(group).first_index:
-                del self._witness.incidents[group, index]
-        if (last := self._witness.take_last_death()) is not None:
+                del self._crash_marker.incidents[group, index]
+        if (last := self._crash_marker.take_last_death()) is not None:
             log.warning("group %d: the last process ended while it applied entry %d", last.group, last.index)
 
     def has(self, replica: Replica) -> bool:
@@ -121,7 +121,7 @@ class HostedReplicas:
 
     def watch(self, replica: Replica) -> None:
         """Attach crash detection, and the check that guards a split's END, to a replica's state machine."""
-        guard = replica.applier.guard = CrashGuard(self._witness, replica.group.group_id)
+        guard = replica.applier.guard = CrashGuard(self._crash_marker, replica.group.group_id)
         for index in guard.indexes:
             is_kept = replica.raft.log.first_index <= index <= replica.applier.applied_index
             if is_kept and guard.incident(index).sets_aside:

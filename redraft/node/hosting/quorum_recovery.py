@@ -44,6 +44,7 @@ from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
+from redraft.replica.crash_marker import CrashMarker
 from redraft.replica.request_batch import (
     decode_header,
     decode_split,
@@ -63,7 +64,6 @@ from redraft.replica.snapshot_conversion import (
 from redraft.replica.state.splits import Action, SplitStep
 from redraft.replica.stored_scripts import record_of, versioned
 from redraft.replica.topology_applier import TopologyApplier, topology_request
-from redraft.replica.witness import Witness
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
@@ -290,7 +290,7 @@ def _holding(
         )
     else:
         applier = Applier(Keyspace(HashEngine(), slots), None)
-    applier.guard = CrashGuard(Witness(incidents=directory.identity.incidents), group)
+    applier.guard = CrashGuard(CrashMarker(incidents=directory.identity.incidents), group)
     with nullcontext() if applier.disk is None else closing(applier.disk):
         ownership = _replay(applier, group, view, store)
     return Holding(ownership or SlotOwnership(slots), applier.clock_ms, applier.clock_offset_ms)

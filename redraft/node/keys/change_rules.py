@@ -19,7 +19,7 @@ from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Submit, ask, send_all
 from redraft.node.runtime.scheduler import Task, sleep
-from redraft.replica.local_reads import latest_record
+from redraft.replica.direct_reads import latest_record
 from redraft.replica.replica import Replica
 from redraft.replica.state.change_streams import Progress, ReadProgress, encode_step
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer

@@ -10,7 +10,7 @@
     DIR/password    the password of the node's local user, regenerated at each start
     DIR/flags       in a container, the flags and configuration file of the last start, in JSON, for the CLI
     DIR/duplicate   exists if the node was still connected at another address; only an operator removes it
-    DIR/witness     the log entry that is being applied (`witness_file`)
+    DIR/witness     the log entry that is being applied (`crash_marker_file`)
     DIR/reserve     space that is released to update these files on a full disk
     DIR/log/        the write-ahead log (`redraft.storage.wal`)
     DIR/log-end     how far the log was durable (`redraft.storage.wal.durable_mark`)
@@ -54,7 +54,7 @@ from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
 from redraft.commands.gates import INCREMENTAL_TOPOLOGY
 from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
-from redraft.replica.witness import Incident
+from redraft.replica.crash_marker import Incident
 from redraft.topology.records import Topology
 from redraft.topology.role import ClusterRole
 
@@ -80,7 +80,7 @@ CLOCK: Final = "clock"
 EXPORT: Final = "export"
 SEMANTICS: Final = "semantics"
 DUPLICATE: Final = "duplicate"
-WITNESS: Final = "witness"
+CRASH_MARKER: Final = "witness"
 REPLACED: Final = (
     IDENTITY,
     REVISION,
@@ -95,7 +95,7 @@ REPLACED: Final = (
     DUPLICATE,
 )
 """The files that are updated by writing NAME.new and renaming it."""
-OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, WITNESS, *REPLACED)) | {
+OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, CRASH_MARKER, *REPLACED)) | {
     f"{name}.new" for name in REPLACED
 }
 DAMAGED: Final = "damaged"
@@ -104,7 +104,7 @@ FORMER: Final = "former-"
 """The prefix of the folder to which `retire` moves a node's files.  The start of its hex id follows."""
 NODE_FILES: Final = (
     *(LOG, SNAPSHOTS, ENGINE, EXPORT, FIRST_STATES),
-    *(LOG_END, REVISION, PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, WITNESS),
+    *(LOG_END, REVISION, PEERS, CLOCK, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, CRASH_MARKER),
 )
 """The files and folders that are moved away together with a node's identity."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")

@@ -41,7 +41,7 @@ from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
-from redraft.replica import local_reads
+from redraft.replica import direct_reads
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.stored_reads import Finding
 from redraft.server.clients.connection import Connection
@@ -84,7 +84,7 @@ def _seems_empty(node: NodeApi, group: int, command: BlockingCommand) -> bool:
     replica = node.replicas.get(group)
     if replica is not None:
         for condition in command.conditions:
-            if local_reads.has_free_value(replica, condition.key):
+            if direct_reads.has_free_value(replica, condition.key):
                 return False
     # Entries that this node hasn't applied may have an element, unless others are waiting for it.
     return node.reservations.has_waiters(command.slots) or (replica is not None and replica.is_current)
@@ -224,7 +224,7 @@ class BlockedClient(LightTask):
         """Guess whether the key at a position has an element that is not reserved."""
         if (replica := self._node.replicas.get(self._groups[at])) is None:
             return self.command.slots[at] == self._client.backlog_slot
-        return local_reads.has_free_value(replica, self.command.keys[at])
+        return direct_reads.has_free_value(replica, self.command.keys[at])
 
     def _likely_key(self, woken_at: int) -> int:
         """Return the position of the key that most likely has this client's element."""

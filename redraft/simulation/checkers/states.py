@@ -49,7 +49,7 @@ class States:
         cluster.on_turn.append(self._turned)
 
     def _turned(self, process: Process) -> None:
-        if incidents := process.machine.witness.incidents:
+        if incidents := process.machine.crash_marker.incidents:
             self._skipping.update(each.group for each in incidents.values() if each.skipped)
         for group, replica in process.node.replicas.items():
             place, applier = (process.number, group), replica.applier

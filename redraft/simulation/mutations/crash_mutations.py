@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from redraft.node.control.crash_loops import CrashLoops
 from redraft.raft.core import Raft
-from redraft.replica.witness import DIED, Incident, Witness
+from redraft.replica.crash_marker import DIED, CrashMarker, Incident
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 
@@ -34,13 +34,13 @@ def earlier_apply_forgotten() -> Iterator[None]:
 
 @mutation("kills never set a replica aside")
 def kill_counts_as_crash() -> Iterator[None]:
-    take_last_death = Witness.take_last_death
+    take_last_death = CrashMarker.take_last_death
 
-    def count_any(self: Witness) -> Incident | None:
+    def count_any(self: CrashMarker) -> Incident | None:
         self.words[DIED] = True
         return take_last_death(self)
 
-    with replaced(Witness, take_last_death=count_any):
+    with replaced(CrashMarker, take_last_death=count_any):
         yield
 
 

@@ -169,7 +169,7 @@ def applied_request_crashes_at_replay(stage: Stage) -> None:
 def request_was_applied_during_rollback(stage: Stage) -> None:
     """A request that release 0.3 acknowledged crashes nodes after an upgrade.
 
-    It must not be skipped, although that release left no record of it in the witness file.
+    It must not be skipped, although that release left no record of it in the crash marker.
     """
     with _crash_loop(stage, ()) as loop:
         loop.poison()
@@ -177,7 +177,7 @@ def request_was_applied_during_rollback(stage: Stage) -> None:
         loop.bug.crashes.update(NODES)
         for number, machine in stage.cluster.machines.items():
             stage.cluster.kill(number, power=False)
-            machine.witness.reset(0)
+            machine.crash_marker.reset(0)
             machine.semantics = NEWEST
         loop.until_set_aside(NODES)
         loop.run(PATIENCE_STEPS, loop.decide)

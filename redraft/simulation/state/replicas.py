@@ -9,6 +9,7 @@ from redraft.base.long_reply import all_whole
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
+from redraft.replica.crash_marker import CrashMarker
 from redraft.replica.digest import DigestBuilder
 from redraft.replica.division import divide, divide_copy, split_point
 from redraft.replica.snapshot_conversion import (
@@ -18,7 +19,6 @@ from redraft.replica.snapshot_conversion import (
     open_checkpoint,
 )
 from redraft.replica.state.migration.write_history import observe
-from redraft.replica.witness import Witness
 from redraft.simulation.checkers.states import require_equal
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -38,7 +38,7 @@ class Replicas:
     def __init__(self, group: int, slots: list[int], rng: random.Random, disk_share: float) -> None:
         self.group, self._slots, self._rng, self._disk_share = group, slots, rng, disk_share
         self.steady, self.restless = self._empty(0.0), self._empty(disk_share)
-        self.steady.guard = CrashGuard(Witness(), group)
+        self.steady.guard = CrashGuard(CrashMarker(), group)
         self._entries: list[Entry] = []
         self._migration: tuple[int, list[int]] | None = None
 

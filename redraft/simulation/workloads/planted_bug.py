@@ -16,7 +16,7 @@ from typing import Final
 from redraft.base.long_reply import whole
 from redraft.commands.context import Context
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.replica.witness import DEATHS_MAX
+from redraft.replica.crash_marker import DEATHS_MAX
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.machine import KilledError, PlantedError, Process
@@ -68,7 +68,7 @@ class PlantedBug:
 
     def _check(self, process: Process) -> None:
         number = process.number
-        for incident in process.machine.witness.incidents.values():
+        for incident in process.machine.crash_marker.incidents.values():
             Checker.CRASH_LOOPS.require(
                 not incident.sets_aside or self.crashed[number] >= DEATHS_MAX,
                 f"node {number} has set a replica aside after {self.crashed[number]} crashes",

@@ -209,7 +209,7 @@ class Cluster:
         machine.process = None
         reverted = machine.files.crash(power=process.loses_power)
         if process.loses_power:
-            machine.witness.reset(machine.clock.wall_ms())
+            machine.crash_marker.reset(machine.clock.wall_ms())
             machine.metadata.wall_offset_ms = None
         silent = process.loses_power and self.rng.random() < 0.5
         event = f"power cut, {reverted} sectors reverted" if process.loses_power else why

@@ -43,8 +43,8 @@ from redraft.node.transport.reactor import LONG_CYCLE_S
 from redraft.raft.log_view import LogView
 from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
+from redraft.replica.crash_marker import CrashMarker
 from redraft.replica.request import Request
-from redraft.replica.witness import Witness
 from redraft.server.execution.redirects import Redirects
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.cold_reads import COLD_SHARE, ColdReads
@@ -176,6 +176,7 @@ class Machine:
         "chunk_keys",
         "clock",
         "corrupted",
+        "crash_marker",
         "disk_hangs",
         "file_format",
         "files",
@@ -194,7 +195,6 @@ class Machine:
         "settings",
         "sync_latency_us",
         "turn_duration_us",
-        "witness",
     )
 
     def __init__(self, number: int, member: Member, clock: SimulatedClock, rng: random.Random) -> None:
@@ -220,7 +220,7 @@ class Machine:
         self.file_format = "tables"
         """The format of the machine's stores.  Only machines with equal formats exchange store files."""
         self.metadata = SimulatedMetadata()
-        self.witness = Witness()
+        self.crash_marker = CrashMarker()
         self.corrupted = False
         """Whether the simulator may have corrupted the machine's disk."""
         self.load_fails = False
@@ -363,7 +363,7 @@ class Process:
                 rng=random.Random(rng.getrandbits(64)),
                 first_start=machine.incarnation == 1,
                 read_threads=self.cold_reads,
-                witness=machine.witness,
+                crash_marker=machine.crash_marker,
             )
         wire_bare_node(self.node)
         Checker.RECOVERY.require(

@@ -16,7 +16,7 @@ import redis
 from redraft.base.system_memory import system_memory
 from redraft.cli.data.backup import parse_time
 from redraft.cli.main import run
-from redraft.replica.witness import DEATHS_MAX, KILLS_BEFORE_LIMITS
+from redraft.replica.crash_marker import DEATHS_MAX, KILLS_BEFORE_LIMITS
 from redraft.testing._process import DiedError
 from tests.rules import checks, storage_rules
 from tests.support.campaign import first_then_campaign
@@ -30,9 +30,9 @@ pytestmark = pytest.mark.slow
 PLANT = """
 import ctypes, os, pathlib, signal
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.node.startup import witness_file
+from redraft.node.startup import crash_marker_file
 
-witness_file.ENTRY_CPU_S_MAX = 1.0
+crash_marker_file.ENTRY_CPU_S_MAX = 1.0
 command = COMMANDS_BY_NAME[b"bitfield"]
 handler = command.handler
 

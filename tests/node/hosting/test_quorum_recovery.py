@@ -23,10 +23,10 @@ from redraft.node.startup.initial_cluster import initial_cluster_of
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState
 from redraft.replica.apply import Applier
+from redraft.replica.crash_marker import Incident
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
-from redraft.replica.witness import Incident
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership

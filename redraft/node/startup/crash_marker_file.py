@@ -1,6 +1,6 @@
-"""Records the entry being applied (`redraft.replica.witness`) in a memory-mapped file that survives crashes.
+"""Keeps the crash marker (`redraft.replica.crash_marker`) in a memory-mapped file that survives crashes.
 
-    file = the witness's memory, the machine's boot id, faulthandler's report of a fatal signal
+    file = the marker's memory, the machine's boot id, faulthandler's report of a fatal signal
 
 The file is never synced, so it is valid only until the machine reboots.  Incidents must be durable, and are
 stored in the node's identity instead.
@@ -27,8 +27,8 @@ from typing import Final
 
 from redraft.base.cgroups import read_or_empty
 from redraft.base.system_memory import reachable_data_bytes
-from redraft.node.startup.data_directory import BOOT_ID, WITNESS, DataDirectory, explaining_errors
-from redraft.replica.witness import DIED, KILLS_BEFORE_LIMITS, WITNESS_BYTES, Incident, Witness
+from redraft.node.startup.data_directory import BOOT_ID, CRASH_MARKER, DataDirectory, explaining_errors
+from redraft.replica.crash_marker import DIED, KILLS_BEFORE_LIMITS, MARKER_BYTES, CrashMarker, Incident
 
 ENTRY_CPU_S_MAX: Final = 90.0
 """The CPU time after which a suspect log entry is treated as an endless loop.
@@ -40,25 +40,25 @@ TRACE_BYTES_MAX: Final = 16 * 1024
 log = logging.getLogger("redraft.node")
 
 
-class WitnessFile(Witness):
+class CrashMarkerFile(CrashMarker):
     """The file that tells the next start which entry was being applied.  Opening raises DirectoryError."""
 
     def __init__(self, directory: DataDirectory, *, first_start: bool) -> None:
         self._directory = directory
         boot_id = read_or_empty(BOOT_ID).encode()
         with explaining_errors(self._directory.path):
-            self._file = os.open(directory.path / WITNESS, os.O_RDWR | os.O_CREAT, 0o600)
-            os.posix_fallocate(self._file, 0, WITNESS_BYTES)
-            super().__init__(memoryview(mmap.mmap(self._file, WITNESS_BYTES)), directory.identity.incidents)
-            tail = os.pread(self._file, TRACE_BYTES_MAX, WITNESS_BYTES)
+            self._file = os.open(directory.path / CRASH_MARKER, os.O_RDWR | os.O_CREAT, 0o600)
+            os.posix_fallocate(self._file, 0, MARKER_BYTES)
+            super().__init__(memoryview(mmap.mmap(self._file, MARKER_BYTES)), directory.identity.incidents)
+            tail = os.pread(self._file, TRACE_BYTES_MAX, MARKER_BYTES)
             if first_start or not tail.startswith(boot_id):
                 self.reset(0 if first_start else time.time() * 1000)
             elif trace := tail.removeprefix(boot_id).decode(errors="replace"):
                 log.error("the last process of this node was ended by a signal:\n%s", trace.rstrip())
                 # SIGBUS in a mapped file indicates a failing disk, not a bad entry.
                 self.words[DIED] = "Bus error" not in trace
-            os.pwrite(self._file, boot_id, WITNESS_BYTES)
-            os.ftruncate(self._file, os.lseek(self._file, WITNESS_BYTES + len(boot_id), os.SEEK_SET))
+            os.pwrite(self._file, boot_id, MARKER_BYTES)
+            os.ftruncate(self._file, os.lseek(self._file, MARKER_BYTES + len(boot_id), os.SEEK_SET))
 
     def save(self, incident: Incident) -> None:
         """Durably store a crash incident in the node's identity.  Raises DirectoryError."""

@@ -1,14 +1,14 @@
 """Records which log entry a node was applying when it crashed (docs/internals/crash-loops.md).
 
-The *witness* is a small region of memory that survives the process, but not a reboot.  The applier writes the
-current entry's index there.  If the next start finds an index, it creates a durable `Incident`, and the
-entry's requests are traced when it is applied again (`redraft.replica.crash_guard`).
+The *crash marker* is a small region of memory that survives the process, but not a reboot.  The applier
+writes the current entry's index there.  If the next start finds an index, it creates a durable `Incident`,
+and the entry's requests are traced when it is applied again (`redraft.replica.crash_guard`).
 
 Only a crash that the process recorded itself while tracing, called a *death*, counts towards DEATHS_MAX.  A
 process can't record a SIGKILL or a power failure, so those never stop a replica from applying entries.
 
-`Witness` keeps everything in memory, for the simulator.  `redraft.node.startup.witness_file` adds the file,
-handlers for fatal signals, and resource limits.
+`CrashMarker` keeps everything in memory, for the simulator.  `redraft.node.startup.crash_marker_file` adds
+the file, handlers for fatal signals, and resource limits.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ KILLS_BEFORE_LIMITS: Final[Local] = 2
 ALWAYS_MS: Final[Format] = 1 << 62
 
 ENTRY, DIED, SINCE_MS, APPLIED = range(4)  # Format
-"""Indexes into `Witness.words`.  The words from APPLIED on hold each group's highest applied index."""
+"""Indexes into `CrashMarker.words`.  The words from APPLIED on hold each group's highest applied index."""
 GROUP_BITS: Final[Format] = GROUP_ID_MAX.bit_length()
 APPLIED_WORDS: Final[Format] = 4096
 """The number of words for applied indexes, which groups share modulo this number.
@@ -39,7 +39,7 @@ APPLIED_WORDS: Final[Format] = 4096
 Sharing is safe: it can only make a node suspect that it has applied an entry when it hasn't.
 """
 _SUSPECT: Final = struct.Struct("<I?123p")
-WITNESS_BYTES: Final[Format] = _SUSPECT.size + 8 * (APPLIED + APPLIED_WORDS)
+MARKER_BYTES: Final[Format] = _SUSPECT.size + 8 * (APPLIED + APPLIED_WORDS)
 
 
 class Suspect(Struct, frozen=True):
@@ -73,17 +73,17 @@ class Incident(Struct, frozen=True):
         return self.deaths >= DEATHS_MAX
 
 
-class Witness:
+class CrashMarker:
     """A node's crash-surviving note of the entry being applied, and its records of earlier crashes."""
 
     def __init__(self, memory: memoryview | None = None, incidents: Iterable[Incident] = ()) -> None:
-        self._memory = memory or memoryview(bytearray(WITNESS_BYTES))
+        self._memory = memory or memoryview(bytearray(MARKER_BYTES))
         self.words = self._memory[_SUSPECT.size :].cast("Q")
         self.incidents = {(each.group, each.index): each for each in incidents}
 
     def reset(self, wall_ms: float) -> None:
-        """Clear the witness memory after a reboot, which may have lost any part of its contents."""
-        self._memory[:] = bytes(WITNESS_BYTES)
+        """Clear the crash marker after a reboot, which may have lost any part of its contents."""
+        self._memory[:] = bytes(MARKER_BYTES)
         self.words[SINCE_MS] = int(wall_ms)
 
     def save(self, incident: Incident) -> None:
