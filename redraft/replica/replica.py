@@ -87,10 +87,10 @@ class Replica:
         "borrows",
         "clock",
         "delays_writes",
+        "former_leaders",
         "group",
         "known_leadership",
         "lagging_indexes",
-        "last_leader",
         "opened_log",
         "proposed",
         "quiet_periods",
@@ -151,8 +151,8 @@ class Replica:
         self._random_seed = random_seed
         self._semantics = semantics
         self.known_leadership = (0, 0)
-        self.last_leader = 0
-        """The leader before the current one, or 0 if this replica has seen none."""
+        self.former_leaders: set[int] = set()
+        """The earlier leaders that this replica has seen since it last started the group's clock."""
         self._known_time = (0, inf)
         """A (group time, local monotonic time) pair, from which a new leader can extrapolate."""
         self._started_index = 0
@@ -411,7 +411,8 @@ class Replica:
         leadership = (self.raft.term, self.raft.leader_id)
         if leadership == self.known_leadership:
             return False
-        self.last_leader = self.known_leadership[1] or self.last_leader
+        if self.known_leadership[1]:
+            self.former_leaders.add(self.known_leadership[1])
         self.known_leadership = leadership
         self.clock = None
         self._started_index = self.raft.last_index
@@ -437,6 +438,7 @@ class Replica:
         if unix_ms - start_ms <= NEAR_MS or not entry_ms:
             start_ms = unix_ms
         self.clock = GroupClock(entry_ms, start_ms, now_ms, offset_ms)
+        self.former_leaders.clear()
         return unix_ms - start_ms
 
     def observe_time(self, now_ms: float) -> None:

@@ -119,11 +119,11 @@ class ClockSync:
             logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms - now_ms
             time.guess(self._readings()[0], logged_ms)
             log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
-        # The group's clock may lag as much as the steady time of its last leader did.  If that leader or the
-        # time is in doubt, the earliest steady time of any peer is the safe one.
-        peers = {replica.last_leader}
-        if not (replica.last_leader and time.is_confirmed):
+        # The group's clock may lag as much as the steady time of any former leader, since the last one may
+        # have had no time to report its lag.  In doubt, the earliest steady time of any peer is the safe one.
+        peers = replica.former_leaders.copy()
+        if not (peers and time.is_confirmed):
             peers.update(self._links.by_peer)
-        steady_ms = min(time.steady_ms, *(self._unsettled.get(peer, inf) for peer in peers))
+        steady_ms = min([time.steady_ms, *(self._unsettled.get(peer, inf) for peer in peers)])
         unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)
         time.note_start(replica.start_clock(unix_ms, now_ms + steady_ms, now_ms))

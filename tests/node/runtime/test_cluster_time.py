@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.node.runtime.cluster_time import ClusterTime
-from redraft.node.transport.node_messages import TimeBasis
+from redraft.node.transport.node_messages import TimeBasis, TimeReport
 from redraft.replica.group_clock import GAIN, NEAR_MS, SLEW
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
@@ -276,3 +276,21 @@ def test_restart_after_the_clocks_were_behind_for_a_while(wrong_for_ms: int) -> 
     cluster.elect()
     (left,) = cluster.call(1, [b"PTTL", b"b"], write=True)
     assert -NEAR_MS <= int(left[1:]) - LIFE_MS + cluster.now - asked_ms <= SLEW * wrong_for_ms + NEAR_MS
+
+
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+def test_brief_leader_does_not_hide_the_lag_of_the_one_before() -> None:
+    """Node 1 has led with a clock that lags, and node 2 was deposed before it could report that."""
+    cluster = Cluster()
+    cluster.elect()
+    take_lock(cluster, 1)
+    cluster.run(500)
+    node, unix_ms = cluster.nodes[3], cluster.nodes[3].heartbeat.wall_ms()
+    replica, time = node.replicas[1], node.context.cluster_time
+    node.clock_sync.on_report(1, 0, TimeReport(unix_ms, unix_ms - 4000, False, TimeBasis.KNOWN))
+    replica._known_time = unix_ms - 4000, node.context.now_ms()
+    for replica.raft.leader_id in (2, 3):
+        assert replica.leadership_changed()
+    assert time.is_settled
+    node.clock_sync.start_clock(replica)
+    assert time.offset_ms - time.steady_ms == pytest.approx(4000, abs=20)
