@@ -311,6 +311,29 @@ def test_migration_ends_although_a_list_grows_faster_than_it_is_copied(
     assert cluster.call(1, [b"LLEN", b"list"], write=False, group=2) == [b":%d\r\n" % (1000 + 30 * pushed)]
 
 
+def test_last_imports_of_a_migration_keep_to_the_window(
+    filled: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """ACCEPT would time out behind a long queue of imports, in every attempt."""
+    monkeypatch.setattr(migration_driver, "IMPORT_KEYS", 2)
+    cluster, windows, send = filled("hash"), [], migration_driver.SlotMigration._send
+
+    def observed(migration, *args, **options):
+        if migration._phase is migration_driver.Phase.FROZEN:
+            windows.append(len(migration._unanswered))
+        return send(migration, *args, **options)
+
+    def write_keys() -> bool:
+        cluster.ask(1, *[[b"INCR", b"{a}%d" % each] for each in range(40)], write=True)
+        return not cluster.nodes[1].api.migrations
+
+    monkeypatch.setattr(migration_driver.SlotMigration, "_send", observed)
+    cluster.change(1, CreateGroup((1,)))
+    cluster.change(1, BeginMigration(((key_slot(b"a"),) * 2,), 1, 2))
+    assert cluster.run(15_000, until=write_keys)
+    assert max(windows) < migration_driver.IMPORTS_MAX < len(windows)
+
+
 def begin_slow_migration(cluster: Mixed) -> None:
     """Move all slots to group 2, which node 2 leads; return when half of the keys are there."""
     cluster.change(1, CreateGroup((2, 3, 1)))

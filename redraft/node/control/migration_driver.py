@@ -330,6 +330,9 @@ class SlotMigration:
         """
         self._phase, self._frozen_ms = Phase.FROZEN, self._context.now_ms()
         while copy.changed:
+            if len(self._unanswered) >= IMPORTS_MAX:  # The end of a longer queue could time out every time.
+                self._unanswered[0][0].result()
+                self._check_imports()
             self._send(copy, IMPORT_BYTES)
         outbox = self.replica.outbox.copy_for(self.record.target) if self.replica.outbox.version else None
         state = msgspec.msgpack.encode(
