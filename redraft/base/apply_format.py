@@ -394,7 +394,11 @@ REGEX_CHUNK_CHARACTERS: Final = 1024
 OUTBOXES_BYTES_MAX: Final = 64 * _MIB
 """The undelivered changes that a cluster keeps.  Each group gets the share of its slots."""
 OUTBOX_BYTES_MIN: Final = 8 * _MIB
-"""The undelivered changes that even the smallest group keeps."""
+"""What is left of that room on a node with little memory."""
+OUTBOX_MEMORY_DIVISOR: Final = 8
+"""Undelivered changes get only this part of a request's memory, because snapshots make copies of them."""
+OUTBOX_SLOTS_MIN: Final = 2048
+"""A group with fewer slots still gets the share of this many."""
 OUTBOX_BURST_MS: Final = 2000
 """A group may exceed its share while its oldest undelivered change is younger than this."""
 CHANGE_BATCH_OVERHEAD_BYTES: Final = 160

@@ -212,8 +212,9 @@ class Applier:
         return results
 
     def _queue_changes(self, entry: Entry) -> None:
-        memory = decode_header(entry.data).memory_bytes_max if entry.kind == _BATCHES else UNLIMITED
-        change_streams.end_entry(self.keyspace, self.clock_ms - self.clock_offset_ms, memory)
+        header = decode_header(entry.data) if entry.kind == _BATCHES else None
+        memory, is_full = (header.memory_bytes_max, header.deny_oom is True) if header else (UNLIMITED, False)
+        change_streams.end_entry(self.keyspace, self.clock_ms - self.clock_offset_ms, memory, is_full=is_full)
 
     @property
     def history(self) -> History:

@@ -28,6 +28,7 @@ class ChangeRule(msgspec.Struct, frozen=True, omit_defaults=True):
     age_s_max: int = 0
     id: int = 0
     """A number that changes whenever the recording has been interrupted."""
+    bytes_max: int = 0
 
 
 class RuleSet(msgspec.Struct, frozen=True):

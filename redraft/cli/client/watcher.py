@@ -14,14 +14,14 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from redraft.base.limits import KIB
+from redraft.base.limits import KIB, MIB
 from redraft.tools.client import Command, RefusedError
 from redraft.tools.members import is_tunnel, member_address
 from redraft.tools.standby.patient_client import PatientClient
 from redraft.tools.status import Report
 
 VALUE_BYTES_MAX: Final = 64 * KIB
-STREAM_ENTRIES_MAX: Final = 100_000
+STREAM_BYTES_MAX: Final = 8 * MIB
 READ_ENTRIES_MAX: Final = 500
 WAIT_SECONDS_MAX: Final = 1.0
 RENEWAL_SECONDS_MAX: Final = 10.0
@@ -182,7 +182,7 @@ class Watcher:
         if not stream.is_temporary:
             return Position.parse(self._client.call("CHANGES", "SYNC", stream.key))
         values: Command = ("VALUES", VALUE_BYTES_MAX) if self._selection.with_values else ()
-        limits = ("MAXLEN", STREAM_ENTRIES_MAX, "EX", self._keep_s)
+        limits = ("MAXBYTES", STREAM_BYTES_MAX, "EX", self._keep_s)
         rule = (stream.key, "PREFIX", self._selection.prefix, *values, *limits)
         return Position.parse(self._client.call("CHANGES", "ADD", *rule))
 

@@ -527,6 +527,11 @@ class Collection:
     def delete_key(self) -> None:
         self._keyspace.remove(self._slot, self._key)
 
+    @property
+    def stored_bytes(self) -> int:
+        """The estimated memory of the collection as it was last saved."""
+        return memory_bytes(self._record) if self._record else 0
+
     def save(self, *, even_if_empty: bool = False) -> None:
         """Write the key's record, keeping its expiry time, or delete the key if the collection is empty."""
         if not self.size and not even_if_empty:

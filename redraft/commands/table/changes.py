@@ -21,7 +21,7 @@ _SUBCOMMANDS = (
     _write("changes|add", -3, "write noscript", (2, 2, 1), "RW insert delete",
            summary="Records the changes of keys with some prefixes in a stream",
            usage="key PREFIX prefix [PREFIX prefix ...] [DB db] [VALUES bytes] [MAXLEN count] "
-                 "[MAXAGE seconds] [EX seconds]",
+                 "[MAXAGE seconds] [MAXBYTES bytes] [EX seconds]",
            databases=_after_db),
     _write("changes|drop", 3, "write noscript", (2, 2, 1), "RW update",
            summary="Stops recording changes in a stream", usage="key"),

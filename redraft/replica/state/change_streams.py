@@ -18,6 +18,8 @@ from redraft.accel.words import encode_bulks
 from redraft.base.apply_format import (
     OUTBOX_BURST_MS,
     OUTBOX_BYTES_MIN,
+    OUTBOX_MEMORY_DIVISOR,
+    OUTBOX_SLOTS_MIN,
     OUTBOXES_BYTES_MAX,
     TRIMMED_CHANGES_MAX,
 )
@@ -132,7 +134,7 @@ def follow_rules(keyspace: Keyspace) -> None:
     keyspace.capture.follow(keyspace.outbox.rule_set.rules)
 
 
-def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int) -> None:
+def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int, *, is_full: bool) -> None:
     """Move the changes of the entry just applied into the outbox, and keep that within its limit."""
     assert keyspace.capture is not None
     outbox, (changes, lost) = keyspace.outbox, keyspace.capture.take()
@@ -145,9 +147,11 @@ def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int) -> None:
             queue.append(ChangeBatch(*place, msgspec.msgpack.encode(changes[number])))
         elif not queue.pending and (not queue.delivered or _has_lost_stream(keyspace, queue.rule)):
             queue.append(ChangeBatch(*place))  # Its delivery begins the stream with a marker.
-    if outbox.size > OUTBOX_BYTES_MIN:
-        room = max(OUTBOX_BYTES_MIN, min(OUTBOXES_BYTES_MAX, memory_bytes_max))
-        outbox.shrink(max(OUTBOX_BYTES_MIN, room * len(keyspace.slots) // SLOTS), unix_ms, OUTBOX_BURST_MS)
+        elif not queue.pending and is_full:
+            queue.append(ChangeBatch(*place))  # Its delivery trims the stream, which may be the cause.
+    room = max(OUTBOX_BYTES_MIN, min(OUTBOXES_BYTES_MAX, memory_bytes_max // OUTBOX_MEMORY_DIVISOR))
+    if outbox.size > (share := room * max(OUTBOX_SLOTS_MIN, len(keyspace.slots)) // SLOTS):
+        outbox.shrink(share, unix_ms, OUTBOX_BURST_MS)
         outbox.shrink(room, unix_ms)
 
 
@@ -163,8 +167,6 @@ def _has_lost_stream(keyspace: Keyspace, rule: ChangeRule) -> bool:
 def _deliver(ctx: Context, queue: ChangeQueue, batches: list[ChangeBatch], execute: Execute) -> None:
     """Add all new batches to the stream, or raise CommandError and add none."""
     keyspace, key = ctx.keyspace, queue.rule.stream
-    if ctx.deny_oom is True:
-        raise CommandError(OVER_MEMORY)
     stream = Stream.find(ctx, key)
     stored_id = stream_id.unpack(stream.last_id) if stream else (0, 0)
     if max(*stored_id, stream.entries_added if stream else 0) > INT64_MAX:
@@ -173,6 +175,9 @@ def _deliver(ctx: Context, queue: ChangeQueue, batches: list[ChangeBatch], execu
     if len(new := queue.undelivered(batches)) < len(batches):
         reached("a stream is sent changes that it has")
     unix_ms = ctx.to_unix(ctx.now_ms)
+    if ctx.deny_oom is True:
+        _execute_all(ctx, [_trimming(queue.rule, stream, 0, unix_ms)], execute)
+        raise CommandError(OVER_MEMORY)
     id_ms, last = max(unix_ms, stored_id[0], queue.last_id[0]), max(stored_id[1], queue.last_id[1])
     entries = [*_openings(queue, stored_id, unix_ms), *_entries_of(new)]
     requests = [
@@ -181,9 +186,7 @@ def _deliver(ctx: Context, queue: ChangeQueue, batches: list[ChangeBatch], execu
         for number, fields in enumerate(entries, last + 1)
     ]
     if requests:
-        length = _length_to_keep(queue.rule, stream, len(entries), unix_ms)
-        requests.append(encode_request([b"XTRIM", key, b"MAXLEN", b"%d" % length]))
-        _execute_all(ctx, requests, execute)
+        _execute_all(ctx, [*requests, _trimming(queue.rule, stream, len(entries), unix_ms)], execute)
         queue.last_id = id_ms, last + len(entries)
     queue.note_delivered(marks_of(new))
 
@@ -212,14 +215,21 @@ def _gap(reason: bytes, unix_ms: int) -> Fields:
     return b"event", b"gap", b"reason", reason, b"time", b"%d" % unix_ms
 
 
-def _length_to_keep(rule: ChangeRule, stream: Stream | None, added: int, unix_ms: int) -> int:
-    """Return the stream's length after a delivery.  A stream that is far too long shrinks gradually."""
+def _trimming(rule: ChangeRule, stream: Stream | None, added: int, unix_ms: int) -> bytes:
+    """Return the XTRIM that follows some new entries.  A stream that is far too long shrinks gradually.
+
+    The last entry always stays, because it shows readers what they have missed.
+    """
     length, trimmed_max = (stream.length if stream else 0) + added, added + TRIMMED_CHANGES_MAX
     excess = max(0, length - (rule.length_max or length))
     if stream and rule.age_s_max:
         oldest_id = stream_id.pack(max(0, unix_ms - 1000 * rule.age_s_max), 0)
         excess = max(excess, stream.count_before(oldest_id, trimmed_max))
-    return length - min(excess, trimmed_max)
+    if stream and rule.bytes_max and (size := stream.collection.stored_bytes) > rule.bytes_max:
+        excess = max(excess, stream.length - stream.length * rule.bytes_max // size)
+    return encode_request(
+        [b"XTRIM", rule.stream, b"MAXLEN", b"%d" % max(1, length - min(excess, trimmed_max))]
+    )
 
 
 def _execute_all(ctx: Context, requests: list[bytes], execute: Execute) -> None:

@@ -20,7 +20,7 @@ from redraft.topology.users import READ
 
 @in_task
 def _add(connection: Session, args: list[bytes]) -> Value:
-    """CHANGES ADD stream PREFIX prefix ... [DB db] [VALUES bytes] [MAXLEN n] [MAXAGE s] [EX s]."""
+    """CHANGES ADD stream PREFIX prefix ... [option number ...]."""
     node, user = connection.front.node, connection.user
     rule, life_s = _parse(connection, args)
     if user is None or not user.may_use_prefixes(args, connection.database, rule.prefixes, READ):
@@ -31,7 +31,7 @@ def _add(connection: Session, args: list[bytes]) -> Value:
         if table.is_ending(rule.stream):
             raise CommandError("TRYAGAIN The rule has expired, and its stream is being deleted. Not executed")
         old = table.rules.get(rule.stream, replace(rule, id=table.version + 1))
-        new = replace(old, length_max=rule.length_max, age_s_max=rule.age_s_max)
+        new = replace(old, length_max=rule.length_max, age_s_max=rule.age_s_max, bytes_max=rule.bytes_max)
         if new != replace(rule, id=old.id):
             raise CommandError("ERR The stream has a rule with another PREFIX, DB or VALUES. Drop it first")
         table.rules[rule.stream] = new
@@ -49,15 +49,15 @@ def _add(connection: Session, args: list[bytes]) -> Value:
         return b"%d-%d" % node.change_rules.sync(rule.stream)
     except CommandError:
         raise CommandError(
-            "TIMEOUT The rule is stored, but its stream has not caught up. Repeat it"
+            "TIMEOUT The rule is stored, but its stream is behind. See redraft status"
         ) from None
 
 
 def _parse(connection: Session, args: list[bytes]) -> tuple[ChangeRule, int]:
     """Return the rule that CHANGES ADD describes, and its time to live in seconds or 0."""
     database, prefixes = connection.database, set()
-    numbers = dict.fromkeys((b"values", b"maxlen", b"maxage", b"ex"), 0)
-    for option, word in arguments.options(args[3:], b"prefix db values maxlen maxage ex"):
+    numbers = dict.fromkeys((b"values", b"maxlen", b"maxage", b"maxbytes", b"ex"), 0)
+    for option, word in arguments.options(args[3:], b"prefix db values maxlen maxage maxbytes ex"):
         if option == b"prefix":
             prefixes.add(word)
         elif option == b"db":
@@ -73,8 +73,10 @@ def _parse(connection: Session, args: list[bytes]) -> tuple[ChangeRule, int]:
         database,
         tuple(sorted(prefixes)),
         value_bytes_max=numbers[b"values"],
-        length_max=numbers[b"maxlen"] or (0 if numbers[b"maxage"] else CHANGE_STREAM_LENGTH),
+        length_max=numbers[b"maxlen"]
+        or (0 if numbers[b"maxage"] or numbers[b"maxbytes"] else CHANGE_STREAM_LENGTH),
         age_s_max=numbers[b"maxage"],
+        bytes_max=numbers[b"maxbytes"],
     )
     return rule, numbers[b"ex"]
 
@@ -125,6 +127,7 @@ def _list(connection: Session, args: list[bytes]) -> Value:
             "values": rule.value_bytes_max,
             "maxlen": rule.length_max,
             "maxage": rule.age_s_max,
+            "maxbytes": rule.bytes_max,
             "ttl": ttls.get(stream, -1),
         }
         for stream, rule in sorted(table.rules.items())

@@ -80,6 +80,9 @@ class ChangeHistory:
 
     def add(self, entry_id: bytes, fields: Mapping[bytes, bytes]) -> None:
         """Check the next entry, and apply it to the copy."""
+        if entry_id.endswith(b"-1") and self.may_jump and self.gaps_allowed[b"interrupted"] > 0:
+            self.position = b"0-0"  # The stream was deleted while it had no rule, so this is a new one.
+            self.start_over()
         is_first = self.position == b"0-0"
         self._advance(entry_id, step=1)
         if b"key" in fields:

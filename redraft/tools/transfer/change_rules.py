@@ -35,7 +35,12 @@ def add_rules(client: Client, new: RuleTable, old: RuleTable, say: Callable[[str
 
 
 def _add(client: Client, rule: ChangeRule, expires_ms: int | None) -> None:
-    limits = {"VALUES": rule.value_bytes_max, "MAXLEN": rule.length_max, "MAXAGE": rule.age_s_max}
+    limits = {
+        "VALUES": rule.value_bytes_max,
+        "MAXLEN": rule.length_max,
+        "MAXAGE": rule.age_s_max,
+        "MAXBYTES": rule.bytes_max,
+    }
     if expires_ms is not None:  # A rule whose time is up is still added, so that it deletes its stream.
         [(now_s, _)] = client.call_in(0, [("TIME",)])
         limits["EX"] = min(max(1, expires_ms // 1000 - int(now_s)), INT32_MAX)

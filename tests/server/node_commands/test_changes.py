@@ -151,7 +151,7 @@ def test_a_rule_covers_one_database(site, client):
     assert read() == ["swapdb a string", "move_from a none"]
     assert writer.call("CHANGES", "LIST") == [
         ["stream", STREAM, "stream-db", 5, "db", 1, "prefixes", [""], "values", 0, "maxlen", 100_000,
-         "maxage", 0, "ttl", -1]
+         "maxage", 0, "maxbytes", 0, "ttl", -1]
     ]  # fmt: skip
 
 
@@ -253,6 +253,31 @@ def test_whatever_interrupts_a_stream_leaves_a_gap(client):
     read.last = client.call("XADD", STREAM, "99999999999999-7", "by", "hand")
     send(client, "SET a 1")
     assert read() == ["gap stream-changed", "set a string"]
+
+
+def test_a_stream_is_trimmed_by_size(client):
+    read = Reader(client, "VALUES", 1000, "MAXBYTES", 5000)
+    for _ in range(20):
+        send(client, "SET a " + "x" * 1000)
+        assert len(read()) == 1
+    assert 4000 < client.call("MEMORY", "USAGE", STREAM) < 7000
+
+
+def test_a_stream_that_fills_the_memory_is_still_trimmed(site, client):
+    Reader(client, "VALUES", 1 << 20, "MAXAGE", 2)
+    send(client, *["SET a " + "x" * 100_000] * 20, f"CHANGES SYNC {STREAM}", "CONFIG SET maxmemory 1000000")
+    site.run(500)
+    assert str(client.call("SET", "a", 1)).startswith("OOM")
+    site.run(3000)
+    assert client.call("SET", "a", 1) == "OK"
+
+
+def test_waiting_changes_leave_room_for_their_copies(monkeypatch):
+    monkeypatch.setattr(change_streams, "OUTBOX_BYTES_MIN", 0)
+    with ServedCluster(request_memory=16 << 20) as site:
+        Reader(client := site.client(), "VALUES", 1 << 20, prefix="a")
+        send(client, f"SET {STREAM} in-the-way", *["SETRANGE a 500000 x"] * 8)
+        assert 0 < max(each.size for each in outboxes(site)) <= 2 << 20
 
 
 def test_a_temporary_rule_and_its_stream_go_unless_renewed(site, client):
