@@ -80,10 +80,7 @@ class ChangeHistory:
 
     def add(self, entry_id: bytes, fields: Mapping[bytes, bytes]) -> None:
         """Check the next entry, and apply it to the copy."""
-        if entry_id.endswith(b"-1") and self.may_jump and self.gaps_allowed[b"interrupted"] > 0:
-            self.position = b"0-0"  # The stream was deleted while it had no rule, so this is a new one.
-            self.start_over()
-        is_first = self.position == b"0-0"
+        is_first = self.position == b"0-0" or (self._may_be_new and entry_id.endswith(b"-1"))
         self._advance(entry_id, step=1)
         if b"key" in fields:
             self._change(fields[b"key"], fields)
@@ -121,10 +118,17 @@ class ChangeHistory:
             return size > self.rule.value_bytes and copied == stored._replace(content=None)
         return copied == stored
 
+    @property
+    def _may_be_new(self) -> bool:
+        """Whether the stream may have been flushed between two rules, so that its numbers begin again."""
+        return self.gaps_allowed[b"interrupted"] > 0 and self.gaps_allowed[b"stream-deleted"] > 0
+
     def _advance(self, entry_id: bytes, step: int) -> None:
         before, after = (int(each.partition(b"-")[2]) for each in (self.position, entry_id))
         if after != before + step:
-            self._require(self.may_jump and after > before, f"continues at {entry_id!r}")
+            self._require(
+                self._may_be_new or (self.may_jump and after > before), f"continues at {entry_id!r}"
+            )
             self.counts["change_jump"] += 1
             self.start_over()
         self.position = entry_id
