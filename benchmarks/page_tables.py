@@ -36,7 +36,13 @@ BASIC_WORKLOADS: Final = {
     "SET, one client": "SET, one client",
     "GET, one client": "GET, one client",
 }
-SUMMARIZED_LOADS: Final = {"SET": "SET", "GET": "GET", "script on one tag": "Scripts"}
+SUMMARIZED_LOADS: Final = {
+    "SET": "SET",
+    "GET": "GET",
+    "MULTI of two keys": "Transactions on two keys",
+    "script on one tag": "Scripts on many queues with hash tags",
+    "script with a job and its queue": "Scripts on one queue without hash tags",
+}
 SHOWN_COMMANDS: Final = "GET SET HSET LPUSH ZADD XREAD JSON.SET PFCOUNT SCAN BLPOP RANDOMKEY"
 SICKNESSES: Final = {
     "syncs": "Syncs hang",
@@ -225,13 +231,12 @@ def summary(documents: dict[str, list[Document]]) -> Table:
 
 
 def scaling_summary(spread: Document, chosen: Document) -> Table:
-    """Return the README's second table."""
-    table = [["Throughput of 12 nodes, relative to 3", *SUMMARIZED_LOADS.values()]]
-    for title, document, clients in (
-        ("Standard clients, default layout", chosen, "Plain"),
-        ("Standard clients, slots spread", spread, "Plain"),
-        ("Cluster clients, slots spread", spread, "Cluster"),
-    ):
-        cases = by_case(document, "size")
-        table.append([title, *(growth(cases[f"{clients} clients: {each}"]) for each in SUMMARIZED_LOADS)])
+    """Return the README's second table.  A load's base is its best rate on three nodes in any column."""
+    columns = (chosen, "Plain"), (spread, "Plain"), (spread, "Cluster")
+    table = [["12 nodes, relative to the best of 3", "Default layout", "Slots spread", "Cluster clients"]]
+    for load, title in SUMMARIZED_LOADS.items():
+        cases = [by_case(document, "size").get(f"{kind} clients: {load}", {}) for document, kind in columns]
+        rates = [[row["rps"] for row in case.values()] for case in cases]
+        best = max(each[0] for each in rates if each)
+        table.append([title, *(f"{each[-1] / best:.1f}" if each else "" for each in rates)])
     return table

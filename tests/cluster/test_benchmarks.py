@@ -10,7 +10,7 @@ import sys
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
-from itertools import permutations
+from itertools import permutations, product
 from pathlib import Path
 
 import click
@@ -188,6 +188,19 @@ def test_page_replaces_only_the_tables_of_a_section() -> None:
     )
     with pytest.raises(click.ClickException, match="instead of 2"):
         page.with_tables(text, "One", [table, table])
+
+
+def test_growth_is_relative_to_the_best_layout_of_three_nodes() -> None:
+    def document(*rates: int) -> dict:
+        rows = product(page_tables.SUMMARIZED_LOADS, zip(("3", "12"), rates, strict=True))
+        return {
+            "results": [
+                {"case": f"Plain clients: {load}", "size": size, "rps": rate} for load, (size, rate) in rows
+            ]
+        }
+
+    table = page_tables.scaling_summary(spread=document(1000, 3300), chosen=document(3000, 3300))
+    assert table[1] == ["SET", "1.1", "1.1", ""]
 
 
 def test_page_refuses_a_busy_host_missing_zones_and_mixed_runs() -> None:
