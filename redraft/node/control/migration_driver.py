@@ -333,6 +333,7 @@ class SlotMigration:
             if len(self._unanswered) >= IMPORTS_MAX:  # The end of a longer queue could time out every time.
                 self._unanswered[0][0].result()
                 self._check_imports()
+                self._check_clock()
             self._send(copy, IMPORT_BYTES)
         outbox = self.replica.outbox.copy_for(self.record.target) if self.replica.outbox.version else None
         state = msgspec.msgpack.encode(

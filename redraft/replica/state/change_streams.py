@@ -16,6 +16,7 @@ import msgspec
 from redraft.accel.scan import key_slot
 from redraft.accel.words import encode_bulks
 from redraft.base.apply_format import (
+    FULL_TRIM_PERIOD_MS,
     OUTBOX_BURST_MS,
     OUTBOX_BYTES_MIN,
     OUTBOX_MEMORY_DIVISOR,
@@ -147,7 +148,8 @@ def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int, *, is_ful
             queue.append(ChangeBatch(*place, msgspec.msgpack.encode(changes[number])))
         elif not queue.pending and (not queue.delivered or _has_lost_stream(keyspace, queue.rule)):
             queue.append(ChangeBatch(*place))  # Its delivery begins the stream with a marker.
-        elif not queue.pending and is_full:
+        elif not queue.pending and is_full and abs(unix_ms - queue.trimmed_ms) >= FULL_TRIM_PERIOD_MS:
+            queue.trimmed_ms = unix_ms
             queue.append(ChangeBatch(*place))  # Its delivery trims the stream, which may be the cause.
     room = max(OUTBOX_BYTES_MIN, min(OUTBOXES_BYTES_MAX, memory_bytes_max // OUTBOX_MEMORY_DIVISOR))
     if outbox.size > (share := room * max(OUTBOX_SLOTS_MIN, len(keyspace.slots)) // SLOTS):
@@ -177,7 +179,11 @@ def _deliver(ctx: Context, queue: ChangeQueue, batches: list[ChangeBatch], execu
     unix_ms = ctx.to_unix(ctx.now_ms)
     if ctx.deny_oom is True:
         _execute_all(ctx, [_trimming(queue.rule, stream, 0, unix_ms)], execute)
-        raise CommandError(OVER_MEMORY)
+        has_entries = any(each.changes or each.gap for each in new) or any(
+            _openings(queue, stored_id, unix_ms)
+        )
+        if has_entries or not batches:  # A delivery without batches asks whether there is room again.
+            raise CommandError(OVER_MEMORY)
     id_ms, last = max(unix_ms, stored_id[0], queue.last_id[0]), max(stored_id[1], queue.last_id[1])
     entries = [*_openings(queue, stored_id, unix_ms), *_entries_of(new)]
     requests = [

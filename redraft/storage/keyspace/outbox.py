@@ -58,6 +58,8 @@ class ChangeQueue(msgspec.Struct):
     """The ID of the last stream entry that the rule is known to have added."""
     flushed_id: tuple[int, int] = (0, 0)
     """The `last_id` at which a flush of the rule's keys deleted the stream too, which needs no gap."""
+    trimmed_ms: int = 0
+    """The Unix time at which this group last had the stream trimmed because it was out of memory."""
     overflow_ms: int = 0
     """The Unix time at which changes were last dropped for lack of room, or 0."""
 

@@ -268,7 +268,14 @@ def test_a_stream_that_fills_the_memory_is_still_trimmed(site, client):
     send(client, *["SET a " + "x" * 100_000] * 20, f"CHANGES SYNC {STREAM}", "CONFIG SET maxmemory 1000000")
     site.run(500)
     assert str(client.call("SET", "a", 1)).startswith("OOM")
+    assert number_of(client.call("CHANGES", "SYNC", STREAM)) == 21
+    site.run(1000)
+    replicas = site.cluster.nodes[1].api.replicas.values()
+    indexes = [each.raft.last_index for each in replicas]
     site.run(3000)
+    assert [each.raft.last_index for each in replicas] == indexes, "a full cluster that is idle logs nothing"
+    client.call("SET", "a", 1)
+    site.run(500)
     assert client.call("SET", "a", 1) == "OK"
 
 
