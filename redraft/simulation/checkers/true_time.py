@@ -19,7 +19,8 @@ from redraft.simulation.world.violations import Checker
 DELAY_MS = 1000
 """The error allowed for the delay of the message from which a node has learned the time.
 
-A node that has never been settled may also be behind by its longest stall, during which that message waited.
+A node that has never been settled may also be behind by as long as that message has waited, in a partition
+or during the node's longest stall.
 """
 
 
@@ -59,8 +60,9 @@ class TrueTime:
             self._applies = False
             self.protects_locks &= error_ms < 0
             self.counts["wrong_guess_of_time"] = 1
-        has_stalled = time._trusts_peers and 0 < -error_ms <= stall_ms + DELAY_MS + DRIFT * passed_ms
+        waited_ms = stall_ms + self._cluster.network.report_delay_us.get(number, 0) / MS
+        was_told_late = time._trusts_peers and 0 < -error_ms <= waited_ms + DELAY_MS + DRIFT * passed_ms
         Checker.CLUSTER_TIME.require(
-            has_stalled or not self._applies,
+            was_told_late or not self._applies,
             f"the cluster time of node {number} is off by {error_ms:.0f} ms",
         )
