@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import re
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
@@ -26,6 +27,19 @@ def fsync_path(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def is_volume(path: Path) -> bool:
+    """Return whether a folder is a mount point.  `os.path.ismount` misses a bind within one file system."""
+    return path.is_dir() and not path.is_symlink() and _mount_of(path) != _mount_of(path.parent)
+
+
+def _mount_of(path: Path) -> list[str]:
+    descriptor = os.open(path, os.O_PATH)
+    try:
+        return re.findall(r"mnt_id:\s*(\d+)", Path(f"/proc/self/fdinfo/{descriptor}").read_text())
     finally:
         os.close(descriptor)
 

@@ -285,7 +285,8 @@ class Settings(SecuritySettings):
         """Let the node decide whether to resume, join or bootstrap, so that one command line works for every
         node and every start. A member resumes. A new node joins if any node in `cluster` is a member of a
         cluster, and bootstraps one only if all of them are new. A node joins as a new member if it was
-        removed from the cluster, or if its directory was emptied or restored from an older copy.""",
+        removed from the cluster, if its log is damaged, or if its directory was emptied or restored from an
+        older copy.""",
     )
     join: Address | None = setting(
         None,

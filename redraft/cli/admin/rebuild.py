@@ -43,6 +43,7 @@ def rebuild(path: Path, address: Address, timeout_s: float, stall_s: float) -> N
                     f"The node in {directory.path} is in cluster {cluster_id[:12] or 'none'}, but {address} "
                     f"is in cluster {report.cluster_id[:12]}: point --at to a node of the same cluster."
                 )
+            directory.check_room_to_set_aside()
         hex_ids = {each.identity.hex_id for each in directories}
         if nodes := [row.id for row in report.nodes if row.hex_id in hex_ids]:
             epoch = trio.run(submit, address, timeout_s, "REMOVE-NODE", *map(str, nodes))

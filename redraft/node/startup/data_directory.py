@@ -49,7 +49,7 @@ import msgspec
 from redraft.base.address import Address, parse_address
 from redraft.base.configuration.process_config import PROCESSES
 from redraft.base.errors import CorruptionError, DirectoryError
-from redraft.base.files import NO_SPACE, fsync_path, take_lock
+from redraft.base.files import NO_SPACE, fsync_path, is_volume, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
 from redraft.commands.gates import INCREMENTAL_TOPOLOGY
@@ -456,13 +456,21 @@ class DataDirectory:
     @property
     def is_movable(self) -> bool:
         """Whether `retire` can move all files, because no folder is a volume of its own or a link to one."""
-        return not any(
-            (self.path / name).is_symlink() or (self.path / name).is_mount() for name in NODE_FILES
-        )
+        return not any((self.path / name).is_symlink() or is_volume(self.path / name) for name in NODE_FILES)
+
+    def check_room_to_set_aside(self) -> None:
+        """Raise DirectoryError if the files on other volumes don't fit in this directory."""
+        volumes = [self.path / name for name in NODE_FILES if is_volume(self.path / name)]
+        needed = sum(each.lstat().st_size for volume in volumes for each in volume.rglob("*"))
+        if needed > (free := shutil.disk_usage(self.path).free):
+            raise DirectoryError(
+                f"The files in {' and '.join(map(str, volumes))} need {needed} bytes, but {self.path} has "
+                f"{free} free: move them elsewhere yourself, and run this command again."
+            )
 
     def _move(self, kept: Path, names: tuple[str, ...]) -> None:
         for name in names:
-            if os.path.ismount(self.path / name):  # A volume can't be renamed.
+            if is_volume(self.path / name):  # A volume can't be renamed.
                 (kept / name).mkdir(exist_ok=True)
                 for each in _contents(self.path / name):
                     shutil.move(each, kept / name / each.name)

@@ -14,6 +14,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.node.startup import data_directory
 from redraft.node.startup.data_directory import IDENTITY, RESERVE_BYTES, DataDirectory
+from tests.support.cluster.small_disk import BLOCKS, small_disk
 from tests.support.topologies import new_topology
 
 
@@ -62,15 +63,24 @@ def test_empty_log_volume_is_new_unless_a_node_has_left_files(tmp_path: Path, na
     DataDirectory.open(tmp_path).close()
 
 
-def test_log_volume_is_emptied_for_a_rebuild(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The mount point stays, and a new node can use it."""
-    monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path / "log")
-    (tmp_path / "log/lost+found").mkdir(parents=True)
-    with closing(DataDirectory.open(tmp_path)) as directory:
-        (tmp_path / "log/segment").touch()
-        assert os.listdir(directory.set_aside() / "log") == ["segment"]
-    assert os.listdir(tmp_path / "log") == ["lost+found"]
-    DataDirectory.open(tmp_path).close()
+def test_log_volume_is_emptied_for_a_rebuild(tmp_path: Path) -> None:
+    """The mount point stays, and a new node can use it.  Container volumes often share a file system."""
+    with small_disk(tmp_path / "disk") as disk:
+        path = disk.path / "node"
+        (disk.path / "volume/lost+found").mkdir(parents=True)
+        (path / "log").mkdir(parents=True)
+        disk.bind("volume", "node/log")
+        with closing(DataDirectory.open(path)) as directory:
+            assert not directory.is_movable
+            (path / "log/segment").write_bytes(bytes(1 << 20))
+            disk.fill(BLOCKS, room=8)
+            with pytest.raises(DirectoryError, match="move them elsewhere"):
+                directory.check_room_to_set_aside()
+            disk.make_room()
+            directory.check_room_to_set_aside()
+            assert os.listdir(directory.set_aside() / "log") == ["segment"]
+        assert os.listdir(path / "log") == ["lost+found"]
+        DataDirectory.open(path).close()
 
 
 def test_damaged_identity_is_refused(tmp_path: Path) -> None:

@@ -49,11 +49,20 @@ class SmallDisk:
         refusal = self._remount(WHOLE)
         assert not refusal, refusal
 
+    def bind(self, source: str, target: str) -> None:
+        """Mount one of the disk's folders on another."""
+        refusal = self._mount("--bind", self.mount_point / source, self.mount_point / target)
+        assert not refusal, refusal
+
     def _remount(self, options: str) -> str:
+        return self._mount("-o", f"remount,{options}", "tmpfs", self.mount_point)
+
+    def _mount(self, *arguments: str | Path) -> str:
         user = ("--user", "--preserve-credentials") if os.geteuid() else ()
         enter = ("nsenter", f"--target={self.holder}", "--mount", *user)
-        line = [*enter, "mount", "-n", "-o", f"remount,{options}", "tmpfs", str(self.mount_point)]
-        done = subprocess.run(line, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            [*enter, "mount", "-n", *arguments], capture_output=True, text=True, check=False
+        )
         return f"{done.returncode}: {done.stderr}" if done.returncode else ""
 
 
