@@ -52,7 +52,11 @@ compare them with `redraft recover --dir DIR --show` on every surviving node."""
     is_flag=True,
     help="Replace the groups and slots that the node has no data for with empty ones.",
 )
-@click.option("--accept-loss", is_flag=True, help="Use a log that has lost its end, without those writes.")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Use a log that has lost its end, without those writes. This changes DIR even with --show.",
+)
 @click.option("--yes", is_flag=True, help="Don't ask for confirmation.")
 def recover_command(path: Path, show: bool, lose_groups: bool, accept_loss: bool, yes: bool) -> None:
     """Turn one node into a new cluster after a permanent loss of quorum.
