@@ -1,4 +1,4 @@
-"""Checks that an installation serves a SET, a script, a search and an encrypted backup.
+"""Checks that an installation serves a SET, a script, a search, a change stream and an encrypted backup.
 
 Without an argument, it starts a cluster of three nodes on each engine.  With a port, it checks the node on
 that port of this machine, logs in with REDRAFT_PASSWORD, and replaces all its keys.
@@ -43,7 +43,11 @@ def vector(x: float, y: float) -> bytes:
 
 
 def write(client: Client) -> None:
+    start = client.call("CHANGES", "ADD", "changes", "PREFIX", "greeting")
     client.call("SET", "greeting", "hello")
+    client.call("CHANGES", "SYNC", "changes")
+    changes = client.call("XRANGE", "changes", b"(" + start, "+")
+    assert [fields[:4] for _id, fields in changes] == [[b"event", b"set", b"key", b"greeting"]], changes
     client.call("EVAL", SCRIPT, 1, "visits", '{"by": 7}')
     client.call("FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", *SCHEMA.split())
     client.call("HSET", "book:1", "title", "running dogs", "place", vector(1, 0))
@@ -77,7 +81,7 @@ def check(port: int, name: str) -> None:
         client.call("DEL", "greeting", "visits", "book:1", "book:2")
         redraft("restore", backup, at, "--identity", key, "--flush", "--data-only")
         read(client)
-    print(f"{name} served a SET, a script, a search and an encrypted backup, as user {os.getuid()}.")
+    print(f"{name} passed all checks, as user {os.getuid()}.")
 
 
 def main() -> None:
