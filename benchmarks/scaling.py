@@ -72,8 +72,6 @@ LOADS: Final = (
     Load("GET", GET.split()),
     Load("MGET of 5", ["MGET", *[KEY] * 5]),
     Load("MULTI of two keys", f"MULTI ; {SET} ; INCR o:__rand_int__ ; EXEC".split()),
-    Load("script on one tag", _on_tag(ENQUEUE, FIRST), spreads=True),
-    Load("script that only reads", _on_tag(PEEK, FIRST)),
     Load("MSET of 3", ["MSET", *[KEY, "__data__"] * 3]),
     Load("DEL of 10", ["DEL", *[KEY] * 10]),
     Load(
@@ -81,6 +79,9 @@ LOADS: Final = (
         f"MULTI ; HSET j:{FIRST} data __data__ ; SADD queues a ; RPUSH queue {FIRST} ; EXEC".split(),
     ),
     Load("script with a job and its queue", ["EVAL", JOB, "2", "mail:id", "mail:waiting", "mail:job:"]),
+    # The loads share a cluster, so these come last.  The others would inherit their layout.
+    Load("script on one tag", _on_tag(ENQUEUE, FIRST), spreads=True),
+    Load("script that only reads", _on_tag(PEEK, FIRST)),
 )
 
 
