@@ -187,6 +187,24 @@ def test_group_split_waits_until_the_new_group_has_its_slots(capsys: pytest.Capt
     assert said == "group 4 created, moving slots of group 1 to it\ngroup 4 owns its slots\n"
 
 
+def test_group_split_is_not_cancelled_if_another_node_learns_of_it_first() -> None:
+    moving = grouped(slots={1: [[0, 9]], 4: []}, moves=[{"id": 7, "source": 1, "target": 4}])
+    after = grouped(slots={1: [[0, 4]], 4: [[5, 9]]}, moves=[])
+    with answering(b"", moving) as other:
+        nodes = [{"id": 2, "address": f"127.0.0.1:{other.port}", "alive": True}]
+        before = {"epoch": 6, "node": 1, "nodes": nodes, "groups": [{"id": 1, "slots": [[0, 9]]}]}
+        with answering(b":4\r\n", before, before, moving, after) as node:
+            assert run(["group", "split", "1", "--at", f"127.0.0.1:{node.port}"]) == 0
+
+
+def test_finished_migration_is_not_judged_by_a_node_that_is_behind() -> None:
+    """A load balancer may choose another node for each report."""
+    moving = grouped(slots={1: [[0, 9]], 2: [[10, 19]]}, moves=[{"id": 7, "source": 2, "target": 1}])
+    after = grouped(slots={1: [[0, 19]], 2: []}, moves=[])
+    with answering(b":7\r\n", after, moving) as node:
+        assert run(["group", "merge", "2", "--into", "1", "--at", f"127.0.0.1:{node.port}"]) == 0
+
+
 def test_group_split_fails_if_it_is_cancelled(capsys: pytest.CaptureFixture[str]) -> None:
     with answering(b":4\r\n", grouped(slots={1: [[0, 9]], 4: []}, moves=[])) as node:
         assert run(["group", "split", "1", "--at", f"127.0.0.1:{node.port}"]) == 1

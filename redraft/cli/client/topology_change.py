@@ -185,8 +185,10 @@ async def wait_for_migration(
         while True:
             report = await _next_report(address, timeout_s=SILENT_S)
             assert report is not None
-            if (row := find(await merge_with_others(report))) is None:
-                return await fetch_report(address, SILENT_S)
+            # Nodes learn of a change at different times, so the others' reports only add the progress.
+            if (row := find(report)) is None:
+                return report
+            row = find(await merge_with_others(report)) or row
             text = stall.check(report, row.phase or "waiting", (row.phase, row.keys, row.changed, row.bytes))
             progress.update(row.keys, row.keys_to_do, f"{row.bytes_per_s / 1e6:.1f} MB/s, {text}")
             await trio.sleep(MIGRATION_POLL_S)
