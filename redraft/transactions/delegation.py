@@ -16,7 +16,7 @@ group's leader is the *delegate*.  These rules keep the promises of a job that r
    script's client gets -TRYAGAIN.  Jobs that have come back are sent again only if the delegate is alive and
    has a successor, because all origins would otherwise compete after each change of leader.
 5. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
-6. The delegate *refuses* jobs that have queued for too long.  Declined ones would compete with it.
+6. The delegate *refuses* jobs that have queued too long for a shared key.  Declined ones would compete.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ how to run, send and answer its jobs, but not when or where they run.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import attrgetter
@@ -196,6 +197,12 @@ class TransactionKind:
 
 def keys_of(jobs: Sequence[Job]) -> list[bytes]:
     return list(chain.from_iterable(map(_KEYS, jobs)))
+
+
+def most_share_keys(jobs: Sequence[Job]) -> bool:
+    """Return whether most jobs declare a key that is used more than once.  A few do so by chance."""
+    shared = {key for key, uses in Counter(keys_of(jobs)).items() if uses > 1}
+    return 2 * sum(not shared.isdisjoint(job.keys) for job in jobs) > len(jobs)
 
 
 def is_unwanted(job: Job) -> bool:

@@ -54,7 +54,16 @@ from redraft.transactions.contended_keys import most_used
 from redraft.transactions.delegation import Delegation, Payload
 from redraft.transactions.guesses import GuessingReads, WrongGuessError
 from redraft.transactions.job_runs import JOB_FAILURES, Run
-from redraft.transactions.jobs import TOO_LATE, UNWANTED, Job, JobKind, JobT, is_unwanted, keys_of
+from redraft.transactions.jobs import (
+    TOO_LATE,
+    UNWANTED,
+    Job,
+    JobKind,
+    JobT,
+    is_unwanted,
+    keys_of,
+    most_share_keys,
+)
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import (
     Outcome,
@@ -345,19 +354,28 @@ class Batch(Generic[JobT]):
         else:
             history.backoff = 0
 
-    def _refuse_late_jobs(self) -> None:
-        """Refuse the jobs that have queued for so long that a commit might not answer them in time."""
-        oldest_ms = self._node.request_clock_ms() - self._running.history.wait_ms_max(self._node)
-        if self._jobs[0].queued_ms < oldest_ms:
-            late = list(takewhile(lambda job: job.queued_ms < oldest_ms, self._jobs))
+    def _shed_late_jobs(self) -> None:
+        """Drop the jobs that have queued for so long that a commit might not answer them in time.
+
+        They are refused only if they would compete elsewhere too.  That their keys count as contended doesn't
+        show this, because one conflict, as with a migration, marks all keys of a batch.
+        """
+        history = self._running.history
+        oldest_ms = self._node.request_clock_ms() - history.wait_ms_max(self._node)
+        if self._jobs[0].queued_ms >= oldest_ms:
+            return
+        late = list(takewhile(lambda job: job.queued_ms < oldest_ms, self._jobs))
+        if history.undeclared or most_share_keys(self._jobs):
             self._hand_back(_delegations_of(late), partial(Delegation.refuse, outcome=TOO_LATE))
             if self._hot and not self._has_begun:  # Once it has begun, a local pipeline may take long.
                 self._answer(0, [TOO_LATE] * sum(job.delegation is None for job in late))
+        else:
+            self._hand_back(_delegations_of(late))
 
     def _begin_attempt(self, tries: Tries, *, has_barrier: bool) -> Attempt:
         self._enter(BatchPhase.RUNNING)
         if self._hot or self._jobs[0].delegation is not None:
-            self._refuse_late_jobs()
+            self._shed_late_jobs()
         node = self._node
         round_ms, self._has_begun = node.latches.round_ms, True
         attempt = Attempt(self._steps, tries, self._latch)

@@ -18,6 +18,7 @@ from redraft.replica.state.receipts import UNDECIDED
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import RunningScript
+from redraft.transactions.batches import QueueHistory
 from redraft.transactions.delegation import Delegation
 from tests.rules import checks, delegation_rules
 from tests.support.backup.site import Site
@@ -187,6 +188,16 @@ def test_monitor_of_the_origin_shows_a_scripts_commands(site):
     assert '"EVAL"' in outer
     assert inner.endswith('[0 lua] "INCR" "b"')
     assert there.messages() == []
+
+
+def test_late_jobs_are_refused_only_if_they_share_a_key(site, monkeypatch):
+    client = site.client(ORIGIN)
+    call = known(client, COUNT)
+    monkeypatch.setattr(QueueHistory, "wait_ms_max", lambda *_: -1)
+    with delegations(DECLINED):
+        assert call_all(client, *((*call[:3], f"{{b}}{number}") for number in range(3))) == [1, 1, 1]
+    assert [str(each).split()[0] for each in call_all(client, call, call, call)] == ["TRYAGAIN"] * 3
+    assert client.call("GET", "b") == "0"
 
 
 def test_scripts_of_a_tracking_client_stay(site):

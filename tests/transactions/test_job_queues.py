@@ -151,6 +151,14 @@ def test_bundle_that_has_queued_too_long_is_refused_once_and_takes_no_lock(site,
     assert prepared(site) == []
 
 
+def test_late_jobs_that_share_no_key_are_not_refused(site, monkeypatch):
+    """Their keys count as contended, as they do after a conflict with a migration."""
+    site.front.coordinator.steps.contended.add([b"{b}0", b"{b}1", b"{b}2"])
+    monkeypatch.setattr(QueueHistory, "wait_ms_max", lambda *_: -1)
+    clients = send_together(site, *(script(f"{{b}}{number} {{c}}{number}") for number in range(3)))
+    assert [each.reply() for each in clients] == [ONE] * 3
+
+
 # ---- contention beside a lost group ----
 
 
