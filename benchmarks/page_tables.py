@@ -40,6 +40,7 @@ SUMMARIZED_LOADS: Final = {
     "SET": "SET",
     "GET": "GET",
     "MULTI of two keys": "Transactions on two keys",
+    "MULTI with a job and its queue": "Transactions on one queue without hash tags",
     "script on one tag": "Scripts on many queues with hash tags",
     "script with a job and its queue": "Scripts on one queue without hash tags",
 }
