@@ -334,3 +334,5 @@ CHANGE_STREAMS: Final[Replay] = RELEASE_0_7
 """Groups record changes in an outbox, and deliver them to streams."""
 DATABASE_RULES: Final[Peers] = RELEASE_0_7
 """An ACL selector can be limited to some databases."""
+
+# ---- release 0.8 ----

@@ -19,8 +19,18 @@ RELEASE_0_4: Final = 7
 RELEASE_0_5: Final = 8
 RELEASE_0_6: Final = 9
 RELEASE_0_7: Final = 10
+RELEASE_0_8: Final = 11
 
-RELEASED: Final = (RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7)
+RELEASED: Final = (
+    RELEASE_0_1,
+    RELEASE_0_2,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    RELEASE_0_7,
+    RELEASE_0_8,
+)
 """All semantics versions, oldest first.  No release used the numbers in between."""
 OLDEST: Final = RELEASED[0]
 NEWEST: Final = RELEASED[-1]
