@@ -109,6 +109,20 @@ class Config(Settings):
             fill(self, "tls_replica_port", self.tls_replica_port or self.tls_port + REPLICA_PORT_OFFSET)
 
     @property
+    def starts_gathered(self) -> bool:
+        """Whether this node asks that a new cluster begin with nearly all slots in one group.
+
+        A restored cluster doesn't if it has more nodes than replicas, since they must share its data.
+        """
+        return (
+            self.controller
+            and not self.groups_given
+            and (self.restore_from is None or len(self.cluster) <= self.replication_factor)
+            and self.controller_layout in {"auto", "adaptive"}
+            and {"gather", "spread"}.isdisjoint(self.controller_off)
+        )
+
+    @property
     def capped_request_timeout_ms(self) -> int:
         """The `request_timeout_ms` that is in effect."""
         return min(self.request_timeout_ms, REQUEST_WAIT_MS_MAX)

@@ -109,7 +109,9 @@ class _Load:
             count = self._fill(state, config.changed(**settings))
             # Founders may see different files in an archive, and then stop at different entries.
             positions = state.positions() if config.restore_archive else {}
-            facts = _hash(NEWEST, state.manifest.checksum, sorted(positions.items()), acl, settings)
+            # The label must differ unless the founders have also given the groups the same slots.
+            loaded_as = acl, settings, config.starts_gathered
+            facts = _hash(NEWEST, state.manifest.checksum, sorted(positions.items()), *loaded_as)
             label = f"{show_time(state.unix_ms)} ({facts[:LABEL_DIGITS]})"
             return Loaded(source, label, count, acl, settings, state.stored_definitions())
 

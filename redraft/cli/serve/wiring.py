@@ -277,7 +277,7 @@ def _log_access(front: FrontEnd, node: Node) -> None:
 
 
 def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) -> Bootstrap:
-    # A restored cluster begins with its data spread, so that each node loads only its share.
+    # A restored cluster has a group for each node, so that each node loads only its share.
     restores, groups = config.restore_from is not None, config.groups
     if restores and not config.groups_given:
         groups = max(groups, min(len(config.cluster), config.controller_groups_max or GROUPS_MAX))
@@ -290,10 +290,7 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         groups=groups,
         replication_factor=config.replication_factor,
         groups_given=config.groups_given,
-        gathers=config.controller
-        and not (config.groups_given or restores)
-        and config.controller_layout in {"auto", "adaptive"}
-        and {"gather", "spread"}.isdisjoint(config.controller_off),
+        gathers=config.starts_gathered,
         joins=config.join is not None,
         auto_join=config.auto_join,
         has_users=users is not None and tuple(users.values()) != INITIAL_ACL.users,

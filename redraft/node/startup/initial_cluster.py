@@ -27,7 +27,7 @@ from redraft.node.startup.data_directory import (
 from redraft.node.startup.known_members import KnownMembers
 from redraft.topology.cluster_map import Member, initial_map
 from redraft.topology.records import Gathering, Topology
-from redraft.topology.slots import SLOTS, subtract_ranges
+from redraft.topology.slots import SLOTS, SlotRanges, contiguous_ranges, subtract_ranges
 from redraft.topology.state import initial_topology
 
 
@@ -62,11 +62,16 @@ class InitialCluster:
         return with_gathered_slots(topology) if self.gathered else topology
 
 
-def with_gathered_slots(topology: Topology) -> Topology:
-    """Give all slots of a new cluster to its first group, except the middle slot of each other group."""
-    middles = [sum(group.slots[0]) // 2 for group in topology.groups[1:]]
+def gathered_slots(count: int) -> list[SlotRanges]:
+    """Return the slots of a new cluster's groups.  The first has all but the middle of each other range."""
+    middles = [(first + last) // 2 for first, last in contiguous_ranges(count)[1:]]
     kept = [(slot, slot) for slot in middles]
-    owned = [tuple(subtract_ranges(((0, SLOTS - 1),), kept)), *((each,) for each in kept)]
+    return [tuple(subtract_ranges(((0, SLOTS - 1),), kept)), *((each,) for each in kept)]
+
+
+def with_gathered_slots(topology: Topology) -> Topology:
+    """Give nearly all slots of a new cluster to its first group."""
+    owned = gathered_slots(len(topology.groups))
     groups = tuple(replace(group, slots=slots) for group, slots in zip(topology.groups, owned, strict=True))
     return replace(topology, groups=groups, stored_gathering=Gathering(home=groups[0].group_id))
 

@@ -63,7 +63,7 @@ from redraft.node.startup.data_directory import (
     MemberRecord,
     new_identity,
 )
-from redraft.node.startup.initial_cluster import address_of, cluster_id_of, format_of
+from redraft.node.startup.initial_cluster import address_of, cluster_id_of, format_of, gathered_slots
 from redraft.node.transport.handshake import (
     SETTINGS_CHARACTERS_MAX,
     BootstrapStage,
@@ -194,8 +194,8 @@ class Stages:
             return f"waiting for {_names(others)} to restore the backup"
         return (
             f"this node has restored the data of {self._loaded}, but {name} that of {others[name]}: start "
-            "all nodes again with the same release, users and restore settings. If they have these, a backup "
-            "or an archive has grown meanwhile, so give the earlier time in --restore-to"
+            "all nodes again with the same release, users, controller and restore settings. If they have "
+            "these, a backup or an archive has grown meanwhile, so give the earlier time in --restore-to"
         )
 
     @property
@@ -301,7 +301,12 @@ class Stages:
         self._loaded, self._loaded_by = "", self._localities()
         own, nodes = list(self._listed).index(wanted.own.client) + 1, range(1, len(self._listed) + 1)
         groups = initial_groups(tuple(nodes), wanted.groups, wanted.replication_factor, self._loaded_by)
-        return [each for each in groups if own in each.voters]
+        slots = gathered_slots(len(groups)) if self._descriptor().gathers else [each.slots for each in groups]
+        return [
+            Group(each.group_id, owned, each.voters)
+            for each, owned in zip(groups, slots, strict=True)
+            if own in each.voters
+        ]
 
     def ask_for_equal_shares(self) -> bool:
         """Give up placing replicas by locality after a load didn't fit.  Return whether that may help."""
@@ -410,7 +415,9 @@ class Stages:
             localities=localities,
         )
         gathered = all(peer.gathers for peer in peers.values())
-        if promised := {peer.cluster_id for peer in self._seen.values() if peer.cluster_id}:
+        if wanted.restores:  # The data is loaded already, and equal labels show that all founders agree.
+            gathered = peers[wanted.own.client].gathers
+        elif promised := {peer.cluster_id for peer in self._seen.values() if peer.cluster_id}:
             gathered = id_of(gathered=True) in promised
         cluster_id = id_of(gathered=gathered)
         for peer in self._seen.values():

@@ -127,6 +127,25 @@ def test_nodes_of_all_engines_load_their_own_groups_and_go_on_as_any_cluster(old
     assert run(["backup", "verify", str(tmp_path / "again"), "--archive", str(tmp_path / "archive")]) == 0
 
 
+def test_nodes_that_each_hold_all_keys_restore_them_into_one_group(old, tmp_path):
+    """A founder that would divide the slots in another way forms no cluster with the others."""
+    cluster = founders(tmp_path, old[0] / "plain", size=3, settings={"REDRAFT_CONTROLLER": "yes"})
+    last = cluster.nodes[2].process
+    command, last.command = last.command, [*last.command, "--controller-layout", "fixed"]
+    try:
+        for node in cluster.nodes:
+            node.process.start()
+        wait_for_line(cluster.nodes[0], "controller and restore settings")
+        cluster.kill_all()
+        last.command = command
+        cluster.start()
+        groups = [each for each in status(cluster, cluster.nodes[0])["groups"] if each["id"]]
+        assert [sum(high - low + 1 for low, high in each["slots"]) for each in groups] == [16382, 1, 1]
+        check_data(cluster, cluster.nodes[1], old)
+    finally:
+        cluster.discard()
+
+
 @pytest.mark.parametrize("engine", ["hash", "rocksdb"])
 def test_no_cluster_exists_until_killed_nodes_have_loaded_all_their_keys(old, tmp_path, engine):
     cluster = founders(tmp_path, old[0], "--engine", engine, size=3)
