@@ -22,6 +22,7 @@ from redraft.commands.semantics import (
     RELEASE_0_5,
     RELEASE_0_6,
     RELEASE_0_7,
+    RELEASE_0_8,
 )
 
 Replay: TypeAlias = int
@@ -336,3 +337,6 @@ DATABASE_RULES: Final[Peers] = RELEASE_0_7
 """An ACL selector can be limited to some databases."""
 
 # ---- release 0.8 ----
+
+GROUPS_FOLLOW_MACHINES: Final[Peers] = RELEASE_0_8
+"""No controller splits groups by size alone, leaders report their cuts, and a node can be departing."""

@@ -55,6 +55,13 @@ class NodeRecord(msgspec.Struct, frozen=True):
     stored_machine: str | msgspec.UnsetType = field(name="machine", default=msgspec.UNSET)
     stored_process: int | msgspec.UnsetType = field(name="process", default=msgspec.UNSET)
     """The node's process number.  It and the machine id are omitted for a machine's first process."""
+    stored_departing: bool | msgspec.UnsetType = field(name="departing", default=msgspec.UNSET)
+    """Whether the node `is_departing`.  It is omitted when false, and requires release 0.8 semantics."""
+
+    @property
+    def is_departing(self) -> bool:
+        """Whether the node is drained so that the controller can remove it."""
+        return self.stored_departing is True
 
     @property
     def machine(self) -> str:

@@ -138,12 +138,14 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
     """Set whether a member is drained: whether its replicas are to be moved to other nodes.
 
-    `together` are other members to which the change also applies (semantics of release 0.3).
+    `together` are other members to which the change also applies (semantics of release 0.3).  With
+    `departing`, the controller removes them once they are empty (semantics of release 0.8).
     """
 
     node_id: int
     draining: bool
     together: tuple[int, ...] = ()
+    departing: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class Forget(msgspec.Struct, frozen=True, tag="forget"):
@@ -458,8 +460,10 @@ def _drain(topology: Topology, command: Drain, index: int) -> tuple[Topology, An
         )
     nodes = topology.nodes
     for node in named:
-        if not node.leaving and node.draining != command.draining:
-            nodes = _with_node(nodes, replace(node, draining=command.draining))
+        departing = (command.departing or node.stored_departing) if command.draining else msgspec.UNSET
+        changed = replace(node, draining=command.draining, stored_departing=departing)
+        if not node.leaving and changed != node:
+            nodes = _with_node(nodes, changed)
     if nodes is topology.nodes:
         return topology, topology.epoch
     return replace(topology, epoch=index, nodes=nodes), index
@@ -568,7 +572,9 @@ def _recover(topology: Topology, command: Recover, index: int) -> tuple[Topology
         for here in [(holders.get(group.group_id, node.node_id),)]
     )
     nodes = tuple(
-        replace(each, leaving=False, draining=False) for each in topology.nodes if each.node_id in staying
+        replace(each, leaving=False, draining=False, stored_departing=msgspec.UNSET)
+        for each in topology.nodes
+        if each.node_id in staying
     )
     return replace(
         topology,

@@ -10,10 +10,11 @@ from redraft.cli.admin.controller import (
     ControllerReport,
     DecisionRow,
     print_controller_report,
+    seconds_to_merge,
     why_not_drained,
 )
 from redraft.cli.admin.node import pending_drain
-from redraft.tools.status import GroupRow, NodeRow, Report
+from redraft.tools.status import GroupRow, MigrationRow, NodeRow, Report
 
 PLANNED = DecisionRow("replicas", "Place", "group 3: node 1 has 4 replicas and node 2 has 2: one goes over")
 MADE = DecisionRow("restore", "Place", "group 1: node 5 has been dead for 300 s", "done", 1_700_000_000_000.0)
@@ -45,6 +46,16 @@ def test_controller_shows_whether_it_is_idle_off_or_unknown() -> None:
     assert "nothing to do" in drawn(ControllerReport(1, 1, decides=True))
     assert "controller off" in drawn(ControllerReport(1, 1, decides=True, on=False))
     assert "the active one is not known" in drawn(ControllerReport(2, 0))
+
+
+def test_controller_says_how_long_merging_takes() -> None:
+    """The migration in progress gives the rate.  Between two migrations, the minimum rate stands in."""
+    report = ControllerReport(1, 1, decides=True, remaining={"merges": 3, "merge_bytes": 80 << 20})
+    assert "still to merge: 3 groups, 83.9 MB, about 10s at the minimum rate" in drawn(report)
+    assert "nothing to do" not in drawn(report)
+    assert seconds_to_merge(900, [MigrationRow(1)]) is None
+    report.merging_s = seconds_to_merge(900, [MigrationRow(1, keys=100, keys_to_do=300, remaining_s=10.0)])
+    assert "83.9 MB, 40s left" in drawn(report)
 
 
 def test_drain_says_if_the_controller_will_not_drain() -> None:

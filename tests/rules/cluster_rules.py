@@ -309,8 +309,8 @@ CONCURRENT_SENDS_LIMITED = Rule(
     mutations=("all-replicas-filled-at-once",),
 )
 SPLITS_AND_MERGES_CONVERGE = Rule(
-    "A split by size leaves both groups with a substantial part of the data, and a merge never creates a "
-    "group that would be split.",
+    "Splits for a move stop at a number of groups that merges don't go below. A split by size leaves both "
+    "groups with a substantial part of the data, and a merge never creates a group that would be split.",
     without_it="A group with one huge slot is split endlessly, or groups are alternately split and merged.",
 )
 

@@ -465,8 +465,8 @@ class Settings(SecuritySettings):
         0,
         SIZE,
         CONTROLLER,
-        """The size at which the controller [splits a group](../operating/controller.md#the-size-of-groups). 0
-        means a tenth of a node's data, but at least 512 MiB and at most 8 GiB.""",
+        """The size at which the controller [splits a group](../operating/controller.md#the-size-of-groups).
+        With 0, size is no reason to split, except under a `fixed` layout or with the `btree` engine.""",
         low=0,
         live=True,
     )

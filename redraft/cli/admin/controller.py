@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Iterable
 
 import click
 import msgspec
@@ -19,6 +20,8 @@ from redraft.cli.client.node_client import NoAnswerError, fetch
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import client_address, fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import stdout_console
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
+from redraft.tools.status import MigrationRow
 
 SHOWN_MAX = 20
 """The number of recent controller decisions to print."""
@@ -53,8 +56,14 @@ class ControllerReport(msgspec.Struct):
     remaining: dict[str, int] = {}
     left_s: float | None = None
     """The estimated seconds until rebalancing ends.  The CLI fills this in from the status reports."""
+    merging_s: float | None = None
+    """The same for merging, at the rate of the migrations in progress."""
     decisions: list[DecisionRow] = []
     thresholds: dict[str, object] = {}
+
+    @property
+    def has_remaining(self) -> bool:
+        return bool(self.remaining.get("moves") or self.remaining.get("merges"))
 
 
 @click.command()
@@ -70,10 +79,18 @@ def controller(address: Address, as_json: bool, timeout_s: float) -> None:
         sys.stdout.write(trio.run(fetch, address, timeout_s, "REDRAFT", "CONTROLLER").decode() + "\n")
         return
     report = trio.run(fetch_controller_report, address, timeout_s)
-    if report.remaining.get("moves"):
-        operations = trio.run(fetch_merged_report, address, timeout_s).operations
-        report.left_s = next((each.left_s for each in operations if each.kind == "rebalance"), None)
+    if report.has_remaining:
+        status = trio.run(fetch_merged_report, address, timeout_s)
+        report.left_s = next((each.left_s for each in status.operations if each.kind == "rebalance"), None)
+        report.merging_s = seconds_to_merge(report.remaining.get("merge_keys", 0), status.migrations)
     print_controller_report(report, stdout_console())
+
+
+def seconds_to_merge(keys: int, migrations: Iterable[MigrationRow]) -> float | None:
+    """Return how long it takes to migrate these keys, including those under way, or None if none are."""
+    timed = [(each, each.remaining_s) for each in migrations if each.remaining_s]
+    keys_per_s = sum((each.keys_to_do - each.keys) / left_s for each, left_s in timed)
+    return max(0, keys - sum(each.keys for each, _ in timed)) / keys_per_s if keys_per_s > 0 else None
 
 
 async def fetch_controller_report(address: Address, timeout_s: float) -> ControllerReport:
@@ -118,6 +135,12 @@ def print_controller_report(report: ControllerReport, console: Console) -> None:
                 f"still to move: {counted(moves, 'replica')}, {format_size(report.remaining['bytes'])}{left}"
             )
         )
+    if merges := report.remaining.get("merges"):
+        size = report.remaining["merge_bytes"]
+        left = f"about {format_duration(size / FLOOR_BYTES_PER_S)} at the minimum rate"
+        if report.merging_s is not None:
+            left = f"{format_duration(report.merging_s)} left"
+        console.print(Text(f"still to merge: {counted(merges, 'group')}, {format_size(size)}, {left}"))
     if report.plan:
         console.print(Text("\nplanned", style="bold"), _table(report.plan, dated=False), sep="\n")
     for sentence in report.risks:
@@ -134,7 +157,7 @@ def _head(report: ControllerReport) -> Text:
         return Text(f"controller inactive on node {report.node}; the active one is not known", style="yellow")
     off = f" except {', '.join(report.off)}" if report.off else ""
     state = ("on" + off, "green") if report.on else ("off", "yellow")
-    has_work = report.plan or report.held or report.remaining.get("moves")
+    has_work = report.plan or report.held or report.has_remaining
     idle = "" if has_work else "; nothing to do"
     return Text.assemble("controller ", state, f", runs on node {report.node}{idle}")
 

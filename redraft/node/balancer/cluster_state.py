@@ -9,22 +9,31 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from fractions import Fraction
+from functools import cached_property
 from statistics import median_low
 from typing import Final
 
+from redraft.base.limits import MIB
 from redraft.base.locality import is_within
 from redraft.base.plurals import counted
 from redraft.node.balancer.facts import ClusterFacts, NodeFacts
 from redraft.node.balancer.headroom import Headroom
+from redraft.node.balancer.plan import DecisionKind
+from redraft.node.balancer.shares import fair_shares, fewest_groups
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import can_forget_group
 from redraft.topology.records import GroupRecord, MigrationRecord
-from redraft.topology.slots import slot_count
+from redraft.topology.slots import SLOTS, slot_count
 
 NODES_PER_LEADER_CHANGES: Final = 8
 """One plan may change `leader_changes_at_once` preferred leaders for every this many nodes."""
+SPARE_BYTES: Final = 512 * MIB
+"""A new replica must leave as much disk space free as it takes, but at most this much beyond the reserve."""
+TYPICAL_PART: Final = 0.125
+"""Groups below this fraction of the mean size don't count when the typical size is determined."""
 
 
 class ClusterState:
@@ -63,6 +72,21 @@ class ClusterState:
         """Whether machines outnumber a group's replicas, so that more groups can use more storage."""
         self.is_capped = facts.maxmemory < math.inf
         """Whether `maxmemory` limits the amount of data.  Nothing can move to a node at that limit."""
+        self.splits_on_demand = (
+            (facts.may_gather or facts.keeps_spread)
+            and facts.splits_in_place
+            and not (facts.splits_by_size or facts.awaits_upgrade)
+        )
+        """Whether groups may have any size, and are split when a part of them is needed elsewhere."""
+        self.follows_machines = self.splits_on_demand and facts.may_gather
+        """Whether there are also as few groups as the machines and the load allow."""
+        self.may_split = (
+            self.splits_on_demand
+            and DecisionKind.SPLIT not in thresholds.switched_off
+            and len(self.groups) < thresholds.groups_max
+            and len(self.main_groups) < thresholds.groups_led_max * len(self.regular)
+        )
+        """Whether the settings and limits allow such a split now."""
         self._count_replicas()
         self.needs_more_groups = len(self.groups) < min(len(self.may_lead), thresholds.groups_max)
         """Whether some node has no group to lead, and another group may be made."""
@@ -81,8 +105,11 @@ class ClusterState:
         self.alive = {node.node_id for node in known.values() if node.dead_ms <= 0}
         self.busy = {node: known[node].recent_cpu for node in self.alive}
         """Maps each live node to the fraction of the last few seconds in which it was busy."""
-        self.dead = {node.node_id for node in present if node.dead_ms >= limit}
-        """The nodes that have been unresponsive for `dead_after_ms` and are presumed lost."""
+        departing = {node.node_id for node in nodes if node.is_departing}
+        self.dead = {
+            node.node_id for node in present if node.dead_ms >= (1 if node.node_id in departing else limit)
+        }
+        """The nodes that are presumed lost: unresponsive for `dead_after_ms`, or while departing."""
         self.draining = [node.node_id for node in present if node.node_id in drained]
         self.regular = [node.node_id for node in present if node.node_id not in self.dead | drained]
         """The nodes that are neither dead nor draining, including any that are briefly unresponsive."""
@@ -118,6 +145,7 @@ class ClusterState:
         """The number of replicas on each node."""
         self.leads: Counter[int] = Counter()
         """Maps each node to the number of groups that prefer it as their leader."""
+        self._placed: dict[int, tuple[int, ...]] = {}
         self._partners: dict[int, Counter[int]] = {}
         self.hosted: dict[int, list[GroupRecord]] = {}
         """Maps each node to the groups that it hosted before this plan."""
@@ -136,22 +164,34 @@ class ClusterState:
         self.total_bytes = mean * len(self.groups)
         self.large_bytes = min(limits.large_bytes, limits.large_memory * self.facts.maxmemory)
         """The total data size above which slot migrations would take too long or need too much memory."""
+        # A full node can't give data away in time, so the machines share it before it has arrived.
+        will_be_large = self.follows_machines and self.is_capped and self.has_spare_machines
+        to_come = max(0.0, self.large_bytes - self.total_bytes) if will_be_large else 0.0
+        self.expected_bytes = {
+            each.group_id: self.sizes[each.group_id] + (to_come and to_come * slot_count(each.slots) / SLOTS)
+            for each in self.groups
+        }
+        """The size of each group, including its part of the data that `maxmemory` suggests is to come."""
         self.is_large = (
             self.facts.splits_in_place
-            and self.total_bytes > self.large_bytes
+            and (self.total_bytes > self.large_bytes or will_be_large)
             and (self.facts.may_gather or len(self.groups) < limits.groups_max)
         )
         """Whether the cluster is large enough to balance nodes by bytes instead of by replica count.
 
         In a smaller cluster, slot migrations keep the groups about equal in size.
         """
-        self.is_gathered = self.layout.home in self.by_id and self.total_bytes <= self.large_bytes
+        self.is_gathered = (
+            self.layout.home in self.by_id and self.total_bytes <= self.large_bytes and not self.is_large
+        )
         """Whether the layout rule controls the slots, in which case other rules must not move them."""
         self.weights = dict.fromkeys(self.sizes, 1.0)
         """Maps each group to the weight of its replicas in balancing.  A typical group weighs 1."""
         if self.is_large:
-            typical = median_low([size for size in sizes.values() if size >= limits.least_bytes] or [mean])
-            self.weights = {group: size / typical for group, size in self.sizes.items()}
+            least = TYPICAL_PART * (self.total_bytes + to_come) / len(self.groups)
+            typical = median_low([size for size in self.expected_bytes.values() if size >= least])
+            self.weights = {group: size / typical for group, size in self.expected_bytes.items()}
+        self.total_weight = sum(self.weights.values())
         stored = {node.node_id: node.stored_bytes for node in self.facts.nodes.values()}
         self.on_machine = {
             node: sum([stored.get(each, 0.0) for each in processes])
@@ -171,7 +211,7 @@ class ClusterState:
         """
         if not self.has_spare_nodes or self.total_bytes > self.thresholds.large_bytes:
             return False
-        if self.needs_more_groups and self.facts.may_gather:
+        if self.is_large or (self.needs_more_groups and self.facts.may_gather):
             return True
         leads = [self.leads[node] for node in self.usable & self.may_lead]
         return bool(leads) and max(leads) - min(leads) >= self.thresholds.leaders_apart
@@ -232,18 +272,76 @@ class ClusterState:
     def _disk_room(self, node: int) -> float:
         """Return how many more bytes a node's disk can accept.
 
-        Afterward, the free space must be at least the added size, and `disk_reserve` of the machine's data.
+        Afterward, `disk_reserve` of the machine's data must be free, and `SPARE_BYTES` or the added size.
         """
         free, reserve = self.facts.nodes[node].free_bytes, self.thresholds.disk_reserve
         if free is None:
             return math.inf
         coming = sum([self.incoming_bytes[each] for each in self.domains.processes[node]])
         free -= coming
-        return min(free / 2, (free - (self.on_machine[node] + coming) * reserve) / (1 + reserve))
+        return min(
+            max(free / 2, free - SPARE_BYTES),
+            (free - (self.on_machine[node] + coming) * reserve) / (1 + reserve),
+        )
 
     def _sender(self, present: Sequence[int], voters: Sequence[int]) -> int:
         """Return the node that will lead and send the snapshots: the first live voter with a replica."""
         return next((node for node in (*voters, *present) if node in present and node in self.alive), 0)
+
+    # ---- the machines' shares ----
+
+    @cached_property
+    def sharing(self) -> Mapping[int, Fraction]:
+        """Maps the nodes that should hold data to their machines' shares.  Some may have no facts."""
+        nodes = (node for node in self.facts.topology.nodes if not (node.leaving or node.draining))
+        return fair_shares(
+            tuple(node for node in nodes if node.node_id not in self.dead), self.replication_factor
+        )
+
+    @cached_property
+    def _fair_loads(self) -> dict[int, float]:
+        return {node: float(share) * self.total_weight for node, share in self.sharing.items()}
+
+    def share(self, node: int) -> float:
+        """Return the total weight of the replicas that a regular node's machine should have."""
+        return self._fair_loads[node]
+
+    def machine_load(self, node: int) -> float:
+        """Return the total weight of the replicas on a node's machine."""
+        if not self.domains.has_shared_machines:
+            return self.load[node]
+        return sum([self.load[each] for each in self.domains.processes[node]])
+
+    def excess(self, node: int) -> float:
+        """Return by how much a regular node's machine exceeds its share."""
+        return self.machine_load(node) - self._fair_loads[node]
+
+    @cached_property
+    def groups_needed(self) -> int:
+        """The number of groups with several slots up to which groups are split so that a part can move."""
+        return self._groups_for(1.0)
+
+    @cached_property
+    def groups_kept(self) -> int:
+        """The number of groups with several slots down to which groups are merged."""
+        return self._groups_for(1 + self.thresholds.shares_apart)
+
+    def _groups_for(self, margin: float) -> int:
+        """Return the number of groups that the machines and the load call for.
+
+        Equal groups won't do if some machine can't hold its share with this margin.
+        """
+        machines = len({self.domains.processes[node] for node in self.sharing})
+        if not self.layout.is_together:
+            return max(1, machines, len(self.may_lead))
+        fewest = fewest_groups(self.sharing.values(), machines)
+        is_tight = fewest > 1 and any(
+            self.on_machine[node] + self.incoming_bytes[node] + self._room[node]
+            < margin * float(share) * self.total_bytes
+            for node, share in self.sharing.items()
+            if node in self.alive
+        )
+        return machines if is_tight else fewest
 
     # ---- queries ----
 
@@ -315,6 +413,31 @@ class ClusterState:
         """Return whether a replica fits on a node beside those in transit, if necessary by evicting keys."""
         return self.sizes[record.group_id] <= self._room[node]
 
+    def fits(self, record: GroupRecord, source: int, target: int) -> bool:
+        """Return whether a replica fits on another node without evicting keys."""
+        return self.headroom.fits(record, source, target) and self.has_space(target, record)
+
+    def room(self, node: int) -> float:
+        """Return how many more bytes fit on a node that has facts, if necessary by evicting keys."""
+        return self._room[node]
+
+    def rooms_of(self, nodes: Iterable[int]) -> list[float]:
+        """Return the `room` of each machine that has some, and one of these nodes."""
+        rooms = {self.domains.processes[node]: self._room[node] for node in sorted(nodes, key=self.room)}
+        return [room for room in rooms.values() if room > 0]
+
+    def room_for_copy(self, node: int) -> float:
+        """Return how many of its bytes a node's disk can hold twice for a while.
+
+        They may use the reserve as far as the node sheds no replicas, and their compactions need space too.
+        """
+        free = self.facts.nodes[node].free_bytes
+        return (
+            math.inf
+            if free is None
+            else (free - self.on_machine[node] * self.thresholds.disk_reserve / 2) / 2
+        )
+
     def room_of(self, record: GroupRecord) -> float:
         """Return how many more bytes fit on the fullest voter of a group.  All voters must have facts."""
         return min(self._room[voter] for voter in record.voters)
@@ -334,9 +457,16 @@ class ClusterState:
 
         If `source` is 0, return the nodes that could host an additional replica.
         """
-        taken = self.domains.occupied(voter for voter in record.voters if voter != source)
         size, room = self.sizes[record.group_id], self._room
-        return {node for node in self.usable - taken - {source} if size <= room[node]}
+        return {node for node in self.eligible(record, source) if size <= room[node]}
+
+    def eligible(self, record: GroupRecord, source: int) -> set[int]:
+        """Return the nodes that would be `takers` if they had enough room."""
+        return (
+            self.usable
+            - self.domains.occupied(voter for voter in record.voters if voter != source)
+            - {source}
+        )
 
     def takers_with_headroom(self, record: GroupRecord, source: int) -> set[int]:
         """Return the `takers` for a move that is no repair, and must therefore cost no keys."""
@@ -375,6 +505,15 @@ class ClusterState:
             ),
         )
 
+    def voters_of(self, record: GroupRecord) -> tuple[int, ...]:
+        """Return a group's voters, including any change that this plan makes."""
+        return self._placed.get(record.group_id, record.voters)
+
+    def fullness(self, node: int) -> tuple[int, float]:
+        """Rank a node as the target of a replica.  In a large cluster, its machine counts most."""
+        is_shared = self.is_large and self.domains.has_shared_machines
+        return round(self.machine_load(node)) if is_shared else 0, self.load[node]
+
     def format_replicas(self, node: int) -> str:
         """Return a node's replica count as text, such as "3 replicas"."""
         return counted(self.replicas[node], "replica")
@@ -400,6 +539,7 @@ class ClusterState:
         assert voters, "a placement is never empty"
         machines = {self.domains.processes[voter] for voter in voters}
         assert len(machines) == len(voters), "a machine has at most one replica of a group"
+        self._placed[record.group_id] = voters
         self.replicas.subtract(record.voters)
         self.replicas.update(voters)
         for nodes, sign in ((record.voters, -1), (voters, 1)):

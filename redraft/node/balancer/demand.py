@@ -116,7 +116,8 @@ def gain(cluster: ClusterState, demand: Demand) -> float:
 
 def why_no_gain(cluster: ClusterState, demand: Demand) -> str:
     """Return why spreading is not expected to raise the rate, or "" if it is."""
-    limits, is_divided = cluster.thresholds, cluster.is_large and cluster.layout.leader
+    limits = cluster.thresholds
+    is_divided = cluster.is_large and cluster.layout.leader and len(cluster.main_groups) > 1
     if gain(cluster, demand) >= (limits.large_gain if is_divided else limits.spread_gain):
         return ""
     return (
@@ -139,7 +140,7 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     costs_no_more = is_scattered or demand.script_share >= limits.spread_script_share
     others_have_time = median_low(busy.values()) <= (limits.light_cpu if costs_no_more else limits.idle_cpu)
     works_for_others = demand.shares[node] <= limits.spread_own_share and (
-        others_have_time or (is_scattered and cluster.needs_more_groups)
+        others_have_time or (is_scattered and cluster.needs_more_groups and not cluster.is_large)
     )
     works_for_idle_nodes = (
         cluster.has_spare_nodes

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from redraft.node.balancer.load_reports import Traffic
+from redraft.node.balancer.load_reports import Cut, Traffic
 from redraft.topology.records import Topology
 
 
@@ -67,6 +67,13 @@ class GroupFacts(msgspec.Struct, frozen=True):
     """The fraction of the group's data in `median_slot` and higher slots."""
     stalled: tuple[int, ...] = ()
     """The nodes on which a new replica of this group has stopped making progress."""
+    cuts: tuple[Cut, ...] = ()
+    """The places that divide the group's data into equal parts, if its leader reports them."""
+
+    @property
+    def known_cuts(self) -> tuple[Cut, ...]:
+        """The group's cuts, or else its median, which is all that releases before 0.8 report."""
+        return self.cuts or (((self.median_slot, self.upper_share),) if self.median_slot else ())
 
 
 class ClusterFacts(msgspec.Struct, frozen=True):
@@ -85,12 +92,17 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     """The current Unix time."""
     splits_in_place: bool = False
     """Whether groups can be split without copying their keys."""
-    on_disk: bool = False
+    splits_by_size: bool = False
+    """Whether groups stay small, since an operator has set their size or an engine splits by copying."""
+    awaits_upgrade: bool = False
+    """Whether a node of an older release may become the controller, and split merged groups by size again."""
     maxmemory: float = math.inf
     """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
     keeps_spread: bool = False
     """Whether an operator wants the data spread over all nodes, however busy or idle they are."""
     steady_ms: float = math.inf
     """The time since the layout, or the slots or placement of any group, last changed."""
+    members_ms: float = math.inf
+    """The time since a node joined, left, was drained or got another locality."""
     has_older_nodes: bool = False
     """Whether some nodes may not report their commands that span slots, nor know of trials."""

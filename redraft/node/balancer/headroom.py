@@ -72,7 +72,7 @@ class Headroom:
         if is_ordered and source in self._processes[target] and not self._slots[target]:
             return True  # A cache stays full, so an idle process of the same machine would never get room.
         size, slots = self._sizes[record.group_id], slot_count(record.slots)
-        if self._has_room(target, size) and self._keeps_shares(source, target, size, slots):
+        if size <= self.room(target) and self._keeps_shares(source, target, size, slots):
             return True
         self._refused.add(target)
         return False
@@ -92,7 +92,7 @@ class Headroom:
         full = [
             node
             for node in target.voters
-            if not self._has_room(node, size)
+            if size > self.room(node)
             or self._bytes[node] + min(size, likely) > self._limits.get(node, math.inf)
         ]
         self._refused.update(full)
@@ -116,17 +116,16 @@ class Headroom:
     def _bytes_max(self, group: int, slots: SlotRanges) -> float:
         """Return the most that some slots of a group can hold.  One hash tag may have nearly all keys."""
         known, size = self._facts.groups.get(group), self._sizes.get(group, 0.0)
-        if known is None or not known.median_slot:
-            return size
-        has_lower, has_upper = slots[0][0] < known.median_slot, slots[-1][1] >= known.median_slot
-        return size * (has_lower * (1 - known.upper_share) + has_upper * known.upper_share)
+        cuts = known.known_cuts if known is not None else ()
+        from_first = min((share for slot, share in cuts if slot <= slots[0][0]), default=1.0)
+        return size * (from_first - max((share for slot, share in cuts if slot > slots[-1][1]), default=0.0))
 
-    def _has_room(self, node: int, size: float) -> bool:
-        size, processes = size + self._unreported, self._processes[node]
-        if self._bytes[node] + size <= self._limits.get(node, math.inf):
-            return True
-        on_machine = sum([self._bytes[each] for each in processes])
-        return len(processes) > 1 and on_machine + size <= self._facts.maxmemory < math.inf
+    def room(self, node: int) -> float:
+        """Return how many more bytes fit on a node.  A process can count on its machine's free memory."""
+        room, processes = self._limits.get(node, math.inf) - self._bytes[node], self._processes[node]
+        if len(processes) > 1 and self._facts.maxmemory < math.inf:
+            room = max(room, self._facts.maxmemory - sum([self._bytes[each] for each in processes]))
+        return room - self._unreported
 
     def _keeps_shares(self, source: int, target: int, size: float, slots: int) -> bool:
         """Return whether the processes of both machines stay within their shares, which follow the slots."""

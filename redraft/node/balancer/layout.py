@@ -20,12 +20,14 @@ Invariants:
   exception is a trial that fails, which is repeated with exponential backoff.
 - Alternating loads are followed with exponential backoff.  Each gathering or new shared leader doubles the
   cooldown before the next, and each `calm_ms` without a change halves it.  Spreading has no cooldown.
-- Slots migrate only while the cluster is small.  A large cluster is split in place, which copies nothing.
+- This rule migrates slots only while the cluster is small.  In a large one, the record decides whether groups
+  are split for more leaders (`redraft.node.balancer.split`) or merged (`redraft.node.balancer.merge`).
 - Under `maxmemory`, slots that will be needed elsewhere are spread early, since full nodes can't accept any.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, islice, pairwise
@@ -120,7 +122,9 @@ def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
         return f"{start} the layout is fixed (controller-layout); {command} spreads them now."
     moments = []
     if DecisionKind.SPLIT not in limits.switched_off and len(cluster.groups) < limits.groups_max:
-        moments.append(f"at {format_size(split_size(cluster))}")
+        is_shared = cluster.follows_machines and cluster.has_spare_machines
+        if (size := cluster.large_bytes if is_shared else split_size(cluster)) < math.inf:
+            moments.append(f"at {format_size(size)}")
     if cluster.is_capped and cluster.has_spare_machines:
         moments = ["as soon as all nodes are ready"]
     elif cluster.is_capped and len(cluster.facts.topology.nodes) > 1:
@@ -128,7 +132,8 @@ def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
     elif len(cluster.facts.topology.nodes) > 1:
         moments.append(f"when cluster clients keep its leader {limits.spread_cpu:.0%} busy")
     when = " or ".join(moments) or "when more nodes are needed"
-    return f"{start} one group is faster for a small cluster; they spread {when}, or now with {command}."
+    faster = "for a small cluster" if cluster.has_spare_machines else "while every machine holds all the data"
+    return f"{start} one group is faster {faster}; they spread {when}, or now with {command}."
 
 
 # ---- spreading at an operator's request ----
@@ -346,6 +351,8 @@ def _spread_before_full(cluster: ClusterState) -> list[Decision]:
     kind, demand, limits = DecisionKind.SPREAD, demand_of(cluster, lasting=True), cluster.thresholds
     if not (_will_fill(cluster, demand) and cluster.facts.may_gather) or kind in limits.switched_off:
         return []
+    if cluster.follows_machines and cluster.is_large:  # Groups are split for the other machines instead.
+        return []
     return [_change(cluster, kind, "spread the slots before the nodes reach maxmemory", spreading=True)]
 
 
@@ -466,7 +473,7 @@ def _gather_slots(cluster: ClusterState, home: GroupRecord) -> Iterator[Decision
     if not _may_gather(cluster):
         return
     kind, nodes = DecisionKind.GATHER, cluster.may_lead
-    for record in cluster.main_groups:
+    for record in () if cluster.is_large else cluster.main_groups:
         if record is not home:
             slots = sorted(slots_in(record.slots))
             del slots[(len(slots) - 1) // 2]

@@ -1,14 +1,15 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
     report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes,
-                       free_memory, evicts_after, hot_slot]
-    group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled]
+                       free_memory, evicts_after, hot_slot, splits_by_copying]
+    group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled,
+               [[slot, upper_share], ...]]
     traffic = [commands, compound, cluster, scripts, sampled, cross_writes, cross_reads, waited_ms]
 
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
 `median_slot`.  From `free_memory` on, new in release 0.4, trailing fields are omitted if None.  Since
 that release, a message without a report is a request for one.  Releases before 0.6 omit and ignore `scripts`,
-and those before 0.7 the rest of `traffic`.
+those before 0.7 the rest of `traffic`, and those before 0.8 `splits_by_copying` and a group's cuts.
 
 Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
 other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
@@ -20,6 +21,9 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
+
+Cut = tuple[int, float]
+"""A slot, and the fraction of its group's data in that and higher slots."""
 
 
 class GroupReport(msgspec.Struct, frozen=True, array_like=True):
@@ -40,6 +44,8 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     """The fraction of the group's data in `median_slot` and higher slots."""
     stalled: tuple[int, ...] = ()
     """The nodes on which a new replica of this group has stopped making progress."""
+    cuts: tuple[Cut, ...] = ()
+    """The places that divide the group's data into equal parts, in the order of their slots."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True):
@@ -86,6 +92,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
     hot_slot: tuple[int, int, int] | None = None
     """The slot that was used most since the previous report, its key accesses, and all key accesses."""
+    splits_by_copying: bool | None = None
+    """True if the node's engine can't split a group in place."""
 
 
 _GROUP_FIELDS_OF_0_2: Final = 7

@@ -11,6 +11,7 @@ from redraft.base.locality import tiers_of
 from redraft.base.plurals import listed
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.node.balancer.split import split_to_fit
 from redraft.topology.records import GroupRecord
 from redraft.topology.state import Place
 
@@ -62,6 +63,12 @@ def _move_replicas(cluster: ClusterState) -> list[Decision]:
                 f"move the replica of node {source} to node {target} ({where[target]})"
             )
             decisions.append(_place(cluster, record, voters, reason))
+        elif cluster.may_split:
+            for voter in record.voters:
+                better = cluster.domains.substitutes(record.voters, voter) & cluster.usable
+                if (split := split_to_fit(cluster, record, better)).urgent:
+                    decisions += split.decisions
+                    break
     return decisions
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from redraft.base.configuration.settings import CONTROLLER_KINDS
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
-from redraft.topology.state import Place, SetGathering
+from redraft.topology.state import Place, Remove, SetGathering
 
 
 class DecisionKind(StrEnum):
@@ -34,9 +34,9 @@ class DecisionKind(StrEnum):
     SLOTS = "slots"
     """Move slots to even out the size and load of the groups."""
     SPLIT = "split"
-    """Split a group that is too large or too busy, or to give an idle node a group."""
+    """Split a group of which a part is needed elsewhere, or that is too busy or too large."""
     MERGE = "merge"
-    """Merge a nearly empty group into another group."""
+    """Merge a group that is no longer needed into others."""
 
 
 assert tuple(DecisionKind) == CONTROLLER_KINDS, "the setting that switches kinds off knows all of them"
@@ -51,6 +51,7 @@ Action = (
     | MergeGroups
     | DropGroup
     | SetGathering
+    | Remove
 )
 """The topology commands that the controller can issue."""
 

@@ -4,14 +4,14 @@ The rules are tried in priority order, and the plan contains the decisions of th
 
     restore    replace the replicas of dead nodes; later rules wait while any replacement is queued
     layout     use as few groups and leaders as the load allows (the kinds spread, gather and follow)
-    split      split groups that are too large
-    drain      move replicas off drained nodes
+    split      split groups that are too large, where their size is limited
+    drain      move replicas off drained nodes, and remove the nodes that were drained for that
     localities separate replicas that share a failure domain, and move leaders to their locality
     split      split a group that saturates its leader, or to give an idle node a group
-    replicas   spread replicas evenly over the nodes
+    replicas   spread replicas evenly over the nodes, and split off the parts that a large cluster must move
     leaders    spread preferred leaders evenly over the nodes, while no replica or slot is moving
     slots      move slots from large or busy groups to small or idle ones
-    merge      merge groups that have become nearly empty
+    merge      merge groups that are no longer needed, or have become nearly empty
 
 A group undergoes one change at a time: a replica move, a slot migration or a split.  Replicas move
 concurrently, up to `sends_per_node` and `receives_per_node`.  A migration shares no node with another change,
@@ -29,14 +29,16 @@ from typing import Final
 
 from redraft.base.plurals import counted
 from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.data_balance import share_data
 from redraft.node.balancer.facts import ClusterFacts
 from redraft.node.balancer.layout import adapt_layout
 from redraft.node.balancer.load_balance import move_slots
 from redraft.node.balancer.localities import follow_localities
+from redraft.node.balancer.merge import even_out_groups, merge_empty, merge_surplus
 from redraft.node.balancer.plan import DecisionKind, Plan, RuleResult
 from redraft.node.balancer.repair import restore
-from redraft.node.balancer.replica_balance import drain, spread_leaders, spread_replicas
-from redraft.node.balancer.split import merge, split_for_idle_node, split_large
+from redraft.node.balancer.replica_balance import drain, remove_drained, spread_leaders, spread_replicas
+from redraft.node.balancer.split import split_for_idle_node, split_for_leader, split_large
 from redraft.node.balancer.thresholds import Thresholds
 
 _Rule = Callable[[ClusterState], RuleResult]
@@ -70,17 +72,29 @@ def _why_wait(cluster: ClusterState, rule: _Rule) -> str:
 
 
 _UNDO_GATHERING: Final = (DecisionKind.SLOTS, DecisionKind.SPLIT)
-_WHILE_BUSY: Final = (split_large, follow_localities, adapt_layout)
+_WHILE_BUSY: Final = (
+    adapt_layout,
+    split_large,
+    remove_drained,
+    follow_localities,
+    split_for_leader,
+    merge_surplus,
+)
 _RULES: Final[tuple[tuple[DecisionKind | None, _Rule], ...]] = (
     (DecisionKind.RESTORE, restore),
     # The layout rule makes three kinds of decisions, and checks for itself which are disabled.
     (None, adapt_layout),
     (DecisionKind.SPLIT, split_large),
     (DecisionKind.DRAIN, drain),
+    (DecisionKind.DRAIN, remove_drained),
     (DecisionKind.LOCALITIES, follow_localities),
     (DecisionKind.SPLIT, split_for_idle_node),
+    (DecisionKind.SPLIT, split_for_leader),
     (DecisionKind.REPLICAS, spread_replicas),
+    (DecisionKind.REPLICAS, share_data),
     (DecisionKind.LEADERS, spread_leaders),
     (DecisionKind.SLOTS, move_slots),
-    (DecisionKind.MERGE, merge),
+    (DecisionKind.SLOTS, even_out_groups),
+    (DecisionKind.MERGE, merge_surplus),
+    (DecisionKind.MERGE, merge_empty),
 )

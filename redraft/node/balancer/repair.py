@@ -5,16 +5,21 @@ concurrently up to the nodes' send and receive limits, so a larger cluster recov
 majority is skipped, because its configuration can't change and its remaining replicas must be preserved.  If
 no node can accept a replica, the placement is kept in case the dead node returns.
 
+A replica is rebuilt whole if it fits, since the halves of a split are slower to send until their stores have
+shrunk.  Otherwise the group is split, so that several nodes share it.
+
 A reconfiguration in progress is allowed to finish, unless it adds a replica on a dead node and so never
 would.  The group's slot migrations are canceled first, because a group undergoes one change at a time.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.node.balancer.split import split_to_fit
 from redraft.topology.records import GroupRecord, MigrationRecord
 from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.state import Place
@@ -36,13 +41,17 @@ def restore(cluster: ClusterState) -> RuleResult:
     reconfiguring = len(cluster.reconfiguring)
     for lost in _lost_replicas(cluster):
         record = lost.record
+        if not record.reconfiguring and (split := split_for_repair(cluster, record, lost.dead)).urgent:
+            decisions += [each._replace(kind=DecisionKind.RESTORE) for each in split.decisions]
+            decisions += _cancellations(cluster, lost)
+            waiting += 1
+            continue
         takers = cluster.takers(record, lost.dead)
         if not takers:
             without_target += lost.dead > 0
             continue
         migrations = cluster.migrations_of.get(record.group_id, ())
-        if migrations:
-            decisions += [_cancel(record, lost.dead, each) for each in migrations if _can_cancel(each)]
+        decisions += _cancellations(cluster, lost)
         counted = record.group_id in cluster.reconfiguring
         is_over_limit = 0 < cluster.thresholds.restores_at_once <= reconfiguring and not counted
         target = 0 if migrations or is_over_limit else _target(cluster, lost, takers)
@@ -57,6 +66,33 @@ def restore(cluster: ClusterState) -> RuleResult:
             f"groups with a replica on a dead node and no spare node to rebuild it on: {without_target}."
         )
     return RuleResult(list(dict.fromkeys(decisions)), held, urgent=waiting > 0)
+
+
+def split_for_repair(cluster: ClusterState, record: GroupRecord, source: int) -> RuleResult:
+    """Split a group whose replica on `source` must be replaced, if that gives it a place or a better one."""
+    if not cluster.may_split:
+        return RuleResult()
+    nodes = cluster.eligible(record, source)
+    split = split_to_fit(cluster, record, cluster.domains.best(nodes, set(record.voters) - {source}))
+    return split if split.urgent else split_to_fit(cluster, record, nodes)
+
+
+def fits_in_parts(cluster: ClusterState, going: Collection[int]) -> bool:
+    """Return whether the other nodes have room for the replicas of these, given that groups may be split."""
+    rooms = {
+        cluster.domains.processes[node]: cluster.room(node)
+        for node in sorted(cluster.usable, key=cluster.room)
+    }
+    for source in going:
+        for record in cluster.hosted.get(source, ()):
+            nodes, left = cluster.eligible(record, source).difference(going), cluster.sizes[record.group_id]
+            best = cluster.domains.best(sorted(nodes), set(record.voters).difference(going))
+            for machine in map(cluster.domains.processes.__getitem__, best):
+                taken = min(left, max(0.0, rooms[machine]))
+                rooms[machine], left = rooms[machine] - taken, left - taken
+            if left or not best:
+                return False
+    return cluster.may_split
 
 
 def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:
@@ -91,8 +127,8 @@ def _target(cluster: ClusterState, lost: LostReplica, takers: set[int]) -> int:
         return 0
     best = cluster.domains.best(takers, set(record.voters) - {lost.dead})
 
-    def rank(node: int) -> tuple[bool, bool, float, int]:
-        return node in cluster.stalled, node not in cluster.unloaded, cluster.load[node], node
+    def rank(node: int) -> tuple[bool, bool, tuple[int, float], int]:
+        return node in cluster.stalled, node not in cluster.unloaded, cluster.fullness(node), node
 
     if limits.restores_at_once:
         return min(best, key=rank)
@@ -128,8 +164,13 @@ def _replace(cluster: ClusterState, lost: LostReplica, target: int) -> Decision:
     return Decision(DecisionKind.RESTORE, action, reason)
 
 
-def _can_cancel(migration: MigrationRecord) -> bool:
-    return not migration.cancelled and not migration.accepted
+def _cancellations(cluster: ClusterState, lost: LostReplica) -> list[Decision]:
+    """Cancel a group's migrations, except for a split in place, which the repair itself may have begun."""
+    return [
+        _cancel(lost.record, lost.dead, each)
+        for each in cluster.migrations_of.get(lost.record.group_id, ())
+        if not (each.cancelled or each.accepted or (each.in_place and cluster.splits_on_demand))
+    ]
 
 
 def _cancel(record: GroupRecord, dead: int, migration: MigrationRecord) -> Decision:

@@ -1,9 +1,9 @@
 """Moves replicas and preferred leaders off drained nodes, and spreads them evenly over the rest.
 
-These rules count replicas, weighted by size in a large cluster (`ClusterState.weights`).  A replica moves
-only if two nodes differ by about `replicas_apart` times its weight.  Every move therefore makes the nodes
-more equal, and replicas never move back and forth.  No move undoes the work of
-`redraft.node.balancer.localities` or fills a disk.
+In a small cluster, a replica moves only if the counts of two nodes differ by `replicas_apart`.  Every move
+therefore makes the nodes more equal, and replicas never move back and forth.  No move undoes the work of
+`redraft.node.balancer.localities` or fills a disk.  Large clusters are balanced by size instead
+(`redraft.node.balancer.data_balance`).
 
 A node with more replicas than another must host a group that the other lacks, so a direct move always exists.
 Balancing leaders may need a chain of transfers through other nodes (`_leader_chain`).
@@ -12,19 +12,17 @@ Balancing leaders may need a chain of transfers through other nodes (`_leader_ch
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from itertools import filterfalse
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from redraft.base.plurals import counted
+from redraft.base.plurals import counted, listed
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.node.balancer.repair import split_for_repair
 from redraft.topology.records import GroupRecord
-from redraft.topology.state import Place
-
-MOVED_WEIGHT_MIN: Final = 0.125
-"""The smallest replica that is worth moving for balance, as a fraction of a typical replica's size."""
+from redraft.topology.state import Place, Remove
 
 # ---- draining ----
 
@@ -40,6 +38,10 @@ def drain(cluster: ClusterState) -> RuleResult:
     for node in cluster.draining:
         stuck = 0
         for record in sorted(cluster.hosted.get(node, ()), key=lambda each: each.voters[0] != node):
+            if cluster.is_stable(record) and (split := split_for_repair(cluster, record, node)).urgent:
+                decisions += split.decisions
+                waits = True
+                continue
             # A cache is always full, so a drain that evicted nothing would never end.
             takers = cluster.takers_with_headroom(record, node) or cluster.takers(record, node)
             target = _target(cluster, record, node, takers) if cluster.is_stable(record) else 0
@@ -58,12 +60,24 @@ def drain(cluster: ClusterState) -> RuleResult:
     return RuleResult(decisions, held, urgent=waits)
 
 
+def remove_drained(cluster: ClusterState) -> RuleResult:
+    """Remove the nodes that were drained for that purpose, once all of them have lost their replicas."""
+    going = [node.node_id for node in cluster.facts.topology.nodes if node.is_departing and not node.leaving]
+    if not going or cluster.reconfiguring or any(cluster.replicas[node] for node in going):
+        return RuleResult()
+    reason = f"{listed('node', going)} can be removed, because no replicas are left there"
+    return RuleResult([Decision(DecisionKind.DRAIN, Remove(going[0], together=tuple(going[1:])), reason)])
+
+
 def _target(cluster: ClusterState, record: GroupRecord, source: int, takers: set[int]) -> int:
     """Return the emptiest suitable node for a replica, even if the move must wait, or 0 if there is none."""
     best = cluster.unloaded.intersection(cluster.domains.best(takers, set(record.voters) - {source}))
-    return min(
-        best, key=lambda node: (round(cluster.load[node]), not cluster.can_receive(node), node), default=0
-    )
+
+    def rank(node: int) -> tuple[int, int, bool, int]:
+        machine, load = cluster.fullness(node)
+        return machine, round(load), not cluster.can_receive(node), node
+
+    return min(best, key=rank, default=0)
 
 
 def _move_drained(cluster: ClusterState, record: GroupRecord, node: int, target: int) -> Decision:
@@ -95,7 +109,7 @@ class ReplicaMove(NamedTuple):
     """A candidate move of a replica.  The fields are ordered so that the best candidate sorts first."""
 
     load: float
-    """The total weight of the replicas on the target node."""
+    """How full the target node is."""
     lightness: int
     """The replica's negated weight.  Moving large replicas first balances nodes in the fewest moves."""
     is_home: bool
@@ -113,26 +127,20 @@ class ReplicaMove(NamedTuple):
 
 
 def spread_replicas(cluster: ClusterState) -> RuleResult:
-    """Move replicas off nearly full disks, and then from the fullest nodes to the emptiest."""
+    """Move a small cluster's replicas off nearly full disks, and from the fullest nodes to the emptiest."""
     decisions: list[Decision] = []
     alive = [node for node in cluster.regular if node in cluster.alive]
     exhausted: set[int] = set()
-    unmeasured = cluster.sizes.keys() - cluster.facts.groups.keys() if cluster.is_large else set()
-    while cluster.may_change:
-        found = _move_for_space(cluster)
-        if found is None and unmeasured:  # A move that rests on a guessed size might have to be undone.
-            return RuleResult(decisions, [f"balancing waits for group {min(unmeasured)} to report its size."])
-        found = found or _next_move(cluster, alive, exhausted)
+    while cluster.may_change and not cluster.is_large:
+        found = _move_for_space(cluster) or _next_move(cluster, alive, exhausted)
         if found is None:
             break
         source, best = found
         record = cluster.by_id[best.group_id]
         has = f"node {source} has {cluster.format_replicas(source)}"
-        if _lacks_space(cluster, source):
+        if lacks_space(cluster, source):
             has += " on a disk that is nearly full,"
         reason = f"group {record.group_id}: {has} and node {best.target} has {cluster.replicas[best.target]}"
-        if cluster.is_large:
-            reason += f", with {cluster.load[best.target] / cluster.load[source]:.0%} as much data"
         voters = cluster.replace_voter(record, source, best.target)
         cluster.set_placement(record, voters)
         decisions.append(
@@ -141,7 +149,8 @@ def spread_replicas(cluster: ClusterState) -> RuleResult:
     return RuleResult(decisions)
 
 
-def _lacks_space(cluster: ClusterState, node: int) -> bool:
+def lacks_space(cluster: ClusterState, node: int) -> bool:
+    """Return whether a node's disk is so full that it should give replicas away."""
     facts = cluster.facts.nodes[node]
     least = cluster.on_machine[node] * cluster.thresholds.disk_reserve / 2
     return facts.free_bytes is not None and facts.free_bytes < least
@@ -154,9 +163,8 @@ def _move_for_space(cluster: ClusterState) -> tuple[int, ReplicaMove] | None:
     """
     for source in cluster.regular:
         machine = cluster.domains.processes[source]
-        if _lacks_space(cluster, source) and machine.isdisjoint(cluster.changing_nodes):
-            others = [node for node in cluster.receivers() if node not in machine]
-            best = _best_move(cluster, source, others, evens_out=False)
+        if lacks_space(cluster, source) and machine.isdisjoint(cluster.changing_nodes):
+            best = _best_move(cluster, source, [node for node in cluster.receivers() if node not in machine])
             if best is not None:
                 return source, best
     return None
@@ -169,34 +177,16 @@ def _next_move(
 
     A node without a possible move is added to `exhausted`, since its options only shrink during a plan.
     """
-    found = _first_move(cluster, *_sources_and_targets(cluster, alive), exhausted)
-    # Try all pairs of nodes, because huge groups or small disks can skew the mean.
-    if found is None and cluster.is_large and not cluster.is_changing:
-        return _first_move(cluster, alive, cluster.receivers(), set())
-    return found
-
-
-def _first_move(
-    cluster: ClusterState, sources: list[int], targets: list[int], exhausted: set[int]
-) -> tuple[int, ReplicaMove] | None:
-    load, gap = cluster.load, _gap(cluster, 1.0)
+    (sources, targets), load = _sources_and_targets(cluster, alive), cluster.load
     for source in sorted((node for node in sources if node not in exhausted), key=lambda node: -load[node]):
-        fewer = [node for node in targets if load[source] - load[node] >= gap]
+        fewer = [node for node in targets if load[source] - load[node] >= cluster.thresholds.replicas_apart]
         if not fewer:
             return None
-        best = _best_move(cluster, source, fewer, evens_out=True)
+        best = _best_move(cluster, source, fewer)
         if best is not None:
             return source, best
         exhausted.add(source)
     return None
-
-
-def _gap(cluster: ClusterState, weight: float) -> float:
-    """Return the difference in load between two nodes that justifies moving a replica of this weight.
-
-    Half a replica is subtracted to allow for unequal group sizes.
-    """
-    return (cluster.thresholds.replicas_apart - 0.5) * weight
 
 
 def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[int], list[int]]:
@@ -219,42 +209,41 @@ def _sources_and_targets(cluster: ClusterState, alive: list[int]) -> tuple[list[
     return sources, [node for node in cluster.receivers() if counts[node] < get_below]
 
 
-def _best_move(
-    cluster: ClusterState, source: int, targets: list[int], *, evens_out: bool
-) -> ReplicaMove | None:
-    moves, load = [], cluster.load
+def _best_move(cluster: ClusterState, source: int, targets: list[int]) -> ReplicaMove | None:
+    moves = []
     for record in cluster.hosted.get(source, ()):
-        weight = cluster.weights[record.group_id]
-        if weight < MOVED_WEIGHT_MIN or not cluster.may_send(record, source):
-            continue
-        target = _first_suitable(cluster, record, source, targets)
-        if not target or (evens_out and load[source] - load[target] < _gap(cluster, weight)):
-            continue
-        keeps = record.voters[0] == source and cluster.leads[source] <= cluster.leads[target] + 1
-        size, partners = cluster.sizes[record.group_id], cluster.partners(target)
-        shared = sum([partners.get(voter, 0) for voter in record.voters if voter != source])
-        is_home = cluster.is_gathered and record.group_id == cluster.layout.home
-        moves.append(
-            ReplicaMove(load[target], -round(weight), is_home, keeps, shared, size, record.group_id, target)
-        )
+        nodes = suitable(cluster, record, source, targets) if cluster.may_send(record, source) else ()
+        if target := next((node for node in nodes if cluster.fits(record, source, node)), 0):
+            moves.append(move_of(cluster, record, source, target, cluster.load[target]))
+    return first_possible(cluster, source, moves)
+
+
+def suitable(
+    cluster: ClusterState, record: GroupRecord, source: int, targets: Iterable[int]
+) -> Iterator[int]:
+    """Return the targets that can replace a voter without worsening the group's failure domains."""
+    voters = cluster.voters_of(record)
+    if cluster.domains.are_alike or source not in voters:
+        return filterfalse(voters.__contains__, targets)
+    return filter(cluster.domains.substitutes(voters, source, or_equal=True).__contains__, targets)
+
+
+def move_of(cluster: ClusterState, record: GroupRecord, source: int, target: int, load: float) -> ReplicaMove:
+    """Describe a possible move to a target that has this load."""
+    group, partners = record.group_id, cluster.partners(target)
+    keeps = record.voters[0] == source and cluster.leads[source] <= cluster.leads[target] + 1
+    shared = sum([partners.get(voter, 0) for voter in record.voters if voter != source])
+    is_home = cluster.is_gathered and group == cluster.layout.home
+    lightness = -round(cluster.weights[group])
+    return ReplicaMove(load, lightness, is_home, keeps, shared, cluster.sizes[group], group, target)
+
+
+def first_possible(cluster: ClusterState, source: int, moves: Iterable[ReplicaMove]) -> ReplicaMove | None:
+    """Return the best of the moves that the concurrency limits allow now, or None."""
     possible = (
         each for each in sorted(moves) if cluster.can_move(cluster.by_id[each.group_id], source, each.target)
     )
     return next(possible, None)
-
-
-def _first_suitable(cluster: ClusterState, record: GroupRecord, source: int, targets: list[int]) -> int:
-    """Return the first target that has room and doesn't worsen the group's failure domains, or 0."""
-    if cluster.domains.are_alike:
-        suitable: Iterator[int] = filterfalse(record.voters.__contains__, targets)
-    else:
-        suitable = filter(
-            cluster.domains.substitutes(record.voters, source, or_equal=True).__contains__, targets
-        )
-    for node in suitable:
-        if cluster.headroom.fits(record, source, node) and cluster.has_space(node, record):
-            return node
-    return 0
 
 
 # ---- leaders ----

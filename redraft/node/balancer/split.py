@@ -1,23 +1,20 @@
-"""Splits large groups so that they can be moved and restored quickly, and merges nearly empty ones.
+"""Splits groups.  A split leaves both halves on the same nodes, and other rules then move them.
 
-A split leaves both halves on the same nodes.  Moving replicas and leaders afterward
-(`redraft.node.balancer.replica_balance`) gives them other disks and cores.  A group is split
+More groups mean smaller batches and more distributed transactions, so by default a group is split only
 
-- when it exceeds `split_size`, before any replicas other than lost ones are moved;
-- when its leader is saturated, another node is idle or leads nothing, and there are few groups per node;
-- when there are fewer groups than nodes, and half of its data is worth moving to another node.
+- when a part of it is about to move to another machine (`redraft.node.balancer.data_balance`);
+- when a replica must leave a node, and only several nodes together have room for it (`split_to_fit`);
+- when its leader is saturated, and more leaders would relieve it.
 
-The last two serve only to add leaders, so they don't apply while an adaptive layout shares its leaders.
-
-Splitting by size terminates, because both halves must be substantial (`split_part`).  A group that is
-dominated by one slot therefore stays whole.  Merges never undo splits: they use a lower threshold
-(`merge_part`), create no group near the split size, wait while any node is under load, and leave at least as
-many groups as nodes.
+Groups are also split by size if the layout is fixed, an operator has set a size, or an engine can't split in
+place.  That terminates, because both halves must be substantial (`split_part`), so a group that is dominated
+by one slot stays whole.  Such clusters, and small ones, also split a group for a node that leads none.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec import UNSET
@@ -27,29 +24,80 @@ from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.demand import bottleneck, demand_of, why_no_gain
 from redraft.node.balancer.group_weights import format_amount, is_steady
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
-from redraft.node.balancer.slot_choice import BYTES, upper_half, weight_of
+from redraft.node.balancer.slot_choice import BYTES, CUTS, upper_part
 from redraft.node.balancer.trials import why_not_again
-from redraft.topology.group_changes import MergeGroups, SplitGroup
+from redraft.topology.group_changes import SplitGroup
 from redraft.topology.records import GroupRecord
-from redraft.topology.slots import merge_ranges, slot_count
+from redraft.topology.slots import SlotRanges, slot_count
 
 TOO_LARGE: Final = "is too large"
 """The phrase in a plan's messages that marks a group that should be split but can't be."""
-MERGED_MAX: Final = 0.875
-"""The largest group that a merge may create, as a fraction of the split size."""
+HALF: Final = 0.5
 
 
 def split_size(cluster: ClusterState) -> float:
-    """Return the size at which a group is split."""
+    """Return the size at which a group is split, or infinity if its size is no reason."""
     facts, limits = cluster.facts, cluster.thresholds
     if not ((facts.may_gather or facts.keeps_spread) and facts.splits_in_place):
         return limits.split_bytes
+    if not (facts.splits_by_size or (facts.awaits_upgrade and cluster.has_spare_machines)):
+        return math.inf
     nodes = max(len(cluster.regular), cluster.replication_factor)
     per_node = cluster.total_bytes * cluster.replication_factor / nodes
-    least = limits.split_bytes_min if facts.on_disk else limits.split_bytes_min_in_memory
-    if cluster.has_spare_machines:
-        least = min(limits.split_bytes_min, cluster.large_bytes)
+    least = min(limits.split_bytes_min, cluster.large_bytes if cluster.has_spare_machines else math.inf)
     return min(limits.split_bytes, max(least, per_node / limits.replicas_per_node))
+
+
+def is_sized(cluster: ClusterState, record: GroupRecord) -> bool:
+    """Return whether a group's reported size is that of its present slots."""
+    known = cluster.facts.groups.get(record.group_id)
+    if known is None or (known.leader and record.group_id in cluster.migrations_of):
+        return False
+    return known.steady_ms >= cluster.thresholds.sized_after_ms
+
+
+def part_of(cluster: ClusterState, record: GroupRecord, share: float) -> tuple[SlotRanges, float]:
+    """Return a group's highest slots with about this fraction of its data, and their actual fraction.
+
+    If most of the data is yet to come, all slots count the same.
+    """
+    known = cluster.facts.groups.get(record.group_id)
+    is_filled = 2 * cluster.sizes[record.group_id] >= cluster.expected_bytes[record.group_id]
+    return upper_part(record.slots, known.known_cuts if known and is_filled else (), share)
+
+
+def split_off(cluster: ClusterState, record: GroupRecord, share: float, why: str) -> Decision | None:
+    """Plan to split a fraction off a group, or return None if it has only one slot.
+
+    If a voter is not yet the primary of any multi-slot group, it becomes the new group's primary.
+    """
+    slots, share = part_of(cluster, record, share)
+    if not slots:
+        return None
+    unused = (cluster.may_lead & cluster.alive).difference(each.voters[0] for each in cluster.main_groups)
+    voters = cluster.prefer(record.voters, min(unused.intersection(record.voters), default=record.voters[0]))
+    reason = (
+        f"group {record.group_id} has {format_amount(cluster.sizes[record.group_id], BYTES)}, {why}: "
+        f"split off {counted(slot_count(slots), 'slot')} with {share:.0%} of the group"
+    )
+    cluster.begin_change(record.voters, record.group_id)
+    return Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, slots, voters), reason)
+
+
+def split_to_fit(cluster: ClusterState, record: GroupRecord, nodes: Iterable[int]) -> RuleResult:
+    """Split a group whose replica fits on none of these nodes, but on all of them together.
+
+    The result is urgent if such a split is due, even if it has to wait.
+    """
+    size, rooms = cluster.sizes[record.group_id], cluster.rooms_of(nodes)
+    if not (cluster.may_split and rooms and max(rooms) < size <= sum(rooms)):
+        return RuleResult()
+    share = max(rooms) / sum(rooms)
+    if not size / CUTS / 2 <= part_of(cluster, record, share)[1] * size <= max(rooms):
+        return RuleResult()
+    is_ready = is_sized(cluster, record) and record.group_id not in cluster.changing_groups
+    split = split_off(cluster, record, share, "which no single node has room for") if is_ready else None
+    return RuleResult([split] if split else [], urgent=True)
 
 
 def _why_not_split(cluster: ClusterState, record: GroupRecord, size: float) -> str:
@@ -59,7 +107,7 @@ def _why_not_split(cluster: ClusterState, record: GroupRecord, size: float) -> s
         return f"the cluster is limited to {counted(limits.groups_max, 'group')} (controller-groups-max)"
     if drained := set(cluster.draining).intersection(record.voters):
         return f"it has a replica on node {min(drained)}, which is drained"
-    slots, share = upper_half(record.slots, facts)
+    slots, share = part_of(cluster, record, HALF)
     if not slots or min(share, 1 - share) * facts.bytes < limits.split_part * size:
         return "nearly all of its data is in one slot"
     return ""
@@ -106,7 +154,9 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
 
     Other rules are blocked while a split is imminent, since replicas moved now might have to move again.
     """
-    if cluster.layout.leader and cluster.facts.may_gather:
+    if (cluster.layout.leader and cluster.facts.may_gather) or (
+        cluster.follows_machines and cluster.is_large
+    ):
         return RuleResult()
     limits, located = cluster.thresholds, cluster.domains.best(cluster.usable, ())
     idle = [
@@ -128,13 +178,36 @@ def split_for_idle_node(cluster: ClusterState) -> RuleResult:
     return RuleResult(_split_busiest(cluster))
 
 
-def _split_busiest(cluster: ClusterState) -> list[Decision]:
-    """Split the busiest group of a saturated leader.  If no node lacks one, the load must settle first."""
+def split_for_leader(cluster: ClusterState) -> RuleResult:
+    """Split a node's share off a saturated leader's group, once the layout of a large cluster is spread."""
+    if (
+        not (cluster.follows_machines and cluster.is_large and cluster.may_split)
+        or cluster.layout.is_together
+    ):
+        return RuleResult()
+    node, led = _saturated_leader(cluster)
+    if not led or len(cluster.main_groups) >= len(cluster.may_lead):
+        return RuleResult()
+    record = max(led, key=lambda each: cluster.weights[each.group_id])
+    if not is_sized(cluster, record):
+        return RuleResult()
+    shares = round(len(cluster.may_lead) * cluster.weights[record.group_id] / cluster.total_weight)
+    why = f"and node {node} is busy {cluster.busy[node]:.0%} of the time"
+    return RuleResult(_split(cluster, record, why, 1 / max(2, shares)))
+
+
+def _saturated_leader(cluster: ClusterState) -> tuple[int, list[GroupRecord]]:
+    """Return the node that more leaders would relieve, or 0, and the groups of which it is the primary."""
     demand = demand_of(cluster, lasting=True)
     if demand is None or why_no_gain(cluster, demand) or why_not_again(cluster, demand, spreads=True):
-        return []
-    node, known = bottleneck(cluster, demand), cluster.facts.groups
-    limits, led = cluster.thresholds, [each for each in cluster.main_groups if each.voters[0] == node]
+        return 0, []
+    node = bottleneck(cluster, demand)
+    return node, [each for each in cluster.main_groups if each.voters[0] == node]
+
+
+def _split_busiest(cluster: ClusterState) -> list[Decision]:
+    """Split the busiest group of a saturated leader.  If no node lacks one, the load must settle first."""
+    (node, led), known, limits = _saturated_leader(cluster), cluster.facts.groups, cluster.thresholds
     if not led or cluster.busy[node] < limits.busy_cpu or cluster.layout.leader:
         return []
     if cluster.needs_more_groups:
@@ -158,71 +231,8 @@ def _groups_above(cluster: ClusterState, size: float) -> list[GroupRecord]:
     return [cluster.by_id[group] for _size, group in found if group in cluster.by_id]
 
 
-def _split(cluster: ClusterState, record: GroupRecord, why: str) -> list[Decision]:
-    """Plan to split off the upper half of a group.
-
-    If a voter is not yet the primary of any multi-slot group, it becomes the new group's primary.
-    """
-    slots, share = upper_half(record.slots, cluster.facts.groups[record.group_id])
-    if not slots or not cluster.is_stable(record) or not set(cluster.draining).isdisjoint(record.voters):
-        return []
-    unused = cluster.may_lead.difference(each.voters[0] for each in cluster.main_groups)
-    voters = cluster.prefer(record.voters, min(unused.intersection(record.voters), default=record.voters[0]))
-    reason = (
-        f"group {record.group_id} has {format_amount(cluster.sizes[record.group_id], BYTES)}, {why}: "
-        f"split off {counted(slot_count(slots), 'slot')} with {share:.0%} of the group"
-    )
-    cluster.begin_change(record.voters, record.group_id)
-    return [Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, slots, voters), reason)]
-
-
-def merge(cluster: ClusterState) -> RuleResult:
-    """Merge a nearly empty group into another by migrating its few keys.
-
-    The cluster's initial groups are never merged away, nor is the last group of a primary.
-    """
-    facts, limits = cluster.facts, cluster.thresholds
-    if not facts.may_gather or cluster.is_changing or len(cluster.groups) <= len(facts.topology.nodes):
-        return RuleResult()
-    size = split_size(cluster)
-    small = (min(limits.least_bytes, limits.merge_part * size), limits.least_requests, limits.least_keys)
-    stable = [each for each in cluster.groups if each.slots and cluster.is_stable(each)]
-    for record in sorted(stable, key=lambda each: (cluster.sizes[each.group_id], slot_count(each.slots))):
-        weight = weight_of(facts.groups[record.group_id])
-        if (
-            all(has < bound for has, bound in zip(weight, small, strict=True))
-            and is_steady(cluster, record)
-            and limits.groups_min < record.group_id != cluster.layout.home
-            and cluster.leads[record.voters[0]] > 1
-            and max(cluster.busy.values()) <= limits.light_cpu
-            and (target := _merge_target(cluster, record, stable, size))
-            and cluster.headroom.reserve(record, record.slots, cluster.by_id[target])
-        ):
-            has = format_amount(weight[BYTES], BYTES)
-            reason = f"group {record.group_id} has only {has}: merge it into group {target}"
-            return RuleResult([Decision(DecisionKind.MERGE, MergeGroups(record.group_id, target), reason)])
-    return RuleResult()
-
-
-def _merge_target(
-    cluster: ClusterState, source: GroupRecord, others: Sequence[GroupRecord], size: float
-) -> int:
-    """Return the smallest group that can absorb `source`, preferring adjacent slots, or 0 if none can."""
-    known, limits = cluster.facts.groups, cluster.thresholds
-    added = known[source.group_id]
-
-    def fits(record: GroupRecord) -> bool:
-        facts = known[record.group_id]
-        return (
-            record is not source
-            and cluster.usable.issuperset(record.voters)
-            and facts.steady_ms >= limits.sized_after_ms
-            and facts.bytes + added.bytes <= MERGED_MAX * size
-        )
-
-    def cost(record: GroupRecord) -> tuple[bool, float, int]:
-        both = (*record.slots, *source.slots)
-        return len(merge_ranges(both)) == len(both), known[record.group_id].bytes, slot_count(record.slots)
-
-    best = min(filter(fits, others), key=cost, default=None)
-    return best.group_id if best else 0
+def _split(cluster: ClusterState, record: GroupRecord, why: str, share: float = HALF) -> list[Decision]:
+    """Plan a split that can wait until a group is stable and has no drained voter."""
+    is_calm = cluster.is_stable(record) and set(cluster.draining).isdisjoint(record.voters)
+    split = split_off(cluster, record, share, why) if is_calm else None
+    return [split] if split else []

@@ -20,8 +20,8 @@ from redraft.node.balancer.plan import DecisionKind
 MINUTE_MS: Final = 60_000.0
 RETIRED_THRESHOLDS: Final = (
     "gather_bytes", "gather_compound_share", "gather_keys", "gather_memory", "groups_per_process",
-    "kept_slot_share", "members_after_ms", "share_tolerance", "split_requests", "spread_compound_share",
-    "step_bytes",
+    "kept_slot_share", "members_after_ms", "share_tolerance", "split_bytes_min_in_memory",
+    "split_requests", "spread_compound_share", "step_bytes",
 )  # fmt: skip
 """Thresholds that only earlier releases had.  They are reported as 0 for programs that expect them."""
 
@@ -98,6 +98,9 @@ class Thresholds:
     leaders_apart: int = 2
     """The difference in two nodes' leader counts that triggers a change of preferred leader."""
 
+    shares_apart: float = 0.25
+    """The difference between two machines, as a fraction of a share, that is worth a split or a migration."""
+
     surplus: float = 1.5
     """A group sheds slots if its bytes, requests or keys exceed this multiple of the mean."""
 
@@ -128,6 +131,9 @@ class Thresholds:
     bytes_per_move_max: float = 1 * GIB
     """The maximum size of one migration.  A single slot may exceed it."""
 
+    merge_bytes_max: float = 4 * GIB
+    """The maximum size of one step of a merge, during which other changes of the two groups wait."""
+
     large_bytes: float = 512 * MIB
     """The total data size above which a cluster is balanced by splits and replica moves, not migrations.
 
@@ -141,22 +147,15 @@ class Thresholds:
     """
 
     split_bytes: float = 8 * GIB
-    """The upper limit of the size at which a group is split."""
+    """The size at which groups are split under a fixed layout, and the upper limit of any split size."""
 
     replicas_per_node: int = 10
-    """With an adaptive layout, groups are split early so that each node has about this many replicas."""
+    """If an engine can't split in place, groups are split so that each node has about this many replicas."""
 
     split_bytes_min: float = 512 * MIB
-    """The lower limit of the adaptive split size.
+    """The lower limit of that split size.
 
     More groups mean smaller batches and more distributed transactions.
-    """
-
-    split_bytes_min_in_memory: float = 2 * GIB
-    """The lower limit of the adaptive split size while every machine keeps all groups in memory.
-
-    More groups would gain nothing then.  Splitting can wait until a node joins, because an in-memory split
-    leaves no files to clean up.
     """
 
     split_part: float = 0.125
@@ -172,7 +171,7 @@ class Thresholds:
     """The number of splits and migrations in progress at which further splits by size wait."""
 
     groups_led_max: int = 4
-    """The number of groups per node at which groups are no longer split for load."""
+    """The number of groups per node at which groups are no longer split for load or for lack of room."""
 
     groups_max: int = GROUPS_MAX
     """The total number of groups at which splitting stops."""

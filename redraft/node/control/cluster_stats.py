@@ -65,6 +65,7 @@ class ClusterStats:
         "_heartbeat",
         "_is_up",
         "_known_members",
+        "_members_ms",
         "_news",
         "_reports",
         "_steady",
@@ -88,7 +89,7 @@ class ClusterStats:
         self._steady: dict[int, _Steady] = {}
         self._steady_as_of: Topology | None = None
         self._news = 0
-        self._watching_since_ms = self._changed_ms = 0.0
+        self._watching_since_ms = self._changed_ms = self._members_ms = 0.0
         self._watched_ms = -GAP_MS - 1
 
     def add_report(self, node_id: int, report: NodeReport, now_ms: float) -> None:
@@ -124,7 +125,18 @@ class ClusterStats:
             if not facts.dead_ms and node in self._reports
         }
         groups = self._groups(topology, reports, now_ms)
-        return ClusterFacts(topology, nodes, groups, steady_ms=now_ms - self._changed_ms)
+        # An unresponsive node counts with its last report, since its engine is no reason to change the rule.
+        last = (
+            self._reports[node.node_id].report for node in topology.nodes if node.node_id in self._reports
+        )
+        return ClusterFacts(
+            topology,
+            nodes,
+            groups,
+            splits_by_size=any(each.splits_by_copying for each in last),
+            steady_ms=now_ms - self._changed_ms,
+            members_ms=now_ms - self._members_ms,
+        )
 
     def _watch(self, topology: Topology, now_ms: float) -> None:
         if now_ms - self._watched_ms > GAP_MS:
@@ -137,6 +149,16 @@ class ClusterStats:
         last = self._steady_as_of
         if last is None or (last.groups, last.gathering) != (topology.groups, topology.gathering):
             self._changed_ms = now_ms
+        if last is None or _members_of(last) != _members_of(topology):
+            self._members_ms = now_ms
+        # The source of a migration reports its old size until the migration has ended.
+        for ended in last.migrations if last is not None else ():
+            if (
+                ended.accepted
+                and topology.migration(ended.migration_id) is None
+                and ended.source in self._steady
+            ):
+                self._steady[ended.source].since_ms = now_ms
         self._steady_as_of, known = topology, self._steady
         self._steady = {
             group.group_id: before
@@ -204,6 +226,7 @@ class ClusterStats:
                 median_slot=known[1].median_slot,
                 upper_share=known[1].upper_share,
                 stalled=known[1].stalled,
+                cuts=known[1].cuts,
             )
             for group_id in (record.group_id for record in topology.groups)
             if (known := leaders.get(group_id)) is not None
@@ -224,6 +247,10 @@ class ClusterStats:
             elif now_ms - steady.since_ms > UNREPORTED_MS:
                 groups[group] = GroupFacts(group, 0, keys, size, requests)
         return groups
+
+
+def _members_of(topology: Topology) -> list[tuple[int, str, bool, bool]]:
+    return [(node.node_id, node.locality, node.draining, node.leaving) for node in topology.nodes]
 
 
 def _is_news(before: NodeReport, report: NodeReport) -> bool:

@@ -26,6 +26,7 @@ from redraft.base.wiring import unwired
 from redraft.commands.gates import (
     ADAPTIVE_LAYOUT,
     FREE_SPACE_REPORTS,
+    GROUPS_FOLLOW_MACHINES,
     LAYOUT_TRIALS,
     LEADERS_FOLLOW_CLIENTS,
     RECORDED_PLACEMENTS,
@@ -39,6 +40,7 @@ from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_repor
 from redraft.node.balancer.plan import Decision, DecisionKind
 from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.remaining import Remaining, remaining
+from redraft.node.balancer.repair import fits_in_parts
 from redraft.node.balancer.split import TOO_LARGE, split_size
 from redraft.node.balancer.thresholds import RETIRED_THRESHOLDS, Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
@@ -64,6 +66,7 @@ from redraft.topology.state import (
     TOPOLOGY_GROUP,
     ChangeSettings,
     Command,
+    Drain,
     Remove,
     SetGathering,
     apply,
@@ -90,6 +93,7 @@ TOGETHER_SLOTS: Final = 0.9 * SLOTS
 """The number of slots in one group from which operators are told why the data is not spread."""
 DECISIONS_KEPT: Final = 64
 """The number of recent decisions that `REDRAFT CONTROLLER` shows."""
+_KINDS_OF_REMOVAL: Final = (DecisionKind.DRAIN, DecisionKind.RESTORE)
 
 log = logging.getLogger("redraft.node")
 
@@ -206,10 +210,11 @@ class Controller:
 
     # ---- checking a removal, on any node ----
 
-    def find_full_node(self, removal: Remove) -> int:
-        """Return a node that would run out of space if a member were removed, or 0 if all have room.
+    def plan_removal(self, removal: Remove) -> Remove | Drain | int:
+        """Return the command that removes a member, or else a node that would run out of space.
 
-        Asks all nodes for load reports first, and waits briefly for them.
+        If the replicas fit only when their groups are split, the command has the controller drain the member
+        first.  Asks all nodes for load reports, and waits briefly for them.
         """
         now_ms = self._context.now_ms
         if self._context.semantics >= FREE_SPACE_REPORTS:
@@ -221,7 +226,14 @@ class Controller:
             )
         facts, release_0_3 = self._facts(now_ms()), self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS
         after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=release_0_3)
-        return ClusterState(facts, self._thresholds()).place_all(after.groups)
+        thresholds, going = self._thresholds(), (removal.node_id, *removal.together)
+        drain = Drain(removal.node_id, draining=True, together=removal.together, departing=True)
+        is_on = self._context.config.controller and thresholds.switched_off.isdisjoint(_KINDS_OF_REMOVAL)
+        if is_on and {node.node_id for node in facts.topology.nodes if node.is_departing}.issuperset(going):
+            return drain
+        if not (full_node := ClusterState(facts, thresholds).place_all(after.groups)):
+            return removal
+        return drain if is_on and fits_in_parts(ClusterState(facts, thresholds), going) else full_node
 
     # ---- deciding ----
 
@@ -280,7 +292,10 @@ class Controller:
             wall_ms=self._context.clock.wall_ms(),
             splits_in_place=self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS,
             has_older_nodes=self._context.semantics < LAYOUT_TRIALS,
-            on_disk=config.engine != "hash",
+            splits_by_size=bool(
+                config.controller_split_bytes or facts.splits_by_size or self._load.splits_by_copying
+            ),
+            awaits_upgrade=self._context.semantics < GROUPS_FOLLOW_MACHINES,
             maxmemory=config.maxmemory if limits_data else math.inf,
         )
 
@@ -336,7 +351,7 @@ class Controller:
     def _carry_out(self, decision: Decision) -> None:
         command = decision.action
         record = self._record(decision)
-        objection = self._topology.objection(command)
+        objection = self._topology.objection(command, is_repair=decision.kind is DecisionKind.RESTORE)
         refusal = objection.reason if objection is not None else None
         if refusal is None:
             self._unanswered += 1
@@ -363,7 +378,7 @@ class Controller:
     # ---- status ----
 
     def remaining(self) -> Remaining:
-        """Estimate the outstanding replica moves.  Returns zeros unless this is the active controller."""
+        """Estimate the outstanding moves and merges.  Returns zeros unless this is the active controller."""
         if not self.decides or not self._context.config.controller:
             return Remaining()
         if (news := self._news()) == self._nothing_remains_as_of and self._skipped:
@@ -426,7 +441,7 @@ class Controller:
             "held": list(plan.held),
             "layout": describe(cluster),
             "remaining": remaining(cluster)._asdict(),
-            "split_size": round(split_size(cluster)),
+            "split_size": round(size) if (size := split_size(cluster)) < math.inf else 0,
             "nodes": msgspec.to_builtins(list(facts.nodes.values())),
             "groups": [
                 msgspec.to_builtins(each) | {"ranges": []} for each in facts.groups.values() if each.leader
@@ -458,7 +473,6 @@ def thresholds_of(config: Config) -> Thresholds:
         thresholds,
         split_bytes=size,
         split_bytes_min=size,
-        split_bytes_min_in_memory=size,
         large_bytes=min(thresholds.large_bytes, size),
     )
 

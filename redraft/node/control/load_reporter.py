@@ -17,10 +17,11 @@ from redraft.commands.gates import (
     DETAILED_LOAD_REPORTS,
     EVICTION_ROOM_REPORTS,
     FREE_SPACE_REPORTS,
+    GROUPS_FOLLOW_MACHINES,
     LAYOUT_TRIALS,
 )
-from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic
-from redraft.node.balancer.slot_choice import median_slot
+from redraft.node.balancer.load_reports import Cut, GroupReport, NodeReport, Traffic
+from redraft.node.balancer.slot_choice import cuts_of, nearest_cut
 from redraft.node.control.fills import Fills
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
@@ -32,8 +33,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 DECAY_MS: Final = 15_000.0
 """The time constant of the moving averages: a sample this old has 1/e of its original weight."""
-MEDIAN_MS: Final = 10_000.0
-"""How often a group's median slot is recomputed while its slots are unchanged."""
+CUTS_MS: Final = 10_000.0
+"""How often a group's cuts are recomputed while its slots are unchanged."""
 NEARLY_FULL: Final = 0.9
 """The fraction of `maxmemory` above which a node reports that it is full."""
 
@@ -48,18 +49,17 @@ class ReplicaLoad(NamedTuple):
     reads_per_s: float = 0.0
 
 
-class _Median(NamedTuple):
-    """The cached slot that divides a group's data in half, valid while the group owns `slots`."""
+class _Cuts(NamedTuple):
+    """The cached cuts of a group's data, valid while the group owns `slots`."""
 
     slots: SlotRanges
     measured_ms: float
-    slot: int
-    upper_share: float
+    cuts: tuple[Cut, ...]
 
 
 class LoadReporter:
     __slots__ = (
-        "_busy_ms", "_context", "_cpu", "_cpu_ms", "_fills", "_health", "_loads", "_measured_ms", "_medians",
+        "_busy_ms", "_context", "_cpu", "_cpu_ms", "_cuts", "_fills", "_health", "_loads", "_measured_ms",
         "_replicas", "_reports", "_stored_bytes", "_unsettled",
     )  # fmt: skip
 
@@ -73,7 +73,7 @@ class LoadReporter:
         self._measured_ms, self._cpu_ms = context.now_ms(), context.clock.cpu_ms()
         self._cpu, self._busy_ms = 0.0, context.clock.busy_ms()
         self._loads: dict[int, ReplicaLoad] = {}
-        self._medians: dict[int, _Median] = {}
+        self._cuts: dict[int, _Cuts] = {}
         self._reports: dict[int, GroupReport] = {}
         self._unsettled: dict[int, float] = {}
         """Maps each group whose report may still change to the time when its replica was last awake."""
@@ -81,7 +81,7 @@ class LoadReporter:
         context.awake.on_remove.append(self._forget)
 
     def _forget(self, group: int) -> None:
-        for by_group in (self._loads, self._medians, self._reports, self._unsettled):
+        for by_group in (self._loads, self._cuts, self._reports, self._unsettled):
             by_group.pop(group, None)
 
     def measure(self, now_ms: float, sent: Traffic, *, copies: bool = False) -> NodeReport:
@@ -118,7 +118,15 @@ class LoadReporter:
             self._free_memory(),
             max(0, limit - self._health.used_bytes()) if evicts else None,
             hot_slot if self._context.semantics >= LAYOUT_TRIALS else None,
+            (self.splits_by_copying and self._context.semantics >= GROUPS_FOLLOW_MACHINES) or None,
         )
+
+    @property
+    def splits_by_copying(self) -> bool:
+        """Whether this node has a replica whose engine can't split in place."""
+        replicas = self._replicas.values() if self._context.config.engine != "hash" else ()
+        engine = next((each.disk for each in replicas if each.disk is not None), None)
+        return engine is not None and not engine.copies_by_links
 
     def _free_memory(self) -> int | None:
         """Return the bytes left under `maxmemory`, or None if memory doesn't limit this node's data.
@@ -136,7 +144,7 @@ class LoadReporter:
         return max(0, limit - self._health.used_bytes())
 
     def _measure_groups(self, now_ms: float, passed_s: float, keep: float) -> None:
-        """Update the groups' reports, skipping idle replicas whose rates and median have settled."""
+        """Update the groups' reports, skipping idle replicas whose rates and cuts have settled."""
         self._unsettled |= dict.fromkeys(self._context.awake.replicas, now_ms)
         self._unsettled.pop(TOPOLOGY_GROUP, None)
         for group, awake_ms in list(self._unsettled.items()):
@@ -147,9 +155,9 @@ class LoadReporter:
                 self._reports.pop(group, None)
             else:
                 self._reports[group] = report
-            median = self._medians.get(group) if report is not None and report.keys else None
+            cuts = self._cuts.get(group) if report is not None and report.keys else None
             has_rates = report is not None and (report.writes or report.reads)
-            if not has_rates and (median is None or median.measured_ms >= awake_ms):
+            if not has_rates and (cuts is None or cuts.measured_ms >= awake_ms):
                 del self._unsettled[group]
 
     def _group_report(self, group: int, load: ReplicaLoad, now_ms: float) -> GroupReport | None:
@@ -164,6 +172,7 @@ class LoadReporter:
             if self._context.semantics >= DETAILED_LOAD_REPORTS
             else statistics.used_bytes(replica)
         )
+        cuts = self._cuts_of(replica, now_ms)
         return GroupReport(
             group,
             replica.raft.term,
@@ -172,25 +181,26 @@ class LoadReporter:
             round(load.writes_per_s, 1),
             reads,
             tuple(sorted({*configuration.voters, *configuration.outgoing})),
-            *self._median(replica, now_ms),
+            *nearest_cut(cuts, 0.5),
             tuple(self._fills.stalled.get(group, ())),
+            cuts if self._context.semantics >= GROUPS_FOLLOW_MACHINES else (),
         )
 
-    def _median(self, replica: Replica, now_ms: float) -> tuple[int, float]:
-        """Return a group's median slot, and the fraction of its data from that slot upward.
+    def _cuts_of(self, replica: Replica, now_ms: float) -> tuple[Cut, ...]:
+        """Return the places that divide a group's data into equal parts.
 
         Slots are weighed by bytes if known, and otherwise by keys.  The result is cached, because weighing
         all 16,384 slots takes about 5 ms.
         """
         group = replica.group
         if not replica.key_count:
-            return 0, 0.0
-        known = self._medians.get(group.group_id)
-        if known is None or known.slots != group.slots or now_ms - known.measured_ms >= MEDIAN_MS:
+            return ()
+        known = self._cuts.get(group.group_id)
+        if known is None or known.slots != group.slots or now_ms - known.measured_ms >= CUTS_MS:
             slots = [slot for first, last in group.slots for slot in range(first, last + 1)]
-            slot, share = median_slot(slots, statistics.slot_sizes(replica, slots))
-            known = self._medians[group.group_id] = _Median(group.slots, now_ms, slot, round(share, 4))
-        return known.slot, known.upper_share
+            cuts = cuts_of(slots, statistics.slot_sizes(replica, slots))
+            known = self._cuts[group.group_id] = _Cuts(group.slots, now_ms, cuts)
+        return known.cuts
 
 
 def _stored_bytes(replica: Replica) -> int:

@@ -264,10 +264,14 @@ class TopologyFollower:
         begins_here = record.birth is not None and own in record.initial_voters and not record.settled_index
         return own in record.voters or (begins_here and record.reconfiguring)
 
-    def objection(self, command: Command) -> Refused | None:
+    def objection(self, command: Command, *, is_repair: bool = False) -> Refused | None:
         """Return the reason not to submit a topology command now, or None if it may be submitted."""
         own, peers = self._context.node_id, self._links.by_peer
         release_0_3 = self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS
         return objection(
-            self.current, command, lambda node: node == own or node in peers, release_0_3=release_0_3
+            self.current,
+            command,
+            lambda node: node == own or node in peers,
+            release_0_3=release_0_3,
+            is_repair=is_repair,
         )

@@ -51,11 +51,13 @@ def _remove_node(connection: Session, args: list[bytes]) -> Value:
     node = connection.front.node
     silent = [each.node_id for each in node.members if not node.heartbeat.contact(each.node_id).answers]
     removal = Remove(node_id, tuple(silent) if node.semantics >= SILENT_NODES_IN_REMOVALS else (), together)
-    if not is_forced and node.objection(removal) is None:
-        begin_wait(connection)
-        if full_node := node.controller.find_full_node(removal):
-            raise CommandError(_NO_ROOM % full_node)
-    return change_topology(connection, removal)
+    if is_forced or node.objection(removal) is not None:
+        return change_topology(connection, removal)
+    begin_wait(connection)
+    planned = node.controller.plan_removal(removal)
+    if isinstance(planned, int):
+        raise CommandError(_NO_ROOM % planned)
+    return change_topology(connection, planned)
 
 
 @in_task

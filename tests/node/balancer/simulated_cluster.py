@@ -14,10 +14,10 @@ from collections import Counter
 from msgspec.structs import replace
 
 from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
-from redraft.node.balancer.load_reports import Traffic
+from redraft.node.balancer.load_reports import Cut, Traffic
 from redraft.node.balancer.plan import Action, Decision, DecisionKind, Plan
 from redraft.node.balancer.policy import make_plan
-from redraft.node.balancer.slot_choice import median_slot
+from redraft.node.balancer.slot_choice import cuts_of
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.group_changes import CreateGroup, MergeGroups, SplitGroup
 from redraft.topology.placement import place_replicas
@@ -30,6 +30,14 @@ Load = list[float]
 """Bytes, requests per second, keys."""
 STEPS_OF_A_CHANGE = 2
 STEP_MS = 1000.0
+STRIDE = 16
+"""One slot in so many has data, which keeps the tests quick."""
+
+
+def even(total: float, seed: int = 1) -> dict[int, list[float]]:
+    rng, each = random.Random(seed), total * STRIDE / SLOTS
+    sizes = {slot: each * rng.uniform(0.9, 1.1) for slot in range(0, SLOTS, STRIDE)}
+    return {slot: [size, 0.0, size / 2000] for slot, size in sizes.items()}
 
 
 def topology_of(
@@ -107,9 +115,12 @@ class SimulatedCluster:
         """By slot; slots that are not in it are empty."""
         self.noise: random.Random | None = None
         self.noise_share = 0.0
-        self.reports_medians = False
-        self.in_place = self.adaptive = self.on_disk = False
-        """As `ClusterFacts.splits_in_place`, `may_gather` and `on_disk`."""
+        self.cuts_by: int | None = None
+        """The part of a `Load` by which leaders weigh their slots, if they report cuts."""
+        self._cuts: dict[tuple[tuple[int, int], ...], tuple[Cut, ...]] = {}
+        self.in_place = self.adaptive = self.by_size = False
+        """As `ClusterFacts.splits_in_place`, `may_gather` and `splits_by_size`."""
+        self.joined_ms = -math.inf
         self.disks: dict[int, float] = {}
         """By node: the size of its disk, if it is reported."""
         self.moving_max = 0
@@ -121,7 +132,8 @@ class SimulatedCluster:
         self.next_move = 1
         self.log: list[Decision] = []
         self.replica_moves = self.leader_moves = 0
-        self.bytes_moved = 0.0
+        self.bytes_moved = self.replica_bytes = 0.0
+        """The bytes that have been migrated, and those of the replicas that have been moved."""
         self.strict = True
         """Whether nothing may move back; false if a test changes nodes or loads meanwhile."""
         self.left: set[tuple[str, int, int]] = set()
@@ -129,7 +141,7 @@ class SimulatedCluster:
 
     def load(self, slots: dict[int, Load]) -> None:
         """Set the size and load of slots."""
-        self.slot_load = slots
+        self.slot_load, self._cuts = slots, {}
         self.weigh()
 
     def weigh(self) -> None:
@@ -188,7 +200,8 @@ class SimulatedCluster:
             self.leader_locality,
             self.adaptive,
             splits_in_place=self.in_place,
-            on_disk=self.on_disk,
+            splits_by_size=self.by_size,
+            members_ms=self.now_ms - self.joined_ms,
             maxmemory=self.maxmemory,
         )
 
@@ -200,11 +213,12 @@ class SimulatedCluster:
             requests *= self.noise.uniform(1 - self.noise_share, 1 + self.noise_share)
             held *= self.noise.uniform(1 - self.noise_share, 1 + self.noise_share)
         steady = self.now_ms - self.changed_ms.get(group.group_id, -1e9)
-        median = (0, 0.0)
-        if self.reports_medians:
+        if self.cuts_by is not None and group.slots not in self._cuts:
             slots = sorted(slots_in(group.slots))
-            median = median_slot(slots, [self.slot_load.get(slot, (0, 0, 0))[2] for slot in slots])
-        return GroupFacts(group.group_id, leader, keys, held, requests, steady, voters, *median)
+            sizes = [self.slot_load.get(slot, (0, 0, 0))[self.cuts_by] for slot in slots]
+            self._cuts[group.slots] = cuts_of(slots, sizes)
+        cuts = self._cuts.get(group.slots, ())
+        return GroupFacts(group.group_id, leader, keys, held, requests, steady, voters, cuts=cuts)
 
     # ---- actions ----
 
@@ -287,11 +301,11 @@ class SimulatedCluster:
             case BeginMigration():
                 if kind is DecisionKind.SLOTS:  # The layout rule begins several, of any size.
                     assert self._busy().isdisjoint(self._nodes_of({action.source, action.target}))
-                    assert len(slots_in(action.slots)) <= self.thresholds.slots_per_move_max
+                    assert self.adaptive or len(slots_in(action.slots)) <= self.thresholds.slots_per_move_max
                     self._begin_change({action.source, action.target}, set())
                 self._move(action.slots, action.source, action.target)
             case SplitGroup():
-                self._split(action)
+                self._split(kind, action)
             case SetGathering() | CreateGroup():
                 topology = replace(self.topology, next_group_id=max(self.configuration) + 1)
                 self.topology, _answer = apply(topology, action, topology.epoch + 1)
@@ -345,6 +359,7 @@ class SimulatedCluster:
         if set(voters) != set(before.voters):
             self.placed_ms[group] = self.now_ms
             self.replica_moves += len(set(voters) - set(before.voters))
+            self.replica_bytes += self.loads.get(group, [0.0])[0]
             for node in set(before.voters) - set(voters):
                 self.left.add(("replica", group, node))
             for node in set(voters) - set(before.voters):
@@ -364,16 +379,19 @@ class SimulatedCluster:
             self.left.add(("slot", slot, source))
             back = ("slot", slot, target) in self.left
             assert not (back and self.strict), "a slot moves back"
-        self.bytes_moved += self._held(slots)[0]
+        self._copy(slots, target)
         self.migrations[self.next_move] = (
             MigrationRecord(self.next_move, slots, source, target),
             self._due(),
         )
         self.next_move += 1
 
-    def _split(self, action: SplitGroup) -> None:
+    def _split(self, kind: DecisionKind, action: SplitGroup) -> None:
         """It takes no time, and copies nothing."""
-        self._begin_change({action.group_id}, set(action.voters))
+        if kind is DecisionKind.RESTORE:
+            assert not self._changing(action.group_id)
+        else:
+            self._begin_change({action.group_id}, set(action.voters))
         parent = self.topology.group(action.group_id)
         assert parent is not None
         assert set(action.voters) == set(parent.voters)
@@ -389,11 +407,17 @@ class SimulatedCluster:
         self._begin_change({action.source, action.target}, set())
         source = self.topology.group(action.source)
         assert source is not None
-        self.bytes_moved += self.loads[action.source][0]
+        self._copy(source.slots, action.target)
         self._arrive(MigrationRecord(0, source.slots, action.source, action.target))
         others = tuple(each for each in self.topology.groups if each.group_id != action.source)
         self.topology = replace(self.topology, groups=others)
         del self.loads[action.source]
+
+    def _copy(self, slots: tuple[tuple[int, int], ...], target: int) -> None:
+        size, stored = self._held(slots)[0], self.stored()
+        self.bytes_moved += size
+        for node in self.configuration[target] if self.disks else ():
+            assert stored[node] + size <= self.disks[node], "a disk has no room for both copies"
 
     def _due(self) -> float:
         return self.now_ms + STEPS_OF_A_CHANGE * STEP_MS

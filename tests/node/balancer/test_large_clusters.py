@@ -1,4 +1,4 @@
-"""Large clusters: groups stay small, replicas move several at a time and by bytes, and no slot migrates."""
+"""Large clusters that split by size: replicas move several at a time and by bytes, and no slot migrates."""
 
 from __future__ import annotations
 
@@ -9,34 +9,32 @@ from msgspec.structs import replace
 
 from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.cluster_state import ClusterState
-from redraft.node.balancer.load_reports import GroupReport, NodeReport, Traffic, decode_report, encode_report
+from redraft.node.balancer.data_balance import share_data
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
 from redraft.node.balancer.plan import DecisionKind
-from redraft.node.balancer.remaining import remaining
-from redraft.node.balancer.replica_balance import spread_replicas
-from redraft.node.balancer.slot_choice import median_slot
+from redraft.node.balancer.remaining import Remaining, remaining
+from redraft.node.balancer.slot_choice import cuts_of, nearest_cut
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.startup.initial_cluster import with_gathered_slots
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import SLOTS
-from tests.node.balancer.simulated_cluster import SimulatedCluster, fewest_replica_moves, rotated, topology_of
+from tests.node.balancer.simulated_cluster import (
+    STRIDE,
+    SimulatedCluster,
+    even,
+    fewest_replica_moves,
+    rotated,
+    topology_of,
+)
 from tests.rules import checks, cluster_rules
 from tests.support.campaign import seeds
 
-STRIDE = 16
-"""One slot in so many has data, which keeps the tests quick."""
-
-
-def even(total: float, seed: int = 1) -> dict[int, list[float]]:
-    rng, each = random.Random(seed), total * STRIDE / SLOTS
-    sizes = {slot: each * rng.uniform(0.9, 1.1) for slot in range(0, SLOTS, STRIDE)}
-    return {slot: [size, 0.0, size / 2000] for slot, size in sizes.items()}
-
 
 def large(nodes: int, total: float, *, on: int = 3, groups: int = 3, **limits: int) -> SimulatedCluster:
-    """Return a cluster with default settings and an engine on disk, whose data is on its first nodes."""
+    """Return a cluster with the btree engine, whose data is on its first nodes."""
     thresholds = Thresholds(groups_min=groups, **limits)  # type: ignore[arg-type]
     cluster = SimulatedCluster(topology_of(nodes, rotated(nodes, groups, min(3, on), on=on)), thresholds)
-    cluster.in_place = cluster.adaptive = cluster.on_disk = True
+    cluster.in_place = cluster.adaptive = cluster.by_size = True
     cluster.load(even(total))
     return cluster
 
@@ -72,15 +70,6 @@ def test_number_of_groups_follows_the_data(nodes: int, total: float, groups: int
     assert not cluster.bytes_moved
 
 
-def test_cluster_in_memory_keeps_few_groups_until_it_grows() -> None:
-    """While all nodes have all data, more groups would only make its batches smaller."""
-    for nodes, groups in ((3, 3), (4, 12)):
-        cluster = large(nodes, 5 * GIB)
-        cluster.on_disk = False
-        cluster.run(200)
-        assert len(cluster.topology.groups) == groups
-
-
 def test_fixed_layout_is_split_only_at_the_largest_size() -> None:
     """And a chosen number of groups is kept; the plan says that they are too large."""
     cluster = large(3, 30 * GIB)
@@ -110,13 +99,13 @@ def test_three_nodes_grow_to_five_lose_one_and_shrink_to_three(total: float) -> 
         cluster.draining = {4} if step == "shrink" else set()
         bound = fewest_replica_moves(cluster.topology, list(nodes))
         left = remaining(ClusterState(cluster.facts(), cluster.thresholds))
-        assert left.moves == bound
+        assert abs(left.moves - bound) <= 1, "each machine's excess is rounded"
         assert left.bytes == pytest.approx(bound * total / len(cluster.topology.groups), rel=0.05)
         cluster.run(300)
         assert cluster.replica_moves <= bound + 1, "the bound counts replicas, which differ in size"
         assert cluster.moving_max >= 4
         assert unevenness(cluster, nodes) < 1.2
-        assert remaining(ClusterState(cluster.facts(), cluster.thresholds)) == (0, 0)
+        assert remaining(ClusterState(cluster.facts(), cluster.thresholds)) == Remaining()
     assert not cluster.bytes_moved
 
 
@@ -163,9 +152,9 @@ def test_no_replica_moves_for_balance_while_a_size_is_unknown() -> None:
     """A busy leader's report can be missing for a moment, and a move on a guess would have to be undone."""
     cluster = large(5, 4 * GIB, groups=12)
     facts = cluster.facts()
-    assert spread_replicas(ClusterState(facts, cluster.thresholds)).decisions
+    assert share_data(ClusterState(facts, cluster.thresholds)).decisions
     facts = replace(facts, groups={group: each for group, each in facts.groups.items() if group != 1})
-    result = spread_replicas(ClusterState(facts, cluster.thresholds))
+    result = share_data(ClusterState(facts, cluster.thresholds))
     assert not result.decisions
     assert result.held == ["balancing waits for group 1 to report its size."]
 
@@ -182,7 +171,7 @@ def test_leaderless_group_holds_up_no_others() -> None:
     )
     state = ClusterState(facts, cluster.thresholds)
     assert (state.changes, state.is_changing) == (1, False)
-    assert spread_replicas(state).decisions
+    assert share_data(state).decisions
     assert state.is_changing
     assert state.by_id[1].voters == first.voters
 
@@ -190,7 +179,7 @@ def test_leaderless_group_holds_up_no_others() -> None:
 def test_group_is_split_at_the_median_of_its_data() -> None:
     """All of it is in an eighth of the slots, and one split is enough."""
     cluster = large(3, 0, groups=1)
-    cluster.reports_medians = True
+    cluster.cuts_by = 2
     cluster.load({slot: load for slot, load in even(6 * GIB).items() if slot < SLOTS // 8})
     cluster.step()
     assert [load[0] for load in cluster.loads.values()] == pytest.approx([384 * MIB] * 2, rel=0.05)
@@ -201,7 +190,7 @@ def test_group_is_split_at_the_median_of_its_data() -> None:
 def test_one_huge_slot_does_not_cause_endless_splits(keys: int) -> None:
     """If its keys don't show where it is, splits close in on it, and merges remove the empty halves."""
     cluster = large(3, 30 * MIB)
-    cluster.reports_medians = True
+    cluster.cuts_by = 2
     cluster.load(cluster.slot_load | {4000: [20.0 * GIB, 0.0, keys]})
     cluster.run(300)
     cluster.check_slots()
@@ -249,21 +238,11 @@ def test_gathered_slots_that_outgrow_their_group_are_split_not_migrated() -> Non
 def test_added_nodes_take_data_before_maxmemory_is_reached(first: int) -> None:
     """Six nodes hold more than one could, and no slot with data migrates."""
     cluster = gathered(6, 0)
-    cluster.on_disk, cluster.maxmemory, cluster.strict = False, 100 * MIB, False
+    cluster.by_size, cluster.maxmemory, cluster.strict = False, 100 * MIB, False
     for megabytes in range(first, 170, 15):
         cluster.load(even(megabytes * MIB))
         cluster.run(100)
         assert max(cluster.stored().values()) < cluster.maxmemory
-    assert not cluster.bytes_moved
-
-
-@pytest.mark.parametrize(("traffic", "splits"), [(Traffic(9000, cluster=9000), 1), (Traffic(90_000), 0)])
-def test_large_group_is_split_for_load_only_if_more_leaders_help(traffic: Traffic, splits: int) -> None:
-    cluster = gathered(3, GIB)
-    cluster.on_disk, cluster.traffic, cluster.cpu = False, traffic, {1: 0.9}
-    for _ in range(10):
-        cluster.step()
-    assert kinds(cluster).count(DecisionKind.SPLIT) == splits
     assert not cluster.bytes_moved
 
 
@@ -283,12 +262,12 @@ def test_small_disk_gets_only_what_fits() -> None:
 
 @pytest.mark.parametrize(
     ("sizes", "expected"),
-    [([1, 1, 1, 1], (2, 0.5)), ([0, 0, 1, 1], (3, 0.5)), ([8, 1, 1, 0], (1, 0.2)), ([1, 1, 0, 8], (3, 0.8)),
+    [([1, 1, 1, 1], (2, 0.5)), ([0, 0, 1, 1], (3, 0.5)), ([8, 1, 1, 0], (1, 0.2)), ([1, 1, 0, 8], (2, 0.8)),
      ([0, 0, 0, 0], (0, 0.0)), ([5], (0, 0.0))],
 )  # fmt: skip
 def test_median_divides_as_evenly_as_slots_allow(sizes: list[int], expected: tuple[int, float]) -> None:
     """Both halves have a slot."""
-    assert median_slot(range(len(sizes)), sizes) == pytest.approx(expected)
+    assert nearest_cut(cuts_of(range(len(sizes)), sizes), 0.5) == pytest.approx(expected)
 
 
 def test_report_for_older_nodes_has_only_their_fields() -> None:

@@ -70,7 +70,7 @@ class Model:
         self.silent: set[int] = set()
         self.silent_ms = 10_000.0
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
-        self.keeps_spread = self.has_older_nodes = False
+        self.keeps_spread = self.has_older_nodes = self.splits_by_size = False
         self.hot_slot: Callable[[int], tuple[int, int, int] | None] = lambda _node: None
         self._decided_ms = 0.0
         self.now_ms = 1.7e12
@@ -116,6 +116,7 @@ class Model:
             keeps_spread=self.keeps_spread,
             steady_ms=self.now_ms - self._decided_ms,
             has_older_nodes=self.has_older_nodes,
+            splits_by_size=self.splits_by_size,
         )
 
     def plan(self) -> Plan:
@@ -215,8 +216,9 @@ def test_nothing_comes_together_and_the_controller_says_why(clients: Clients, fa
     ],
 )
 def test_groups_that_cannot_be_gathered_share_a_leader(facts: dict) -> None:
-    """They do so although its own clients saturate it."""
+    """They do so although its own clients saturate it.  With other settings, they would also be merged."""
     model = Model()
+    model.thresholds = Thresholds(switched_off=frozenset({DecisionKind.MERGE}))
     vars(model).update(facts)
     model.run(300, at(2, 200_000.0), step_s=10)
     assert (len(model.log), model.slots(), model.leaders()) == (1, Model().slots(), [2, 2, 2])
@@ -374,9 +376,10 @@ def test_each_kind_can_be_switched_off(kind: DecisionKind) -> None:
 def test_slots_migrate_only_while_nodes_have_memory_for_all_keys_twice() -> None:
     """One slot may have them all, as with a queue under one {tag}."""
     model = gathered()
-    model.maxmemory = 2 * model.stored / NEARLY_FULL
+    model.maxmemory, model.log = 2 * model.stored / NEARLY_FULL, []
     model.run(5, everywhere(cluster=1.0))
-    assert (model.slots(), model.topology.gathering.home) == ([GATHERED, 1, 1], 0)
+    assert not any(isinstance(each.action, BeginMigration) for each in model.log)
+    assert (model.slots()[1:3], model.topology.gathering.home) == ([1, 1], 0)
 
 
 def test_all_machines_get_slots_before_data_arrives_under_maxmemory() -> None:
@@ -384,8 +387,10 @@ def test_all_machines_get_slots_before_data_arrives_under_maxmemory() -> None:
     model = Model(nodes=5)
     model.topology, model.stored, model.maxmemory = with_gathered_slots(model.topology), 0.0, 256 * MIB
     for clients in ({}, at(1)):
-        model.run(15, clients)
-        assert model.slots() == pytest.approx([SLOTS / 5] * 5, abs=3)
+        model.run(30, clients)
+        groups = model.topology.groups
+        held = [sum(slot_count(each.slots) for each in groups if node in each.voters) for node in range(1, 6)]
+        assert held == pytest.approx([SLOTS * 3 / 5] * 5, rel=0.01)
 
 
 def test_cache_of_cluster_clients_is_spread_before_it_is_full() -> None:
@@ -402,10 +407,14 @@ def test_cache_of_cluster_clients_is_spread_before_it_is_full() -> None:
 
 @pytest.mark.parametrize("limit", [{"groups_max": 3}, {"switched_off": frozenset({DecisionKind.SPLIT})}])
 def test_large_home_group_that_may_not_be_split_gives_slots_to_the_others(limit: dict) -> None:
+    """It does so only once there are other machines to hold them."""
     model = gathered()
-    model.thresholds, model.stored = Thresholds(**limit), 4 * GIB
+    model.thresholds, model.stored = Thresholds(groups_min=3, **limit), 4 * GIB
     model.run(1200, at(1), step_s=60)
-    assert min(model.slots()) >= SLOTS / 6
+    assert model.slots() == [GATHERED, 1, 1]
+    grow(model, 6)
+    model.run(1800, at(1), step_s=60)
+    assert sorted(model.slots())[-2:] == pytest.approx([SLOTS / 2] * 2, rel=0.15)
 
 
 @pytest.mark.parametrize("home", [1, 2, 3])
@@ -632,7 +641,7 @@ def test_data_gets_only_the_groups_and_leaders_that_it_needs(founders: int) -> N
 
     serve(model, 300, QUEUE, step_s=10)
     hosts = {node for each in model.topology.groups if slot_count(each.slots) > 1 for node in each.voters}
-    assert (len(hosts), len(leaders()), len(set(leaders()))) == (6, 4, 2)
+    assert (len(hosts), len(leaders()), len(set(leaders()))) == (6, 2, 2)
     drained = model.topology.gathering.leaders[1]
     model.do(Drain(drained, draining=True))
     serve(model, 4, QUEUE)
@@ -698,7 +707,8 @@ def test_spreading_says_what_it_waits_for() -> None:
 @pytest.mark.parametrize(
     ("nodes", "facts", "text"),
     [
-        (3, {}, "at 2.15 GB or when cluster clients keep its leader 50% busy"),
+        (3, {}, "holds all the data; they spread when cluster clients keep its leader 50% busy"),
+        (3, {"splits_by_size": True}, "at 537 MB or when cluster clients"),
         (6, {}, "at 537 MB"),
         (3, {"maxmemory": GIB}, "when cluster clients send 50% of the commands"),
         (3, {"may_gather": False}, "the layout is fixed"),
@@ -722,5 +732,6 @@ def test_large_cluster_at_its_group_limit_is_spread_by_splits(nodes: int, limit:
 def test_spreading_is_not_done_while_a_split_is_imminent() -> None:
     model = Model()
     assert ask_to_spread(model) == ""
+    model.splits_by_size = True
     model.stored, model.thresholds = 30 * GIB, Thresholds(sized_after_ms=math.inf)
     assert "must be split" in ask_to_spread(model)

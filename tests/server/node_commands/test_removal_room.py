@@ -47,3 +47,26 @@ def test_a_drain_waits_for_room(site: ServedCluster) -> None:
     limit_memory(site, "5mb")
     site.run(10_000)
     assert hosted_by(site, 4) < 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_a_replica_that_fits_only_in_parts_is_split_among_the_other_nodes(is_dead: bool) -> None:
+    """Nodes 4 and 5 each have memory for two thirds of the one group.  The command may be repeated."""
+    settings = {"controller_layout": "adaptive", "controller_groups_max": 9, "controller_off": ("replicas",)}
+    with ServedCluster(5, groups=1, controller=True, **settings) as site:
+        client = site.client()
+        for key in range(100):
+            assert client.call("SETRANGE", key, 29_999, "x") == 30_000
+        for number in (4, 5):
+            site.client(number).call("CONFIG", "SET", "maxmemory", "2200kb")
+        if is_dead:
+            site.cluster.crash(3)
+        site.run(4000)
+        for _ in range(2):
+            assert client.call("REDRAFT", "REMOVE-NODE", 3) > 0
+        assert site.cluster.nodes[1].topology.current.node(3).is_departing
+        assert site.cluster.run(60_000, until=lambda: site.cluster.nodes[1].topology.current.was_removed(3))
+        assert min(hosted_by(site, 4), hosted_by(site, 5)) > 0
+        assert all(len(group.voters) == 3 for group in site.cluster.nodes[1].topology.current.groups)
+        assert client.call("DBSIZE") == 100

@@ -294,8 +294,8 @@ class FakeNode:
 
     commands_to_fix_layout = list
 
-    def find_full_node(self, _removal: object) -> int:
-        return 0
+    def plan_removal(self, removal: object) -> object:
+        return removal
 
     @property
     def bulk_bytes_max(self) -> int:

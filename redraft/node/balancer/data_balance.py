@@ -1,0 +1,193 @@
+"""Gives each machine of a large cluster its share of the data (`redraft.node.balancer.shares`).
+
+A whole replica moves if it has about the size that is wanted.  Otherwise just that much is split off, and the
+next plan moves it.  A split therefore happens only if a part of the group is about to go elsewhere.
+
+The rule terminates.  A replica moves only between machines that differ by clearly more than its weight, which
+lowers the sum of their squared distances from their shares.  Splits stop at `ClusterState.groups_needed`, and
+merges don't go below that number.  Only a nearly full disk overrides both limits, and nothing moves back to
+it until it has twice the free space.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final, NamedTuple
+
+from redraft.base.units import format_size
+from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
+from redraft.node.balancer.replica_balance import ReplicaMove, first_possible, lacks_space, move_of, suitable
+from redraft.node.balancer.split import is_sized, part_of, split_off
+from redraft.topology.records import GroupRecord
+from redraft.topology.state import Place
+
+GAP_FACTOR: Final = 1.5
+"""A replica moves only between machines that differ by this multiple of its weight."""
+OVERSIZE: Final = 1.25
+"""A replica that exceeds the wanted amount by more than this factor is split rather than moved whole."""
+MOVED_PART_MIN: Final = 0.125
+"""The smallest replica that is worth moving, as a fraction of a typical one or of the machine's share."""
+
+
+class _Need(NamedTuple):
+    """How far apart two nodes are, and how much should move between them, in `ClusterState.weights`."""
+
+    gap: float
+    wanted: float
+
+
+def share_data(cluster: ClusterState) -> RuleResult:
+    """Move data off nearly full disks, and from the machines above their share to those below it."""
+    if not cluster.is_large:
+        return RuleResult()
+    unmeasured = cluster.sizes.keys() - cluster.facts.groups.keys()
+    # A node's data is not known while slots arrive there, and for a moment afterward.
+    unsure = {
+        node
+        for record in cluster.groups
+        if record.group_id not in unmeasured and not is_sized(cluster, record)
+        for voter in record.voters
+        for node in cluster.domains.processes[voter]
+    }
+    alive = [node for node in cluster.regular if node in cluster.alive]
+    decisions = [each for node in alive if (each := _relieve_disk(cluster, node, unsure))]
+    if unmeasured:  # A move that rests on a guessed size might have to be undone.
+        return RuleResult(decisions, [f"balancing waits for group {min(unmeasured)} to report its size."])
+    sources = [node for node in alive if node not in unsure and cluster.hosted.get(node)]
+    may_split = (
+        cluster.follows_machines and cluster.may_split and len(cluster.main_groups) < cluster.groups_needed
+    )
+    while sources and cluster.may_change:
+        source = max(sources, key=cluster.excess)
+        needs = {
+            target: need
+            for target in _targets(cluster, unsure)
+            if (need := _need(cluster, source, target)).wanted > 0
+        }
+        is_time = _is_time_to_split(cluster, decisions)
+        step = _next_step(cluster, source, needs, may_split=may_split, is_time=is_time)
+        decisions += [step] if step else []
+        if step is None or step.kind is DecisionKind.SPLIT:
+            sources.remove(source)
+    is_early = may_split and cluster.facts.members_ms < cluster.thresholds.settle_ms and is_uneven(cluster)
+    return RuleResult(decisions, ["splits wait a moment, in case more nodes join."] if is_early else [])
+
+
+def is_uneven(cluster: ClusterState) -> bool:
+    """Return whether some machine holds clearly more than its share."""
+    part = cluster.thresholds.shares_apart / 2
+    return any(cluster.excess(node) > part * cluster.share(node) for node in cluster.regular)
+
+
+def _is_time_to_split(cluster: ClusterState, decisions: list[Decision]) -> bool:
+    """Return whether the members are settled, and no other split may already provide the part."""
+    is_splitting = any(each.kind is DecisionKind.SPLIT for each in decisions) or any(
+        each.in_place for each in cluster.facts.topology.migrations
+    )
+    return not is_splitting and cluster.facts.members_ms >= cluster.thresholds.settle_ms
+
+
+def _targets(cluster: ClusterState, unsure: set[int]) -> list[int]:
+    """Return the nodes that can be given data, the furthest below its share first."""
+    nodes = cluster.usable & cluster.unloaded - unsure
+    return sorted(nodes, key=lambda node: (round(cluster.excess(node), 6), cluster.load[node], node))
+
+
+def _least_weight(cluster: ClusterState, node: int) -> float:
+    return MOVED_PART_MIN * min(1.0, cluster.share(node))
+
+
+def _need(cluster: ClusterState, source: int, target: int) -> _Need:
+    """Compare two nodes.  Moves that bring both closer to their shares come before all others."""
+    if target in cluster.domains.processes[source]:
+        gap = cluster.load[source] - cluster.load[target]
+        return _Need(gap, gap / 2)
+    over, under = cluster.excess(source), -cluster.excess(target)
+    if min(over, under) >= _least_weight(cluster, source):
+        return _Need(over + under, min(over, under))
+    return _Need(over + under, 0.0 if cluster.is_changing else (over + under) / 2)
+
+
+def _relieve_disk(cluster: ClusterState, node: int, unsure: set[int]) -> Decision | None:
+    """Move data off a nearly full disk, one replica at a time, since the gain is known only afterward."""
+    machine = cluster.domains.processes[node]
+    if not (cluster.may_change and lacks_space(cluster, node) and machine.isdisjoint(cluster.changing_nodes)):
+        return None
+    wanted = 2 * cluster.thresholds.disk_reserve * cluster.machine_load(node)
+    needs = {each: _Need(math.inf, wanted) for each in _targets(cluster, set()) if each not in machine}
+    return _next_step(cluster, node, needs, may_split=cluster.may_split, is_time=node not in unsure)
+
+
+def _next_step(
+    cluster: ClusterState, source: int, needs: dict[int, _Need], *, may_split: bool, is_time: bool
+) -> Decision | None:
+    """Move a replica of the wanted size, or else split one off, or else move any that helps.
+
+    If a split is best but `is_time` is false, nothing happens yet.
+    """
+    moves = _helpful_moves(cluster, source, needs)
+    fitting = [
+        each for each in moves if cluster.weights[each.group_id] <= OVERSIZE * needs[each.target].wanted
+    ]
+    if not fitting and may_split and (found := _best_split(cluster, source, needs)):
+        record, target, share = found
+        is_ready = is_time and cluster.can_move(record, source, target)
+        why = f"and node {target} is to take a part of it from node {source}"
+        return split_off(cluster, record, share, why) if is_ready else None
+    if (best := first_possible(cluster, source, fitting or moves)) is None:
+        return None
+    record, stored = cluster.by_id[best.group_id], cluster.on_machine
+    disk = " on a disk that is nearly full," if lacks_space(cluster, source) else ""
+    reason = (
+        f"group {record.group_id}: node {source} has {format_size(stored[source])}{disk} and node "
+        f"{best.target} has {format_size(stored[best.target])}: move {format_size(best.bytes)}"
+    )
+    voters = cluster.replace_voter(record, source, best.target)
+    cluster.set_placement(record, voters)
+    return Decision(DecisionKind.REPLICAS, Place(record.group_id, voters), reason)
+
+
+def _staying(cluster: ClusterState, source: int) -> list[GroupRecord]:
+    """Return the groups that a node will still host after the moves of this plan."""
+    return [each for each in cluster.hosted.get(source, ()) if source in cluster.voters_of(each)]
+
+
+def _helpful_moves(cluster: ClusterState, source: int, needs: dict[int, _Need]) -> list[ReplicaMove]:
+    """Return the best target for each of a node's replicas, including moves that would have to wait."""
+    moves, least = [], _least_weight(cluster, source)
+    widest = max((each.gap for each in needs.values()), default=0.0)
+    for record in _staying(cluster, source):
+        weight = cluster.weights[record.group_id]
+        if weight < least or widest < GAP_FACTOR * weight:
+            continue
+        for target in suitable(cluster, record, source, needs):
+            if needs[target].gap >= GAP_FACTOR * weight and cluster.fits(record, source, target):
+                moves.append(move_of(cluster, record, source, target, round(cluster.excess(target), 6)))
+                break
+    return moves
+
+
+def _best_split(
+    cluster: ClusterState, source: int, needs: dict[int, _Need]
+) -> tuple[GroupRecord, int, float] | None:
+    """Return a group of which another machine needs a part, that machine's node, and the part's fraction."""
+    apart, machine = (
+        cluster.thresholds.shares_apart * cluster.share(source),
+        cluster.domains.processes[source],
+    )
+    targets = [node for node, need in needs.items() if need.gap > apart and node not in machine]
+    records = _staying(cluster, source) if targets else []
+    for record in sorted(records, key=lambda each: -cluster.weights[each.group_id]):
+        weight, size = cluster.weights[record.group_id], cluster.sizes[record.group_id]
+        for target in suitable(cluster, record, source, targets) if weight else ():
+            room = min(cluster.room(target), cluster.headroom.room(target))
+            share = min(needs[target].wanted / weight, room / (OVERSIZE * size) if size else 1.0)
+            if share * weight < _least_weight(cluster, source):
+                continue
+            part = part_of(cluster, record, share)[1] if share < 1 else 0.0
+            is_movable = _least_weight(cluster, source) <= part * weight <= needs[target].gap / GAP_FACTOR
+            if is_movable and part * size <= room:
+                return record, target, share
+            break
+    return None
