@@ -36,7 +36,7 @@ from redraft.simulation.campaign import (
     run_seeds,
 )
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
-from redraft.simulation.runs.large_run import ZONES, LargeRun, Phase
+from redraft.simulation.runs.large_run import ZONES, GrowingRun, LargeRun, Phase
 from redraft.simulation.runs.random_run import STEPS, Kind, RunOptions
 from redraft.simulation.runs.run import Run
 from redraft.simulation.scenarios.stage import SCENARIOS
@@ -67,7 +67,8 @@ LARGE_NODES, LARGE_GROUPS = 100, 4000
     "--large",
     is_flag=True,
     help=f"Measure one large cluster (by default {LARGE_NODES} nodes and {LARGE_GROUPS} groups) as it loses "
-    "a zone, grows by a third and goes through a rolling restart.",
+    "a zone, grows by a third and goes through a rolling restart, and one that "
+    "grows from three nodes and shrinks again.",
 )
 @click.option(
     "--steps",
@@ -216,6 +217,10 @@ def _measure_large(seed: int, nodes: int, groups: int) -> int:
         raise click.UsageError(f"--large takes {ZONES} to {nodes_max} nodes, and up to {GROUPS_MAX} groups.")
     click.echo(f"{nodes} nodes in {ZONES} zones, {counted(groups, 'group')}, seed {seed}")
     LargeRun(seed, nodes, groups).execute(_show_phase)
+    click.echo(
+        f"from 3 nodes to {max(nodes, ZONES + 1)} and back, with the groups that the controller chooses"
+    )
+    GrowingRun(seed, max(nodes, ZONES + 1)).execute(_show_phase)
     click.echo("no invariant was broken, all replicas are equal, and the history is linearizable")
     return 0
 
@@ -225,7 +230,8 @@ def _show_phase(phase: Phase) -> None:
         f"{phase.name}: at rest after {phase.seconds:.1f} s,"
         f" groups without a leader for {phase.leaderless_s:.1f} s\n"
         f"  {phase.moves} moves (at least {phase.fewest_moves}), {phase.entries} entries of the topology;"
-        f" then {phase.nodes} nodes with {phase.replicas[0]} to {phase.replicas[1]} replicas\n"
+        f" then {phase.nodes} nodes with {phase.replicas[0]} to {phase.replicas[1]} replicas"
+        f" of {counted(phase.groups, 'group')}\n"
         f"  messages per node and second: {phase.messages[0]:.0f}, at the busiest {phase.messages[1]:.0f}\n"
         f"  CPU: {phase.plan_ms:.0f} ms for the slowest plan, {phase.cpu_s:.0f} s in all"
     )

@@ -23,7 +23,7 @@ from redraft.server.pubsub.tracking import TrackingTable
 from redraft.simulation.campaign import Failure, Totals, run_seed, run_seeds
 from redraft.simulation.faults.machine_faults import SNAPSHOTS, MachineFaults
 from redraft.simulation.runs import random_run
-from redraft.simulation.runs.large_run import LargeRun, Phase
+from redraft.simulation.runs.large_run import GrowingRun, LargeRun, Phase
 from redraft.simulation.runs.random_run import Kind, RandomRun, RunOptions
 from redraft.simulation.workloads.clients import Pipeline
 from redraft.simulation.workloads.long_operations import OPERATIONS
@@ -84,6 +84,14 @@ def test_large_run_recovers_with_the_fewest_moves() -> None:
     assert (loss.nodes, loss.replicas, growth.nodes, growth.replicas) == (3, (8, 8), 4, (4, 8))
     assert 0 == rest.leaderless_s <= loss.leaderless_s < 3 < loss.seconds < 10
     assert restart.entries == rest.entries == 0 < rest.messages[0] <= rest.messages[1]
+
+
+@pytest.mark.slow
+def test_groups_of_the_large_run_follow_its_machines() -> None:
+    phases: list[Phase] = []
+    GrowingRun(1, nodes=6).execute(phases.append)
+    assert [(each.nodes, each.groups) for each in phases] == [(3, 1), (6, 2), (5, 2), (3, 1)]
+    assert [each.moves for each in phases] == [0, 3, 1, 2]
 
 
 @pytest.mark.slow

@@ -1,5 +1,7 @@
 """Measures how a large cluster handles the loss of a zone, growth by a third and a rolling restart.
 
+A second cluster has the default layout.  It grows from three nodes to the same size, and shrinks again.
+
 The nodes run with production timeouts and the controller, on a reliable network.  Groups are nearly empty, so
 the times reflect elections, planning and configuration changes rather than copying.  A few clients work
 throughout, and all invariants are checked.  A run depends only on its seed and size.
@@ -20,6 +22,7 @@ from redraft.node.balancer.policy import make_plan
 from redraft.node.control import controller
 from redraft.simulation.checkers import progress
 from redraft.simulation.faults.administration import Administration
+from redraft.simulation.workloads import shares
 from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
@@ -31,8 +34,8 @@ from redraft.simulation.world.shared_topologies import shared_topologies
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
 from redraft.topology.changes import edit_of
-from redraft.topology.records import GROUP_ID, Topology
-from redraft.topology.state import Remove
+from redraft.topology.records import GROUP_ID, Gathering, Topology
+from redraft.topology.state import Drain, Remove, SetGathering
 
 ZONES: Final = 4
 DEAD_NODE_MS: Final = 3000
@@ -55,6 +58,8 @@ DOWN_MS: Final = 500
 """The downtime of each node in a rolling restart."""
 RESTART_SHARE: Final = 0.1
 """The fraction of all nodes that are restarted together, always within one zone."""
+SHARED_MS: Final = 3 * STABLE_MS
+"""How long the groups must stay as they are once the machines share the data.  Any rule would act sooner."""
 CLIENT_GROUPS: Final = 8
 """The approximate number of groups in which the clients have keys."""
 
@@ -72,6 +77,8 @@ class Phase:
     moves: int = 0
     fewest_moves: int = 0
     """The fewest replica moves that could have produced the same replica counts on all nodes."""
+    groups: int = 0
+    """The number of groups with more than one slot at the end of the phase."""
     replicas: tuple[int, int] = (0, 0)
     """The smallest and largest number of replicas on a node at the end of the phase."""
     entries: int = 0
@@ -86,8 +93,8 @@ class Phase:
 class LargeRun:
     """A single-use run of a large cluster, whose initial nodes are assigned to zones round-robin."""
 
-    def __init__(self, seed: int, nodes: int, groups: int) -> None:
-        cluster = self.cluster = Cluster(seed, nodes=nodes, groups=groups, all_slots=True, settings=SETTINGS)
+    def __init__(self, seed: int, nodes: int, groups: int, settings: dict[str, Any] = SETTINGS) -> None:
+        cluster = self.cluster = Cluster(seed, nodes=nodes, groups=groups, all_slots=True, settings=settings)
         cluster.network.conditions = NetworkConditions(slow_probability=0.0)
         cluster.commands_take_time, cluster.reads_all = False, True
         cluster.on_message.append(self._count_message)
@@ -105,18 +112,11 @@ class LargeRun:
 
     def execute(self, report: Callable[[Phase], None]) -> None:
         """Run all phases, calling `report` after each.  Raise ViolationError if a check fails."""
-        phases = {
-            "start": self._start,
-            "at rest": lambda: self._wait(STABLE_MS),
-            "loss of a zone": self._lose_zone,
-            "growth by a third": self._grow,
-            "rolling restart": self._restart_all,
-        }
         collects = gc.isenabled()
         gc.disable()  # A collection would visit every node's objects, and only dead nodes leave garbage.
         try:
             with capture_logs(None), shared_topologies(), replaced(controller, make_plan=self._timed_plan):
-                for name, act in phases.items():
+                for name, act in self._phases().items():
                     with self._measured(name):
                         act()
                     report(self._phase)
@@ -127,6 +127,15 @@ class LargeRun:
                 gc.enable()
 
     # ---- the phases ----
+
+    def _phases(self) -> dict[str, Callable[[], None]]:
+        return {
+            "start": self._start,
+            "at rest": lambda: self._wait(STABLE_MS),
+            "loss of a zone": lambda: self._lose(self._zone(0)),
+            "growth by a third": lambda: self._grow(self._founders // 3),
+            "rolling restart": self._restart_all,
+        }
 
     def _set_up(self, process: Process) -> None:
         number = process.number
@@ -145,9 +154,8 @@ class LargeRun:
         self._clients.start(count=4, think_ms=200, pauses=False)
         self._come_to_rest()
 
-    def _lose_zone(self) -> None:
-        """Lose a zone, wait for the controller to replace its replicas, and then remove its nodes."""
-        lost = self._zone(0)
+    def _lose(self, lost: list[int]) -> None:
+        """Lose some nodes, wait for the controller to replace their replicas, and then remove them."""
         for number in lost:
             self.cluster.lose_machine(number)
         self._until(lambda: all(map(set(lost).isdisjoint, self._placements.values())), "the repair")
@@ -156,10 +164,10 @@ class LargeRun:
             self._administration.submit(Remove(number))
         self._until(lambda: all(map(self._topology().was_removed, lost)), "the removal")
 
-    def _grow(self) -> None:
-        """Add a third as many nodes as the cluster began with, all at once, in the surviving zones."""
-        count = len(self.cluster.machines) + self._founders // 3
-        for _ in range(self._founders // 3):
+    def _grow(self, added: int) -> None:
+        """Add nodes all at once, in the surviving zones."""
+        count = len(self.cluster.machines) + added
+        for _ in range(added):
             self._administration.add_node()
         self._until(lambda: len(self.cluster.machines) == count and self.cluster.is_upgraded(), "new nodes")
         self._come_to_rest()
@@ -241,8 +249,12 @@ class LargeRun:
             self._epoch, self._unrest_us = topology.epoch, now_us
             groups, self._groups = self._groups, topology.groups
             for record in edit_of(groups, topology.groups, GROUP_ID).written:
-                phase.moves += len(set(record.voters).difference(self._placements[record.group_id]))
+                phase.moves += len(
+                    set(record.voters).difference(self._placements.get(record.group_id, record.voters))
+                )
                 self._placements[record.group_id] = record.voters
+            for group in self._placements.keys() - map(GROUP_ID, topology.groups):
+                del self._placements[group]
         leaders = {
             group: process.number
             for process in self.cluster.processes
@@ -252,7 +264,7 @@ class LargeRun:
         if len(leaders) > len(topology.groups):
             self._led_us = now_us
         phase.leaderless_s = max(phase.leaderless_s, (now_us - self._led_us) / MS / 1000)
-        if any(
+        if topology.migrations or any(
             each.reconfiguring or leaders.get(each.group_id) != each.voters[0] for each in topology.groups
         ):
             self._unrest_us = now_us
@@ -282,7 +294,53 @@ class LargeRun:
         rates = [self._messages[number] / (events.now_us / MS / 1000 - began_s) for number in numbers]
         phase.nodes, phase.entries = len(numbers), self._epoch - epoch
         phase.seconds -= began_s
+        phase.groups = shares.main_groups(self._topology())
         phase.fewest_moves = (after - before).total()
         phase.replicas = min(after[number] for number in numbers), max(after.values())
         phase.messages = sum(rates) / len(rates), max(rates)
         phase.cpu_s = time.process_time() - began_cpu_s
+
+
+class GrowingRun(LargeRun):
+    """A single-use run in which the controller chooses the groups, for machines in three zones."""
+
+    def __init__(self, seed: int, nodes: int) -> None:
+        super().__init__(seed, ZONES - 1, 1, SETTINGS | shares.SETTINGS)
+        self._added = nodes - self._founders
+
+    def execute(self, report: Callable[[Phase], None]) -> None:
+        with shares.small_scale(report_ms=controller.REPORT_MS):
+            super().execute(report)
+
+    def _phases(self) -> dict[str, Callable[[], None]]:
+        return {
+            "start with data": self._fill,
+            "growth from three nodes": lambda: self._grow(self._added),
+            "loss of a node": lambda: self._lose([max(self.cluster.machines)]),
+            "shrinking to three nodes": self._shrink,
+        }
+
+    def _fill(self) -> None:
+        self._start()
+        self._ballast = shares.Ballast(self.cluster)
+        self._administration.submit(SetGathering(Gathering(home=1)))
+        self._until(self._ballast.is_written, "the data")
+        self._come_to_rest()
+
+    def _shrink(self) -> None:
+        going = [each.number for each in self.cluster.usable_machines if each.number > self._founders]
+        self._administration.submit(Drain(going[0], draining=True, together=tuple(going[1:]), departing=True))
+        self._until(lambda: all(map(self._topology().was_removed, going)), "the removal")
+        self._come_to_rest()
+        self._ballast.check()
+
+    def _come_to_rest(self) -> None:
+        """Wait until the controller does nothing more, and check the groups that it has left."""
+        events = self.cluster.events
+        self._unrest_us = events.now_us
+        self._until(lambda: events.now_us - self._unrest_us >= SHARED_MS * MS, "the groups to stay the same")
+        self._phase.seconds = self._unrest_us / MS / 1000
+        nodes = {each.number for each in self.cluster.usable_machines}
+        groups_max = len(nodes) if len(nodes) > self._founders else 1
+        is_shared = shares.is_shared(self._topology(), nodes, groups_max, zones=ZONES - 1)
+        Checker.LAYOUT.require(is_shared, f"{len(nodes)} nodes don't share the data in {groups_max} groups")

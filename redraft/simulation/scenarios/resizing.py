@@ -8,10 +8,13 @@ from collections.abc import Callable
 from redraft.node.control import controller
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
+from redraft.simulation.workloads import shares
+from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
-from redraft.topology.state import TOPOLOGY_GROUP, Drain, Remove
+from redraft.topology.records import Gathering
+from redraft.topology.state import TOPOLOGY_GROUP, Drain, Remove, SetGathering
 
 GROUPS = 5
 CONTROLLED = {"controller": True, "controller_interval_ms": 100, "controller_dead_node_ms": 1000}
@@ -77,6 +80,37 @@ def grow_repair_and_drain(stage: Stage) -> None:
         moves.expect(lambda: stage.cluster.lose_machine(5), {1, 2, 3, 4}, 3)
         administration.submit(Remove(5))
         moves.expect(lambda: administration.submit(Drain(2, draining=True)), {1, 3, 4}, 4)
+
+
+@scenario(Shape(groups=1, all_slots=True, settings=CONTROLLED | shares.SETTINGS), is_swept=False)
+def groups_follow_machines(stage: Stage) -> None:
+    """One group is split for six nodes, and merged when three are left.  A node restarts in each step."""
+    cluster, administration, rng = stage.cluster, stage.administration, stage.rng_of("restarts")
+
+    def await_shares(nodes: set[int], groups_max: int) -> None:
+        def is_reached() -> bool:
+            topology = cluster.topology()
+            return topology is not None and shares.is_shared(topology, nodes, groups_max)
+
+        stage.wait(rng.randrange(1500))
+        stage.restart(rng.choice(sorted(nodes)), power=rng.random() < 0.5)
+        is_shared = cluster.events.run(60_000 * MS, is_reached, every_us=50 * MS)
+        Checker.LAYOUT.require(is_shared, f"nodes {nodes} don't share the data in {groups_max} groups")
+
+    administration.submit(SetGathering(Gathering(home=1)))
+    ballast = shares.Ballast(cluster)
+    with shares.small_scale(report_ms=100.0):
+        stage.until(ballast.is_written, "the data")
+        stage.clients.start(count=2, think_ms=100, pauses=False)
+        for _ in range(3):
+            administration.add_node()
+        stage.until(lambda: len(cluster.processes) == 6, "three more nodes")
+        await_shares({1, 2, 3, 4, 5, 6}, 2)
+        administration.submit(Drain(4, draining=True, together=(5, 6), departing=True))
+        await_shares({1, 2, 3}, 1)
+        stage.until(lambda: len(stage.process(1).node.topology.current.nodes) == 3, "the removal")
+    stage.wait(1000)
+    ballast.check()
 
 
 @scenario(Shape(nodes=4, groups=12), is_swept=False)
