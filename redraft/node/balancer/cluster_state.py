@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from fractions import Fraction
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 from statistics import median_low
 from typing import Final
@@ -21,7 +20,7 @@ from redraft.base.plurals import counted
 from redraft.node.balancer.facts import ClusterFacts, NodeFacts
 from redraft.node.balancer.headroom import Headroom
 from redraft.node.balancer.plan import DecisionKind
-from redraft.node.balancer.shares import fair_shares, fewest_groups
+from redraft.node.balancer.shares import Shares, fair_shares
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.failure_domains import failure_domains
 from redraft.topology.group_changes import can_forget_group
@@ -291,8 +290,8 @@ class ClusterState:
     # ---- the machines' shares ----
 
     @cached_property
-    def sharing(self) -> Mapping[int, Fraction]:
-        """Maps the nodes that should hold data to their machines' shares.  Some may have no facts."""
+    def sharing(self) -> Shares:
+        """The shares of the nodes that should hold data.  Some of these may have no facts."""
         nodes = (node for node in self.facts.topology.nodes if not (node.leaving or node.draining))
         return fair_shares(
             tuple(node for node in nodes if node.node_id not in self.dead), self.replication_factor
@@ -300,7 +299,7 @@ class ClusterState:
 
     @cached_property
     def _fair_loads(self) -> dict[int, float]:
-        return {node: float(share) * self.total_weight for node, share in self.sharing.items()}
+        return {node: float(share) * self.total_weight for node, share in self.sharing.of_node.items()}
 
     def share(self, node: int) -> float:
         """Return the total weight of the replicas that a regular node's machine should have."""
@@ -331,14 +330,13 @@ class ClusterState:
 
         Equal groups won't do if some machine can't hold its share with this margin.
         """
-        machines = len({self.domains.processes[node] for node in self.sharing})
+        shares, machines, fewest = self.sharing
         if not self.layout.is_together:
             return max(1, machines, len(self.may_lead))
-        fewest = fewest_groups(self.sharing.values(), machines)
         is_tight = fewest > 1 and any(
             self.on_machine[node] + self.incoming_bytes[node] + self._room[node]
             < margin * float(share) * self.total_bytes
-            for node, share in self.sharing.items()
+            for node, share in shares.items()
             if node in self.alive
         )
         return machines if is_tight else fewest

@@ -104,6 +104,8 @@ def _need(cluster: ClusterState, source: int, target: int) -> _Need:
         gap = cluster.load[source] - cluster.load[target]
         return _Need(gap, gap / 2)
     over, under = cluster.excess(source), -cluster.excess(target)
+    if over + under < cluster.thresholds.shares_apart / 2 * cluster.share(source):
+        return _Need(over + under, 0.0)
     if min(over, under) >= _least_weight(cluster, source):
         return _Need(over + under, min(over, under))
     return _Need(over + under, 0.0 if cluster.is_changing else (over + under) / 2)

@@ -2,8 +2,9 @@
 
 A cluster whose groups follow its machines keeps its `ClusterState.groups_kept` largest groups.  The others
 are *surplus*, and their slots go to kept groups that are below the mean, so each key is copied once.  They go
-in pieces that fit beside the originals, and that don't keep other changes waiting for long.  If the kept
-groups are too unequal to give each machine its share, the largest gives slots to the smallest.
+in pieces that fit beside the originals, and that don't keep other changes waiting for long.  If no
+placement of the kept groups gives each machine its share, slots also migrate between them.  Like a move
+(`redraft.node.balancer.data_balance`), that lowers the sum of the machines' squared excesses.
 
 Any cluster with an adaptive layout also merges groups that have become nearly empty.
 
@@ -39,8 +40,8 @@ from redraft.topology.slots import SlotRanges, merge_ranges, slot_count, subtrac
 
 MERGED_MAX: Final = 0.875
 """The largest group that a merge may create, as a fraction of the split size."""
-SOURCES_TRIED: Final = 64
-"""The number of surplus groups, smallest first, for which one plan looks for a target."""
+PAIRS_TRIED: Final = 64
+"""The number of sources, or of pairs of groups, for which one plan looks for a migration that fits."""
 
 
 def kept_and_surplus(cluster: ClusterState) -> tuple[list[GroupRecord], list[GroupRecord]]:
@@ -76,7 +77,7 @@ def merge_surplus(cluster: ClusterState) -> RuleResult:
     held: list[str] = []
     mean = sum(cluster.expected_bytes.values()) / len(kept)
     ready = (each for each in reversed(surplus) if cluster.may_change and cluster.can_change(each))
-    for source in islice(ready, SOURCES_TRIED):
+    for source in islice(ready, PAIRS_TRIED):
         share = {
             each: _share_to_fill(cluster, source, each, mean) for each in kept if cluster.can_change(each)
         }
@@ -97,22 +98,41 @@ def merge_surplus(cluster: ClusterState) -> RuleResult:
 
 
 def even_out_groups(cluster: ClusterState) -> RuleResult:
-    """Move slots from the largest group to the smallest, if nothing else gives each machine its share."""
-    groups, sizes = cluster.main_groups, cluster.expected_bytes
-    if not (cluster.follows_machines and cluster.is_large) or cluster.is_changing:
+    """Migrate slots away from the fullest machine, if no split or move can give it its share."""
+    if not (cluster.follows_machines and cluster.is_large) or cluster.is_changing or not is_uneven(cluster):
         return RuleResult()
-    if not cluster.groups_needed <= len(groups) <= cluster.groups_kept or not is_uneven(cluster):
+    if not cluster.groups_needed <= len(cluster.main_groups) <= cluster.groups_kept or _why_wait(cluster):
         return RuleResult()
-    source, target = (pick(groups, key=lambda each: sizes[each.group_id]) for pick in (max, min))
-    most, least, mean = sizes[source.group_id], sizes[target.group_id], sum(sizes.values()) / len(groups)
-    if most - least <= cluster.thresholds.shares_apart * mean or _why_wait(cluster):
-        return RuleResult()
-    share, why = min(most - mean, mean - least) / most, "the machines hold unequal parts of the data"
-    if part_of(cluster, source, share)[1] * most > (most - least) / 2:  # One slot is too large to move.
-        return RuleResult()
-    is_ready = cluster.can_change(source) and cluster.can_change(target)
-    step = _migrate(cluster, DecisionKind.SLOTS, source, target, share, why) if is_ready else None
-    return RuleResult([step] if step else [])
+    node = max(
+        cluster.regular, key=lambda node: (cluster.excess(node) / cluster.share(node), cluster.load[node])
+    )
+    groups = [
+        each for each in cluster.main_groups if cluster.can_change(each) and cluster.usable >= {*each.voters}
+    ]
+    shifts = [
+        (*_best_shift(cluster, source, target), source, target)
+        for source in groups
+        for target in (groups if node in source.voters else ())
+    ]
+    least = cluster.thresholds.shares_apart / 4 * cluster.share(node)
+    for _gain, amount, source, target in sorted(shifts, key=lambda each: -each[0])[:PAIRS_TRIED]:
+        weight = cluster.weights[source.group_id]
+        if min(amount, weight / 2) < least:
+            continue
+        share = min(amount / weight, 0.5)
+        if part_of(cluster, source, share)[1] <= 1.5 * share:  # Otherwise one slot is too large to move.
+            why = f"node {node} holds more than its share of the data"
+            if step := _migrate(cluster, DecisionKind.SLOTS, source, target, share, why):
+                return RuleResult([step])
+    return RuleResult()
+
+
+def _best_shift(cluster: ClusterState, source: GroupRecord, target: GroupRecord) -> tuple[float, float]:
+    """Return how much a migration can lower the machines' squared excesses, and the weight that it takes."""
+    losing, gaining = ({cluster.domains.processes[node] for node in each.voters} for each in (source, target))
+    differing = len(losing ^ gaining)
+    gap = sum(map(cluster.excess, source.voters)) - sum(map(cluster.excess, target.voters))
+    return (gap * gap / differing, gap / differing) if differing and gap > 0 else (0.0, 0.0)
 
 
 def _why_wait(cluster: ClusterState) -> str:
@@ -120,7 +140,7 @@ def _why_wait(cluster: ClusterState) -> str:
     left_ms = cluster.thresholds.steady_after_ms - cluster.facts.members_ms
     if left_ms > 0:
         return f"{format_duration(left_ms / 1000)} longer, in case the members change"
-    if absent := sorted(cluster.sharing.keys() - cluster.alive):
+    if absent := sorted(cluster.sharing.of_node.keys() - cluster.alive):
         return f"for node {absent[0]} to answer"
     if open_trial(cluster):
         return "for the trial of the layout to end"

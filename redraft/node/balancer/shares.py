@@ -4,16 +4,18 @@ A machine's *share* is a fraction of all keys.  Each group's replicas go to as m
 possible, and the machines of a domain divide its replicas equally.  With three replicas, three machines thus
 have a share of 1 each, six have 1/2, and five have 3/5.
 
-Equal groups fit these shares exactly if their number is the shares' common denominator: 1, 2 and 5.
+Equal groups fit these shares exactly if their number is the shares' common denominator: 1, 2 and 5.  Single
+moves reach that fit if each replica has a domain to itself, or all machines are alike.  Other clusters may
+have a group for each machine.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from redraft.base.locality import tiers_of
 from redraft.topology.machines import by_machine
@@ -27,19 +29,31 @@ time.  More groups also let more nodes send replicas during a repair.
 """
 
 
+class Shares(NamedTuple):
+    """How some nodes should divide the data."""
+
+    of_node: Mapping[int, Fraction]
+    """Maps each node to the share of its machine."""
+    machines: int
+    groups: int
+    """The number of groups that the machines need if they all have room for their shares."""
+
+
 @lru_cache(maxsize=4)
-def fair_shares(nodes: tuple[NodeRecord, ...], replicas: int) -> Mapping[int, Fraction]:
-    """Map each of the nodes to the share of its machine."""
-    machines = by_machine(nodes)
-    paths = {name: (*tiers_of(processes[0].locality), name) for name, processes in machines.items()}
-    shares = _divide(list(paths.values()), Fraction(min(replicas, len(machines))), 0) if paths else {}
-    return {node.node_id: shares[node.machine] for node in nodes}
+def fair_shares(nodes: tuple[NodeRecord, ...], replicas: int) -> Shares:
+    """Return the shares of these nodes in the data of groups with this many replicas."""
+    paths = [(*tiers_of(processes[0].locality), name) for name, processes in by_machine(nodes).items()]
+    shares = _divide(paths, Fraction(min(replicas, len(paths))), 0) if paths else {}
+    exact = math.lcm(*{share.denominator for share in shares.values()})
+    if exact > 1 and (len(paths) > EXACT_MACHINES_MAX or _count_domains(paths) not in {replicas, len(paths)}):
+        exact = len(paths)
+    of_node = {node.node_id: shares[node.machine] for node in nodes}
+    return Shares(of_node, len(paths), max(1, min(exact, len(paths))))
 
 
-def fewest_groups(shares: Collection[Fraction], machines: int) -> int:
-    """Return the number of groups in which this many machines should keep these shares."""
-    exact = math.lcm(*{share.denominator for share in shares})
-    return machines if exact > 1 and machines > EXACT_MACHINES_MAX else max(1, min(exact, machines))
+def _count_domains(paths: Sequence[tuple[str, ...]]) -> int:
+    """Return the number of domains in the widest tier that has several."""
+    return next(count for tier in zip(*paths, strict=False) if (count := len(set(tier))) > 1)
 
 
 def _divide(paths: Sequence[tuple[str, ...]], replicas: Fraction, tier: int) -> dict[str, Fraction]:

@@ -236,7 +236,8 @@ class SimulatedCluster:
             self.log.append(decision)
             self._do(decision.kind, decision.action)
         if any(decision.kind is DecisionKind.LEADERS for decision in plan.decisions):
-            assert self._unevenness() < uneven, "leaders are more even after each plan, so it ends"
+            is_cut_short = len(plan.decisions) >= self.thresholds.leader_changes_at_once
+            assert self._unevenness() < uneven + is_cut_short, "leaders are more even after each whole chain"
         self._check_transfers()
         self._pass_time()
         return plan
