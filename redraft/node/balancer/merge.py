@@ -122,7 +122,9 @@ def even_out_groups(cluster: ClusterState) -> RuleResult:
         share = min(amount / weight, 0.5)
         if part_of(cluster, source, share)[1] <= 1.5 * share:  # Otherwise one slot is too large to move.
             why = f"node {node} holds more than its share of the data"
-            if step := _migrate(cluster, DecisionKind.SLOTS, source, target, share, why):
+            if step := _migrate(
+                cluster, DecisionKind.SLOTS, source, target, share, why, least=least / weight
+            ):
                 return RuleResult([step])
     return RuleResult()
 
@@ -164,8 +166,10 @@ def _migrate(
     target: GroupRecord,
     share: float,
     why: str,
+    *,
+    least: float = 0.0,
 ) -> Decision | None:
-    """Plan to migrate a fraction of a group, or as much of that as fits.  Return None if nothing does."""
+    """Plan to migrate a fraction of a group, or as much of that as fits, unless that is below `least`."""
     if not cluster.usable.issuperset(target.voters):
         return None
     size = cluster.sizes[source.group_id]
@@ -173,7 +177,7 @@ def _migrate(
         cluster.room_for_copy(node) if node in source.voters else cluster.room(node) for node in target.voters
     )
     share = min(share, max(1 / CUTS, cluster.thresholds.merge_bytes_max / size) if size else 1.0)
-    while share * CUTS >= 1:
+    while share >= max(least, 1 / CUTS):
         slots, part = (
             part_of(cluster, source, share) if share < 1 else (_slots_to_give_up(cluster, source), 1)
         )
