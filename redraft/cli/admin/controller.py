@@ -20,7 +20,7 @@ from redraft.cli.client.node_client import NoAnswerError, fetch
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import client_address, fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import stdout_console
-from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.tools.status import MigrationRow
 
 SHOWN_MAX = 20
@@ -137,7 +137,7 @@ def print_controller_report(report: ControllerReport, console: Console) -> None:
         )
     if merges := report.remaining.get("merges"):
         size = report.remaining["merge_bytes"]
-        left = f"about {format_duration(size / FLOOR_BYTES_PER_S)} at the minimum rate"
+        left = f"about {format_duration(size / Thresholds().merge_bytes_per_s)} at the minimum rate"
         if report.merging_s is not None:
             left = f"{format_duration(report.merging_s)} left"
         console.print(Text(f"still to merge: {counted(merges, 'group')}, {format_size(size)}, {left}"))

@@ -354,6 +354,11 @@ class ClusterState:
         return self.changes > self._stuck
 
     @property
+    def layout_age_ms(self) -> float:
+        """The time since the layout last changed.  A clock that was set back doesn't make it negative."""
+        return abs(self.facts.wall_ms - self.layout.changed_ms)
+
+    @property
     def leader_changes_max(self) -> int:
         """The number of preferred leaders that one plan may change, which grows with the cluster."""
         return self.thresholds.leader_changes_at_once * max(1, len(self.regular) // NODES_PER_LEADER_CHANGES)

@@ -5,8 +5,8 @@ next plan moves it.  A split therefore happens only if a part of the group is ab
 
 The rule terminates.  A replica moves only between machines that differ by clearly more than its weight, which
 lowers the sum of their squared distances from their shares.  Splits stop at `ClusterState.groups_needed`, and
-merges don't go below that number.  Only a nearly full disk overrides both limits, and nothing moves back to
-it until it has twice the free space.
+merges don't go below that number.  Only a lack of room overrides both limits.  Nothing moves back to a nearly
+full disk until it has twice the free space, and room that is made for a repair is used up by it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from redraft.base.units import format_size
 from redraft.node.balancer.cluster_state import ClusterState
+from redraft.node.balancer.group_weights import is_steady
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.node.balancer.replica_balance import ReplicaMove, first_possible, lacks_space, move_of, suitable
 from redraft.node.balancer.split import is_sized, part_of, split_off
@@ -51,7 +52,9 @@ def share_data(cluster: ClusterState) -> RuleResult:
         for node in cluster.domains.processes[voter]
     }
     alive = [node for node in cluster.regular if node in cluster.alive]
-    decisions = [each for node in alive if (each := _relieve_disk(cluster, node, unsure))]
+    decisions = [each for node in alive if (each := _relieve_disk(cluster, node))]
+    if not (decisions or unmeasured or cluster.is_changing) and (step := _make_room(cluster)):
+        return RuleResult([step])
     if unmeasured:  # A move that rests on a guessed size might have to be undone.
         return RuleResult(decisions, [f"balancing waits for group {min(unmeasured)} to report its size."])
     sources = [node for node in alive if node not in unsure and cluster.hosted.get(node)]
@@ -111,14 +114,39 @@ def _need(cluster: ClusterState, source: int, target: int) -> _Need:
     return _Need(over + under, 0.0 if cluster.is_changing else (over + under) / 2)
 
 
-def _relieve_disk(cluster: ClusterState, node: int, unsure: set[int]) -> Decision | None:
-    """Move data off a nearly full disk, one replica at a time, since the gain is known only afterward."""
-    machine = cluster.domains.processes[node]
-    if not (cluster.may_change and lacks_space(cluster, node) and machine.isdisjoint(cluster.changing_nodes)):
+def _relieve_disk(cluster: ClusterState, node: int) -> Decision | None:
+    """Move data off a nearly full disk."""
+    if not lacks_space(cluster, node):
         return None
     wanted = 2 * cluster.thresholds.disk_reserve * cluster.machine_load(node)
-    needs = {each: _Need(math.inf, wanted) for each in _targets(cluster, set()) if each not in machine}
-    return _next_step(cluster, node, needs, may_split=cluster.may_split, is_time=node not in unsure)
+    return _shed(cluster, node, wanted, cluster.usable - cluster.domains.processes[node])
+
+
+def _make_room(cluster: ClusterState) -> Decision | None:
+    """Make room for a replica that must leave its node, by moving other data to the rest of its group."""
+    for going in (*sorted(cluster.dead), *cluster.draining):
+        for record in cluster.hosted.get(going, ()):
+            if record.group_id in cluster.changing_groups or cluster.takers(record, going):
+                continue
+            wanted = max(cluster.weights[record.group_id], MOVED_PART_MIN)
+            for node in sorted(cluster.eligible(record, going), key=cluster.room, reverse=True):
+                if step := _shed(cluster, node, wanted, cluster.usable.intersection(record.voters)):
+                    return step
+    return None
+
+
+def _shed(cluster: ClusterState, source: int, wanted: float, targets: set[int]) -> Decision | None:
+    """Move data off a machine regardless of the shares, one replica at a time.
+
+    The gain in free space is known only afterward, and that of a split only once the stores have shrunk.
+    """
+    if not (cluster.may_change and cluster.domains.processes[source].isdisjoint(cluster.changing_nodes)):
+        return None
+    needs = {node: _Need(math.inf, wanted) for node in _targets(cluster, set()) if node in targets}
+    is_time = all(
+        is_steady(cluster, each) for each in cluster.hosted.get(source, ()) if cluster.is_stable(each)
+    )
+    return _next_step(cluster, source, needs, may_split=cluster.may_split, is_time=is_time)
 
 
 def _next_step(

@@ -70,9 +70,9 @@ def adapt_layout(cluster: ClusterState) -> RuleResult:
     change, held = _lasting_change(cluster), []
     if change is not None:
         rest_ms = cluster.thresholds.rest_ms * (1 << _recent_changes(cluster))
-        if change.kind is DecisionKind.SPREAD or _age_ms(cluster) >= rest_ms:
+        if change.kind is DecisionKind.SPREAD or cluster.layout_age_ms >= rest_ms:
             return RuleResult([change])
-        held = [f"{change.reason}, but the layout changed only {_age_ms(cluster) / 1000:.0f} s ago."]
+        held = [f"{change.reason}, but the layout changed only {cluster.layout_age_ms / 1000:.0f} s ago."]
     home = cluster.by_id.get(cluster.layout.home)
     if home is None and cluster.layout.spreading:  # An operator has dropped the group.
         return RuleResult([_end_spreading(cluster)], held)
@@ -128,7 +128,10 @@ def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
     if cluster.is_capped and cluster.has_spare_machines:
         moments = ["as soon as all nodes are ready"]
     elif cluster.is_capped and len(cluster.facts.topology.nodes) > 1:
-        moments.append(f"when cluster clients send {limits.spread_cluster_share:.0%} of the commands")
+        moments.append(
+            f"when cluster clients send {limits.spread_cluster_share:.0%} of the commands (above "
+            f"{format_size(cluster.large_bytes)}, only if they keep its leader busy)"
+        )
     elif len(cluster.facts.topology.nodes) > 1:
         moments.append(f"when cluster clients keep its leader {limits.spread_cpu:.0%} busy")
     when = " or ".join(moments) or "when more nodes are needed"
@@ -256,7 +259,7 @@ def _release_leader(cluster: ClusterState) -> Decision | None:
     is_unreported = leader and leader not in facts.nodes and facts.topology.node(leader) is not None
     if leader and not (facts.may_follow and (leader in cluster.may_lead or is_unreported)):
         return _change(cluster, DecisionKind.SPREAD, f"node {leader} may no longer lead all groups", leader=0)
-    if leader == 0 and _age_ms(cluster) >= cluster.thresholds.steady_after_ms:
+    if leader == 0 and cluster.layout_age_ms >= cluster.thresholds.steady_after_ms:
         tidy = SetGathering(replace(cluster.layout, leader=UNSET, other_leaders=UNSET))
         return Decision(DecisionKind.SPREAD, tidy, "the leaders are spread")
     return None
@@ -393,12 +396,8 @@ def _concentrate(
     """Decide to gather the `slots` and to share `leaders`, as far as that is possible and not yet so."""
     layout = cluster.layout
     fields["leader"] = leader = (leaders and _shared_leader(cluster, demand)) or layout.leader
-    if (
-        slots
-        and layout.home not in cluster.by_id
-        and _may_gather(cluster)
-        and not _will_fill(cluster, demand)
-    ):
+    may_gather = (_may_gather(cluster) and not _will_fill(cluster, demand)) or _may_merge_all(cluster)
+    if slots and layout.home not in cluster.by_id and may_gather:
         home = max(cluster.main_groups, key=lambda each: (leader in each.voters, -each.group_id)).group_id
         reason = f"{why}: gather the slots in group {home}"
         return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, **fields)
@@ -427,16 +426,8 @@ def _change(cluster: ClusterState, kind: DecisionKind, reason: str, **fields: ob
     return Decision(kind, SetGathering(layout), reason)
 
 
-def _age_ms(cluster: ClusterState) -> float:
-    """Return the time since the layout last changed.
-
-    The absolute value keeps a clock that was set back from blocking the rule.
-    """
-    return abs(cluster.facts.wall_ms - cluster.layout.changed_ms)
-
-
 def _recent_changes(cluster: ClusterState) -> int:
-    return max(0, cluster.layout.changes - int(_age_ms(cluster) / cluster.thresholds.calm_ms))
+    return max(0, cluster.layout.changes - int(cluster.layout_age_ms / cluster.thresholds.calm_ms))
 
 
 # ---- moving the slots ----
@@ -461,6 +452,16 @@ def _may_gather(cluster: ClusterState) -> bool:
         and cluster.total_bytes <= cluster.large_bytes / 2
         and _has_room(cluster)
         and _can_move_slots(cluster)
+    )
+
+
+def _may_merge_all(cluster: ClusterState) -> bool:
+    """Return whether a cluster that is too large to be gathered would be merged if it had a home group."""
+    return (
+        cluster.follows_machines
+        and (cluster.is_large or cluster.total_bytes > cluster.large_bytes / 2)
+        and cluster.thresholds.switched_off.isdisjoint((DecisionKind.GATHER, DecisionKind.MERGE))
+        and len(cluster.main_groups) > 1
     )
 
 

@@ -71,7 +71,7 @@ def merge_surplus(cluster: ClusterState) -> RuleResult:
     kept, surplus = kept_and_surplus(cluster)
     if not surplus or cluster.is_changing:
         return RuleResult()
-    if why := _why_wait(cluster):
+    if why := _why_wait(cluster) or _why_needed_again(cluster, surplus):
         return RuleResult((), [f"merging {counted(len(surplus), 'group')} waits {why}."])
     decisions: list[Decision] = []
     held: list[str] = []
@@ -148,6 +148,26 @@ def _why_wait(cluster: ClusterState) -> str:
         return "for the trial of the layout to end"
     if not all(is_sized(cluster, each) for each in cluster.groups):
         return "for the groups to report their sizes"
+    return ""
+
+
+def _why_needed_again(cluster: ClusterState, surplus: Sequence[GroupRecord]) -> str:
+    """Return why merging waits for a drained node or an earlier load to return, or "" if it doesn't.
+
+    It waits as long as it would take.  That costs at most twice as much as knowing the future would.
+    """
+    limits, trial, members_ms = cluster.thresholds, cluster.layout.trial, cluster.facts.members_ms
+    takes_ms = 1000 * sum(cluster.sizes[each.group_id] for each in surplus) / limits.merge_bytes_per_s
+    if len(cluster.main_groups) > len(cluster.facts.topology.nodes):
+        return ""
+    if cluster.draining and members_ms < takes_ms:
+        left = format_duration((takes_ms - members_ms) / 1000)
+        return f"{left} longer, unless node {cluster.draining[0]} is removed"
+    has_failed = trial and trial.undone_at is not None
+    if not has_failed and cluster.layout_age_ms < min(takes_ms, members_ms - limits.steady_after_ms):
+        return (
+            f"{format_duration((takes_ms - cluster.layout_age_ms) / 1000)} longer, in case the load changes"
+        )
     return ""
 
 

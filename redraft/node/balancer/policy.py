@@ -16,7 +16,8 @@ The rules are tried in priority order, and the plan contains the decisions of th
 A group undergoes one change at a time: a replica move, a slot migration or a split.  Replicas move
 concurrently, up to `sends_per_node` and `receives_per_node`.  A migration shares no node with another change,
 except when the layout rule gathers or spreads slots.  While the nodes are busy, nothing is drained or
-balanced.  Equal facts give equal plans, even when there are ties.
+balanced, but surplus groups are merged, since they may be the cause.  Equal facts give equal plans, even when
+there are ties.
 
 Plans are small and short-lived.  The caller plans again from fresh facts, which also rediscovers any decision
 that was lost or rejected.

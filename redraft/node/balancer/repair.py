@@ -15,6 +15,7 @@ would.  The group's slot migrations are canceled first, because a group undergoe
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import pairwise
 from typing import NamedTuple
 
 from redraft.node.balancer.cluster_state import ClusterState
@@ -74,25 +75,33 @@ def split_for_repair(cluster: ClusterState, record: GroupRecord, source: int) ->
         return RuleResult()
     nodes = cluster.eligible(record, source)
     split = split_to_fit(cluster, record, cluster.domains.best(nodes, set(record.voters) - {source}))
-    return split if split.urgent else split_to_fit(cluster, record, nodes)
+    return split if split.urgent else split_to_fit(cluster, record, nodes, or_partly=True)
 
 
 def fits_in_parts(cluster: ClusterState, going: Collection[int]) -> bool:
     """Return whether the other nodes have room for the replicas of these, given that groups may be split."""
-    rooms = {
-        cluster.domains.processes[node]: cluster.room(node)
-        for node in sorted(cluster.usable, key=cluster.room)
-    }
+    staying, processes = cluster.usable.difference(going), cluster.domains.processes
+    rooms = {processes[node]: max(0.0, cluster.room(node)) for node in sorted(staying, key=cluster.room)}
     for source in going:
         for record in cluster.hosted.get(source, ()):
-            nodes, left = cluster.eligible(record, source).difference(going), cluster.sizes[record.group_id]
-            best = cluster.domains.best(sorted(nodes), set(record.voters).difference(going))
-            for machine in map(cluster.domains.processes.__getitem__, best):
-                taken = min(left, max(0.0, rooms[machine]))
+            left, others = cluster.sizes[record.group_id], set(record.voters).difference(going)
+            best = cluster.domains.best(sorted(staying), others)
+            if not best or left * _largest_piece(cluster, record) > max(map(cluster.room, best)):
+                return False
+            # Without localities, the group's other voters can make room by taking other data.
+            for machine in map(processes.__getitem__, best if cluster.domains.has_localities else staying):
+                taken = min(left, rooms[machine])
                 rooms[machine], left = rooms[machine] - taken, left - taken
-            if left or not best:
+            if left:
                 return False
     return cluster.may_split
+
+
+def _largest_piece(cluster: ClusterState, record: GroupRecord) -> float:
+    """Return the largest fraction of a group that lies between two cuts, and may be a single slot."""
+    known = cluster.facts.groups.get(record.group_id)
+    shares = (1.0, *(share for _slot, share in (known.known_cuts if known else ())), 0.0)
+    return max(more - less for more, less in pairwise(shares))
 
 
 def _lost_replicas(cluster: ClusterState) -> list[LostReplica]:

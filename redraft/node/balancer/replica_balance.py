@@ -61,9 +61,12 @@ def drain(cluster: ClusterState) -> RuleResult:
 
 
 def remove_drained(cluster: ClusterState) -> RuleResult:
-    """Remove the nodes that were drained for that purpose, once all of them have lost their replicas."""
-    going = [node.node_id for node in cluster.facts.topology.nodes if node.is_departing and not node.leaving]
-    if not going or cluster.reconfiguring or any(cluster.replicas[node] for node in going):
+    """Remove the nodes that were drained for that purpose.  The processes of a machine go together."""
+    departing = {
+        node.node_id for node in cluster.facts.topology.nodes if node.is_departing and not node.leaving
+    }
+    unfinished = cluster.domains.occupied(node for node in departing if cluster.replicas[node])
+    if cluster.reconfiguring or not (going := sorted(departing - unfinished)):
         return RuleResult()
     reason = f"{listed('node', going)} can be removed, because no replicas are left there"
     return RuleResult([Decision(DecisionKind.DRAIN, Remove(going[0], together=tuple(going[1:])), reason)])

@@ -33,6 +33,8 @@ from redraft.topology.slots import SlotRanges, slot_count
 TOO_LARGE: Final = "is too large"
 """The phrase in a plan's messages that marks a group that should be split but can't be."""
 HALF: Final = 0.5
+FITTED_PART_MIN: Final = 1 / 32
+"""The smallest fraction of a group that is split off because no more fits on a node."""
 
 
 def split_size(cluster: ClusterState) -> float:
@@ -84,16 +86,23 @@ def split_off(cluster: ClusterState, record: GroupRecord, share: float, why: str
     return Decision(DecisionKind.SPLIT, SplitGroup(record.group_id, slots, voters), reason)
 
 
-def split_to_fit(cluster: ClusterState, record: GroupRecord, nodes: Iterable[int]) -> RuleResult:
+def split_to_fit(
+    cluster: ClusterState, record: GroupRecord, nodes: Iterable[int], *, or_partly: bool = False
+) -> RuleResult:
     """Split a group whose replica fits on none of these nodes, but on all of them together.
 
-    The result is urgent if such a split is due, even if it has to wait.
+    With `or_partly`, it is enough that a part fits.  The result is urgent if a split is due, even if it has
+    to wait.
     """
     size, rooms = cluster.sizes[record.group_id], cluster.rooms_of(nodes)
-    if not (cluster.may_split and rooms and max(rooms) < size <= sum(rooms)):
+    if not (cluster.may_split and rooms and max(rooms) < size and (or_partly or size <= sum(rooms))):
         return RuleResult()
-    share = max(rooms) / sum(rooms)
-    if not size / CUTS / 2 <= part_of(cluster, record, share)[1] * size <= max(rooms):
+    # The nearest cut may be half a step too high.
+    share = min(max(rooms) / sum(rooms), max(rooms) / size - HALF / CUTS)
+    if (
+        share < FITTED_PART_MIN
+        or not FITTED_PART_MIN / 2 <= part_of(cluster, record, share)[1] <= max(rooms) / size
+    ):
         return RuleResult()
     is_ready = is_sized(cluster, record) and record.group_id not in cluster.changing_groups
     split = split_off(cluster, record, share, "which no single node has room for") if is_ready else None

@@ -134,6 +134,9 @@ class Thresholds:
     merge_bytes_max: float = 4 * GIB
     """The maximum size of one step of a merge, during which other changes of the two groups wait."""
 
+    merge_bytes_per_s: float = 8 * MIB
+    """The rate that a merge is expected to reach at least, which is the pacer's minimum."""
+
     large_bytes: float = 512 * MIB
     """The total data size above which a cluster is balanced by splits and replica moves, not migrations.
 

@@ -22,6 +22,7 @@ import msgspec
 
 from redraft.base.apply_format import GROUPS_MAX, GROUPS_MAX_0_2
 from redraft.base.configuration.config import Config
+from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.gates import (
     ADAPTIVE_LAYOUT,
@@ -93,6 +94,10 @@ TOGETHER_SLOTS: Final = 0.9 * SLOTS
 """The number of slots in one group from which operators are told why the data is not spread."""
 DECISIONS_KEPT: Final = 64
 """The number of recent decisions that `REDRAFT CONTROLLER` shows."""
+_NO_ROOM: Final = (
+    b"ERR Node %d has too little memory or disk space for the replicas that it would get. Add a node, raise "
+    b"maxmemory or free some space, or override this check with `redraft node remove --force`."
+)
 _KINDS_OF_REMOVAL: Final = (DecisionKind.DRAIN, DecisionKind.RESTORE)
 
 log = logging.getLogger("redraft.node")
@@ -210,8 +215,8 @@ class Controller:
 
     # ---- checking a removal, on any node ----
 
-    def plan_removal(self, removal: Remove) -> Remove | Drain | int:
-        """Return the command that removes a member, or else a node that would run out of space.
+    def plan_removal(self, removal: Remove) -> Remove | Drain:
+        """Return the command that removes a member, or raise CommandError if a node would run out of space.
 
         If the replicas fit only when their groups are split, the command has the controller drain the member
         first.  Asks all nodes for load reports, and waits briefly for them.
@@ -233,7 +238,9 @@ class Controller:
             return drain
         if not (full_node := ClusterState(facts, thresholds).place_all(after.groups)):
             return removal
-        return drain if is_on and fits_in_parts(ClusterState(facts, thresholds), going) else full_node
+        if is_on and fits_in_parts(ClusterState(facts, thresholds), going):
+            return drain
+        raise CommandError(_NO_ROOM % full_node)
 
     # ---- deciding ----
 

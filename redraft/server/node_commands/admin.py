@@ -35,10 +35,6 @@ from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from redraft.topology.slots import SLOTS, SlotRanges, parse_ranges, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Drain, Place, Refused, Remove, SetGathering, apply
 
-_NO_ROOM = (
-    b"ERR Node %d has too little memory or disk space for the replicas that it would get. Add a node, raise "
-    b"maxmemory or free some space, or override this check with `redraft node remove --force`."
-)
 _NOT_SPREAD = "ERR The gathered slots must be spread first, but %s: repeat the command later."
 
 log = logging.getLogger("redraft.server")
@@ -54,10 +50,7 @@ def _remove_node(connection: Session, args: list[bytes]) -> Value:
     if is_forced or node.objection(removal) is not None:
         return change_topology(connection, removal)
     begin_wait(connection)
-    planned = node.controller.plan_removal(removal)
-    if isinstance(planned, int):
-        raise CommandError(_NO_ROOM % planned)
-    return change_topology(connection, planned)
+    return change_topology(connection, node.controller.plan_removal(removal))
 
 
 @in_task

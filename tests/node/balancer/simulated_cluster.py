@@ -199,6 +199,7 @@ class SimulatedCluster:
             groups,
             self.leader_locality,
             self.adaptive,
+            wall_ms=self.now_ms,
             splits_in_place=self.in_place,
             splits_by_size=self.by_size,
             members_ms=self.now_ms - self.joined_ms,

@@ -20,13 +20,14 @@ from redraft.node.balancer.shares import fair_shares
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.startup.initial_cluster import with_gathered_slots
 from redraft.topology.group_changes import SplitGroup
-from redraft.topology.records import Gathering, NodeRecord
+from redraft.topology.records import NodeRecord
 from redraft.topology.slots import SLOTS, slot_count
 from tests.node.balancer.simulated_cluster import SimulatedCluster, even, rotated, topology_of
 from tests.rules import checks, cluster_rules
 from tests.support.campaign import seeds
 
 STEPS = 1500
+DAY_MS = 86_400_000
 TOTAL = 12 * GIB
 
 
@@ -63,6 +64,8 @@ def settle(cluster: SimulatedCluster) -> None:
     cluster.bytes_moved = cluster.replica_bytes = 0.0
     for _ in range(STEPS):
         done = len(cluster.log)
+        cluster.run(STEPS)
+        cluster.now_ms += DAY_MS
         cluster.run(STEPS)
         if len(cluster.log) == done:
             break
@@ -279,6 +282,35 @@ def test_node_is_not_removed_if_its_zone_lacks_the_room() -> None:
     assert not fits_in_parts(state(cluster), [9])
 
 
+def test_removal_is_refused_if_one_slot_fits_nowhere() -> None:
+    cluster = new_cluster("---", 0)
+    cluster.load({100: [TOTAL, 0.0, 1.0]})
+    join(cluster, "--")
+    cluster.disks = dict.fromkeys(range(1, 6), 0.8 * TOTAL)
+    assert not fits_in_parts(state(cluster), [3])
+
+
+@pytest.mark.parametrize("how", ["dead", "drained"])
+def test_other_data_makes_room_for_a_repair(how: str) -> None:
+    """Five nodes can hold the data, but the three that lack the lost replica's group can't hold all of it."""
+    cluster = grown("------")
+    cluster.disks, cluster.strict = dict.fromkeys(range(1, 7), 0.7 * TOTAL), False
+    assert fits_in_parts(state(cluster), [6])
+    if how == "dead":
+        cluster.died_ms[6] = cluster.now_ms - cluster.thresholds.dead_after_ms
+    else:
+        cluster.draining = {6}
+    settle(cluster)
+    assert not cluster.counts()[6]
+
+
+def test_groups_are_not_merged_at_once_for_a_node_that_is_only_drained() -> None:
+    cluster = grown("----")
+    cluster.draining, cluster.joined_ms, cluster.strict = {4}, cluster.now_ms, False
+    assert DecisionKind.MERGE not in {each.kind for _ in range(300) for each in cluster.step().decisions}
+    assert "unless node 4 is removed" in cluster.plan().held[0]
+
+
 def test_empty_disk_that_just_holds_the_data_takes_a_whole_replica() -> None:
     cluster = new_cluster()
     cluster.died_ms[3] = -cluster.thresholds.dead_after_ms
@@ -341,7 +373,9 @@ def test_saturated_leader_is_split_for_cluster_clients_and_merged_when_they_have
     cluster.cpu, cluster.traffic = {}, None
     settle(cluster)
     assert main_groups(cluster) == 3
-    cluster.topology = replace(cluster.topology, stored_gathering=Gathering(home=1))
+    cluster.traffic, cluster.now_ms = Traffic(100), cluster.now_ms + DAY_MS
+    assert [each.kind for _ in range(600) for each in cluster.step().decisions] == [DecisionKind.GATHER]
+    assert "in case the load changes" in cluster.plan().held[0]
     settle(cluster)
     assert main_groups(cluster) == 1
 
