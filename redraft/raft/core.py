@@ -206,6 +206,10 @@ class Raft(State):
         """Return whether the driver should store a snapshot from a node that doesn't claim to lead."""
         return install_snapshot.takes_snapshot(self, message)
 
+    def may_discard(self, message: InstallSnapshot) -> bool:
+        """Return whether the driver may delete the replica's state, but not its log, to store a snapshot."""
+        return install_snapshot.may_discard(self, message)
+
     def on_install_snapshot_reply(self, sender: int, message: InstallSnapshotReply, now_ms: float) -> bool:
         """Return whether the driver should keep sending its snapshot to the follower that replied.
 

@@ -21,7 +21,7 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
         state.heard_ms = now_ms
         state.deadline_ms = now_ms + state.timeout_ms
 
-    if state.is_uninitialized or state.wants_snapshot:
+    if state.wants_snapshot or (state.is_uninitialized and not _helps_to_commit(state, message)):
         reject_uninitialized(state, sender)
         return
     prev_index, prev_term, entries = message.prev_log_index, message.prev_log_term, message.entries
@@ -53,8 +53,18 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
                 state.send(sender, Received(state.term, match_index))
     # Commit "min(leaderCommit, index of last new entry)", since later entries may not be the leader's.
     commit_index = message.commit_index if message.commit_index < match_index else match_index
-    state.commit_index = max(state.commit_index, commit_index)
+    if commit_index > state.commit_index and not state.is_uninitialized:
+        state.commit_index = commit_index
     acknowledge(state, sender, match_index)
+
+
+def _helps_to_commit(state: State, message: AppendEntries) -> bool:
+    """Return whether an uninitialized replica should take an append instead of asking for a snapshot.
+
+    It can use only a snapshot that reaches its log and lists it.  A leader that has restarted may not know
+    that so much is committed, and may need this replica's acknowledgement to find out.
+    """
+    return state.votes_uninitialized and message.commit_index < state.configuration_index
 
 
 def _new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:

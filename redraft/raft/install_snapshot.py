@@ -5,6 +5,15 @@ durable.  Only then may the log discard the entries that it covers.  The leader'
 
 Invariant: a snapshot contains only committed entries.  So it never removes a committed entry, nor entries
 that follow a matching one (figure 13, rule 6).
+
+A replica without room for a snapshot may *discard* its state first.  The driver then creates a new core that
+is uninitialized, but has the same log and `votes_uninitialized`.
+
+- It votes as before.  Raft's safety rests on logs, terms and votes, which it has kept.
+- It never campaigns, and no election needs it to.  It discards only if its log lacks a committed entry, so
+  every quorum has a voter with a better log.
+- Its commit_index stays at the start of its log.  It applies nothing, and takes any snapshot from there on,
+  however far its uncommitted entries go.
 """
 
 from __future__ import annotations
@@ -48,6 +57,16 @@ def takes_snapshot(state: State, message: InstallSnapshot) -> bool:
         return index >= state.commit_index
     return 0 < state.stalled_index <= index or (
         index > state.commit_index and not matches_term(state.log, index, message.snapshot_term)
+    )
+
+
+def may_discard(state: State, message: InstallSnapshot) -> bool:
+    """Return whether a replica may discard its state to make room for a snapshot."""
+    return (
+        not state.is_uninitialized
+        and state.role is not Role.LEADER
+        and message.index > state.commit_index
+        and not matches_term(state.log, message.index, message.snapshot_term)
     )
 
 

@@ -21,7 +21,8 @@ Rules:
 - A replica that lost its log must not vote.  Entries that it acknowledged before may be committed, and an old
   candidate may still count it as a voter.  So an uninitialized replica grants no votes.  It starts with a
   snapshot that contains its new membership, which is newer than anything it ever acknowledged.  Only a
-  replica that has never acknowledged anything may vote before that (`State.votes_uninitialized`).
+  replica that has lost no entry may vote before that (`State.votes_uninitialized`).  It has either never
+  acknowledged one, or discarded its state and kept its log (`install_snapshot`).
 - Removed nodes are sent the configuration that removes them, as long as they respond.
 """
 
@@ -56,6 +57,8 @@ def update_configurations(state: State, first: int, found: list[tuple[int, Confi
     state.configuration = known[-1][1]
     for index, configuration in found:
         _add_configuration(state, index, configuration)
+    if state.is_uninitialized:
+        state.configuration = Configuration()
 
 
 def _add_configuration(state: State, index: int, configuration: Configuration) -> None:
@@ -70,6 +73,8 @@ def _add_configuration(state: State, index: int, configuration: Configuration) -
 
 def may_campaign(state: State) -> bool:
     """Return whether this node is a voter in a configuration that is, or may turn out to be, in force."""
+    if state.is_uninitialized:
+        return False
     for index, configuration in reversed(state.configurations):
         if configuration.is_voter(state.node_id):
             return True

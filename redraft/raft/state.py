@@ -159,9 +159,9 @@ class State:
         self.node_id = node_id
         self.log = log
         self.is_uninitialized = False
-        """Whether this replica has no configuration yet and waits for its first snapshot."""
+        """Whether this replica has no state, and waits for a snapshot.  Its `configuration` is empty."""
         self.votes_uninitialized = False
-        """Whether the replica may vote while uninitialized, because it has never acknowledged an entry."""
+        """Whether the replica may vote while uninitialized, because its log has all that it acknowledged."""
         self.stalled_index = 0
         """The index of a committed entry that the driver cannot apply, or 0.
 
@@ -244,8 +244,8 @@ class State:
     ) -> None:
         """Reset the known configurations to a snapshot's at `index`, plus the `later` ones in the log."""
         self.configurations = [(index, configuration), *later]
-        self.configuration = self.configurations[-1][1]
-        self.is_uninitialized = not self.configuration.voters
+        self.is_uninitialized = not configuration.voters
+        self.configuration = configuration if self.is_uninitialized else self.configurations[-1][1]
 
     @property
     def is_settled(self) -> bool:

@@ -14,6 +14,7 @@ from redraft.raft.messages import (
     AppendReply,
     InstallSnapshot,
     InstallSnapshotReply,
+    RequestVote,
     VoteReply,
 )
 from redraft.raft.progress import ProgressState
@@ -348,3 +349,48 @@ def test_idle_leader_extends_its_log_to_the_end_of_a_longer_lost_one() -> None:
         assert leader.commit_index == last_index
     leader.tick(leader.now_ms)
     assert leader.log.last_index == lost_index
+
+
+# ---- a replica that has discarded its state ----
+
+
+def discarded(*terms: int, compacted: int, node_id: int = 1) -> Raft:
+    """An uninitialized replica that still has the log after `compacted`."""
+    raft = raft_of(*terms, node_id=node_id, voters=0, applied_index=compacted)
+    raft.log.compact(compacted)
+    raft.votes_uninitialized = True
+    return raft
+
+
+@checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
+def test_only_a_replica_that_lacks_a_committed_entry_may_discard_its_state() -> None:
+    """Otherwise it might be the only one that can win an election."""
+    raft = raft_of(1, 1, 2)
+    assert [raft.may_discard(piece(3, *end)) for end in ((3, 2), (3, 3), (4, 2))] == [False, True, True]
+    assert not discarded(1, 1, 2, compacted=1).may_discard(piece(3, 4, 2))
+
+
+@checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
+def test_replica_without_its_state_votes_by_its_log_and_never_campaigns() -> None:
+    raft = discarded(1, 1, compacted=2)
+    entry = Entry(1, 3, EntryKind.CONFIGURATION, THREE.encode())
+    raft.step(2, AppendEntries(1, 2, 1, 0, (entry,)), 0.0)
+    assert sent(raft) == [(2, AppendReply(1, True, 3, 0, 0))]
+    raft.tick(10 * TIMEOUT_MS)
+    assert (raft.role, raft.configuration, sent(raft)) == (Role.FOLLOWER, Configuration(), [])
+    for last_index, is_granted in ((2, False), (3, True)):
+        raft.step(3, RequestVote(2, False, last_index, 1, False), 10 * TIMEOUT_MS)
+        assert sent(raft) == [(3, VoteReply(2, False, is_granted))]
+
+
+@checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
+@pytest.mark.parametrize("known_commit", [0, 3])
+def test_new_leader_refills_the_replica_without_which_it_cannot_commit(known_commit: int) -> None:
+    """The replica's uncommitted entries go further than the leader's log, which may not know its commits."""
+    stale = discarded(1, 1, 1, 1, 1, 1, 1, 1, compacted=2, node_id=3)
+    group = Group(raft_of(1, 1, 1, 2, node_id=2, applied_index=known_commit), stale)
+    group.disconnected.add(1)
+    leader = group.elect(2)
+    group.advance(2 * TIMEOUT_MS)
+    assert not stale.is_uninitialized
+    assert leader.commit_index == stale.commit_index == stale.last_index == 5

@@ -58,6 +58,13 @@ NO_VOTE_WITHOUT_LOG = Rule(
     without_it="It elects a leader without the entries that it had acknowledged.",
     mutations=("replica-without-log-takes-part",),
 )
+DISCARDED_STATE_KEEPS_VOTE = Rule(
+    "A replica discards its state to make room for a snapshot only if its log lacks a committed entry. It "
+    "keeps its log and goes on voting, also after a restart, but doesn't campaign.",
+    without_it="A node with little free space is never repaired. Or the sender dies during the transfer, and "
+    "the other two voters can't elect a leader.",
+    mutations=("no-vote-after-discard",),
+)
 SNAPSHOT_FOR_LAGGING_FOLLOWER = Rule(
     "A follower that needs entries which are no longer in the log gets a snapshot. The leader keeps the log "
     "after that snapshot while it makes the snapshot.",

@@ -29,6 +29,7 @@ from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
 from redraft.node.startup.startup_state import StartupState
 from redraft.raft.core import Raft
 from redraft.raft.messages import DISK_FULL, SICK, STOPPING
@@ -63,8 +64,11 @@ HAND_OVER_MS: Final = 1000.0
 
 Such a leader is about to transfer the group, and the controller counts on its successor as the sender.
 """
-RECLAIM_BYTES_PER_MS: Final = 4000
-"""A new replica waits for its leader's store to shrink no longer than a rewrite takes at this rate."""
+RECLAIM_BYTES_PER_MS: Final = FLOOR_BYTES_PER_S / 1000 / 8
+"""A new replica waits for its leader's store to shrink no longer than a rewrite takes at this rate.
+
+Both halves of a split share the pacer's minimum rate, and each may rewrite its keys several times.
+"""
 
 log = logging.getLogger("redraft.node")
 

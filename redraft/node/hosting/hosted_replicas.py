@@ -6,6 +6,9 @@ has no state, and waits for a snapshot.
 
 The worker writes the marks.  A replica stops before its mark is written, and a blank one stays blank until
 its mark is cleared, so no replica acknowledges an entry while a restart might delete it.
+
+A stale replica also becomes blank if it *discards* its state to make room for a snapshot.  It keeps its log
+and its vote, and has a mark of its own, which tells a restart that the state is not missing through damage.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.scheduler import Action, Scheduler, sleep
 from redraft.node.startup.startup_state import NodeMetadata
 from redraft.raft.configuration import Configuration
+from redraft.raft.messages import InstallSnapshot
 from redraft.replica import statistics
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
@@ -236,6 +240,31 @@ class HostedReplicas:
 
     # ---- replacing a state ----
 
+    def discard_state(self, replica: Replica, offer: InstallSnapshot) -> bool:
+        """Replace a replica with a blank one to make room for a snapshot, or return False if it is needed.
+
+        Must be called from a task.  Raises OSError.
+        """
+        group = replica.group.group_id
+
+        def may_discard() -> bool:
+            is_needed = replica.borrows or self.lends(group) or self.is_log_needed(replica)
+            return self.has(replica) and replica.raft.may_discard(offer) and not is_needed
+
+        if not may_discard():
+            return False
+        run_job(self._submit, partial(self._metadata.mark_discarded, group))
+        self._loader.storage.prepare(group)
+        if not may_discard():
+            return False
+        reached("a stale replica discards its state")
+        log.warning("group %d: discarding the stale state, because a snapshot doesn't fit beside it", group)
+        self._remove(replica)
+        if (blank := self.add_blank(group)) is not None:
+            blank.raft.log_was_written()  # The old core's last term or vote may not be durable yet.
+            self._work.stepped(blank)
+        return True
+
     def install(self, replica: Replica, applier: Applier, configuration: Configuration, term: int) -> bool:
         """Replace a replica's state with a durable snapshot.  Returns False if the snapshot is obsolete.
 
@@ -245,8 +274,9 @@ class HostedReplicas:
         if not self.has(replica) or not replica.raft.may_restore(index, configuration):
             return False
         if group in self._metadata.dropped:
-            # What the replica acknowledges from now on must survive a restart.
             reached("a dropped replica returns")
+        if replica.raft.is_uninitialized and group in {*self._metadata.dropped, *self._metadata.discarded}:
+            # What the replica acknowledges from now on must survive a restart.
             self._returning.add(group)
             try:
                 run_job(self._submit, partial(self._metadata.clear_dropped, group))
@@ -254,7 +284,7 @@ class HostedReplicas:
                 self._returning.remove(group)
         reached("a snapshot is installed")
         is_restored = replica.raft.restore(index, term, configuration)
-        assert is_restored, "a blank replica takes no entries while it waits"
+        assert is_restored, "a blank replica commits no entries while it waits"
         self.before_release(replica)
         self.before_log_loss(replica)
         self._carry_counts(replica, leaves=True)

@@ -6,8 +6,9 @@ itself.  Its logs define the cluster's data: entries that only the lost nodes ha
 were never acknowledged may take effect.  The cluster gets a new random id, so it rejects nodes of the old
 cluster and of any other cluster recovered from the same data.
 
-A group without a replica on this node is lost.  Its replacement gets a new id, because an empty log under the
-old id would start with the group's initial slots, which may have migrated since.
+A group without a replica on this node is lost, as is one whose replica has discarded its state for a snapshot
+that never arrived.  Its replacement gets a new id, because an empty log under the old id would start with the
+group's initial slots, which may have migrated since.
 
 A split in progress continues if the parent is here and still has the child's keys.  The child is lost if the
 parent's stored state is past END and the node has no replica of the child.  A split that only the parent
@@ -159,10 +160,11 @@ def examine(
     # Splits are keyed by (child, index of BEGIN).  The loop visits parents before their children.
     begun: dict[tuple[int, int], AdoptSplit] = {}
     stateless = set()
+    absent = {*directory.dropped, *(directory.discarded - store.newest.keys() - checkpoints.keys())}
     for group in (TOPOLOGY_GROUP, *(each.group_id for each in topology.groups)):
         if group in store.damaged:
             raise CorruptionError(f"{store.damaged[group]}. Recover another node of the cluster.")
-        if group in directory.dropped:
+        if group in absent:
             continue
         view, has_state = log.group(group), group in store.newest or group in checkpoints
         # A child without a state of its own is split off its parent again at startup.
@@ -181,7 +183,7 @@ def examine(
     present = {
         each.group_id: log.group(each.group_id).last_index
         for each in topology.groups
-        if each.group_id not in directory.dropped
+        if each.group_id not in absent
         and (log.group(each.group_id).last_index or each.group_id in initial_groups)
     }
     holdings = {
@@ -199,7 +201,7 @@ def examine(
         and holdings[each.source].ownership.is_closed(each.migration_id)
     )
     unborn = {each.target for each in splits if each.migration_id not in ended}
-    kept = present.keys() | unborn.difference(directory.dropped)
+    kept = present.keys() | (unborn - absent)
     missing = tuple(each.group_id for each in topology.groups if each.group_id not in kept)
     last = TopologyApplier(initial.topology, None)
     _replay(last, TOPOLOGY_GROUP, log.group(TOPOLOGY_GROUP), store)
@@ -431,7 +433,7 @@ def recover(survivors: Sequence[Survivor]) -> str:
     cluster_id = secrets.token_hex(20)
     for directory, plan, _log in survivors:
         held = {group for group in plan.present_groups if holders[group].plan is plan}
-        dropped = directory.dropped.union(plan.present_groups) - held
+        dropped = directory.dropped.union(directory.discarded, plan.present_groups) - held
         directory.save(
             msgspec.structs.replace(
                 directory.identity, cluster_id=cluster_id, dropped=dropped, is_older_copy=False

@@ -7,6 +7,10 @@ served.  The replica is rebuilt from its log if that is complete, and otherwise 
 snapshot from its peers.  If it has no peers, the node does not start.  The remains of a dropped replica are
 never opened.
 
+A replica in `NodeMetadata.discarded` that has no state starts blank too, but keeps its log and votes
+(`raft.install_snapshot`).  While a group has that mark, only dropping the replica removes entries that no
+state covers.  The mark is therefore harmless if a crash leaves it beside a state.
+
 A group's initial voters all start with the same configuration and an empty log.  Each may vote at once,
 however late it learns of the group, because it has acknowledged nothing.  That is certain if neither the log
 nor `NodeMetadata.dropped` mentions the group: the log is durable, group ids are never reused, and the mark of
@@ -133,6 +137,10 @@ class ReplicaLoader:
                 self._snapshots.set_aside(group.group_id)
                 self.storage.drop(group.group_id)
                 return self._open(group, configuration, first_start=first_start)
+            if isinstance(error, _NoStateError) and self._has_discarded(group.group_id):
+                reached("a replica restarts without the state that it has discarded")
+                log.info("group %d: waiting for a snapshot to replace the discarded state", group.group_id)
+                return self.make_blank(group)
             if isinstance(error, _NoStateError) and self._founders(group.group_id):
                 reached("a split-off group restarts without a state")
                 self.stateless.add(group.group_id)
@@ -207,7 +215,7 @@ class ReplicaLoader:
         log.error("%s The replica will be restored with a snapshot from its peers.", error)
         view = self._log.group(group.group_id)
         self._snapshots.set_aside(group.group_id)
-        if view.last_index >= view.first_index:
+        if view.last_index >= view.first_index and not self._has_discarded(group.group_id):
             # Remember the end of the log, because the replica may have acknowledged every entry.
             view.restore(view.last_index, view.term(view.last_index))
         return self.make_blank(group)
@@ -215,7 +223,8 @@ class ReplicaLoader:
     def make_blank(self, group: Group) -> Replica:
         """Create an empty replica that waits for the leader's snapshot.
 
-        Until then it doesn't vote, unless it is an initial voter that missed its group's split.
+        Until then it doesn't vote, unless it has discarded its state on purpose, or is an initial voter that
+        missed its group's split.
         """
         view = self._log.group(group.group_id)
         self.delete_state(group.group_id)
@@ -224,8 +233,12 @@ class ReplicaLoader:
         is_founder = self.has_never_followed(group.group_id)
         waits = not (is_founder and self.is_untouched(group.group_id))
         replica = self._replica(group, applier, Configuration(), waits=waits)
-        replica.raft.votes_uninitialized = is_founder
+        replica.raft.votes_uninitialized = is_founder or self._has_discarded(group.group_id)
         return replica
+
+    def _has_discarded(self, group: int) -> bool:
+        metadata = self._startup.metadata
+        return group in metadata.discarded and group not in metadata.dropped
 
     def is_untouched(self, group: int) -> bool:
         """Return whether this node has never logged an entry, a term or a vote for a group."""

@@ -31,7 +31,7 @@ from redraft.replica.snapshot_conversion import checkpoint_header, open_checkpoi
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.storage.snapshot.file_tree import FileTree, OsFileTree
+from redraft.storage.snapshot.file_tree import FileTree, OsFileTree, size_of
 from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.worker import Job, Lane, Worker
 from redraft.storage.stores.disk_store import DiskStore, SentStore, damage_note
@@ -81,6 +81,16 @@ class ReplicaStorage:
 
     def stage(self, group: Group, view: LogView | None) -> Applier:
         """Create an empty state for a group beside its current one, to load a snapshot into."""
+        raise NotImplementedError
+
+    def free_bytes(self) -> int | None:
+        """Return the free space of the stores' disk, or None if there are no stores or it is unknown."""
+
+    def file_bytes(self, group: int) -> int:
+        """Return the size of a group's store, once the stores that were dropped earlier are deleted.
+
+        Must be called from a task, and only for a disk engine.  Raises OSError.
+        """
         raise NotImplementedError
 
     def file_format(self, group: int) -> str:  # noqa: ARG002
@@ -253,6 +263,15 @@ class DiskStorage(ReplicaStorage):
         self.discard_staged(number)
         self._staged[number] = self._new(number)
         return self._empty_applier(group, view, self._staged[number][1])
+
+    def free_bytes(self) -> int | None:
+        try:
+            return self._files.free_bytes(self._path)
+        except OSError:
+            return None
+
+    def file_bytes(self, group: int) -> int:
+        return run_job(self._worker.submit, partial(_store_bytes, self._current[group][0], self._files))
 
     def file_format(self, group: int) -> str:
         return self._current[group][1].store.file_format if group in self._current else ""
@@ -442,6 +461,15 @@ def _remove_leftovers(below: Path, files: FileTree) -> None:
     for name in files.children(below):
         if name.endswith(REMOVED_SUFFIX) or name.startswith(DIVIDED):
             files.remove_tree(below / name)
+
+
+def _store_bytes(path: Path, files: FileTree) -> int:
+    total = 0
+    for name in files.children(path):
+        if "lock" not in name.lower():  # Closing a lock file would release the engine's locks.
+            with suppress(FileNotFoundError):  # A compaction has removed it.
+                total += size_of(files, path / name)
+    return total
 
 
 def _checkpoint_index(engine: DiskEngine) -> int:

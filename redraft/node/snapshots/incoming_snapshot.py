@@ -5,9 +5,10 @@ Chunks are acknowledged only as fast as the disk and the pacer allow, which thro
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from redraft.base.limits import MIB
@@ -26,11 +27,20 @@ UNWRITTEN_BYTES_MAX: Final = 8 * MIB
 log = logging.getLogger("redraft.node")
 
 
+class NoRoomError(OSError):
+    """Raised when a snapshot would leave too little of the disk to the log."""
+
+    def __init__(self, needed: int, free: int) -> None:
+        super().__init__(errno.ENOSPC, f"No space left on device: it needs {needed} bytes, {free} are free")
+
+
 class IncomingSnapshot:
     """The state of one snapshot that is being received from a leader."""
 
     task: Task
     heard_ms: float
+    check_room: Callable[[], None]
+    """Raises NoRoomError if the disk is nearly full."""
 
     def __init__(
         self,
@@ -76,8 +86,9 @@ class IncomingSnapshot:
     def read(self) -> memoryview:
         """Wait for the snapshot bytes at `offset`, which the caller must then advance.
 
-        Raises OSError if a write has failed.
+        Raises OSError if a write has failed, or the disk is nearly full.
         """
+        self.check_room()
         while True:
             self.answer()
             self._chunk = None

@@ -8,6 +8,7 @@ a backup is reading, unless the logs would exceed `bytes_max`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from redraft.base.configuration.config import Config
@@ -17,6 +18,8 @@ from redraft.storage.snapshot.store import SnapshotStore
 
 PINNED_FACTOR: Final = 2
 """Followers, backups and the archive may let the logs grow to this many times `log_bytes_max`."""
+RESERVE_SHARE: Final = 32
+"""The copy of a snapshot leaves 1/RESERVE_SHARE of its size free on a disk, and at most `log_bytes_max`."""
 
 Pin = Callable[[int], int | None]
 """A function that returns the index after which a reader still needs a group's log, or None."""
@@ -25,6 +28,11 @@ Pin = Callable[[int], int | None]
 def tail_bytes(config: Config, replica_count: int) -> int:
     """Return the bytes that each log always keeps.  Together, these use at most half of `log_bytes_max`."""
     return min(config.log_tail_bytes, config.log_bytes_max // (2 * max(1, replica_count)))
+
+
+def reserve_bytes(config: Config, snapshot_bytes: int) -> int:
+    """Return the disk space that sending or receiving a snapshot must leave to logs and compactions."""
+    return min(snapshot_bytes // RESERVE_SHARE, config.log_bytes_max)
 
 
 class LogCompactor:
@@ -68,14 +76,23 @@ class LogCompactor:
     def bytes_max(self) -> int:
         """The total log size above which entries are no longer kept for followers, backups or the archive.
 
-        A larger group takes longer to copy, so each group that is being copied adds its size to the limit.
+        A larger group takes longer to copy, so each group that is being copied adds its size to the limit,
+        as long as `log_bytes_max` of the disk stay free.
         """
         copied = sum(
             replica.stored_bytes
             for group, replica in self._replicas.items()
             if any(pin(group) is not None for pin in self._copies)
         )
-        return PINNED_FACTOR * self._context.config.log_bytes_max + copied
+        usual = self._context.config.log_bytes_max
+        if copied:
+            with suppress(OSError):
+                spare = self._store.files.free_bytes(self._store.directory) - usual
+                copied = min(copied, max(0, self._log_bytes() + spare - PINNED_FACTOR * usual))
+        return PINNED_FACTOR * usual + copied
+
+    def _log_bytes(self) -> int:
+        return sum(each.raft.log.bytes for each in self._replicas.values())
 
     def compact(self, replica: Replica) -> None:
         """Compact a log up to the replica's durable state, keeping the tail and what other readers need."""
@@ -86,7 +103,7 @@ class LogCompactor:
         self._delayed.discard(group)
         if needed:
             bytes_max = self.bytes_max
-            if sum(each.raft.log.bytes for each in self._replicas.values()) <= bytes_max:
+            if self._log_bytes() <= bytes_max:
                 index = min(needed)
                 self._delayed.add(group)
             else:

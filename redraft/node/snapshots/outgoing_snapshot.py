@@ -102,6 +102,8 @@ class OutgoingSnapshot:
         """The sender's `_role` at the last offer, or None if the offer must be repeated."""
         self._silent_since_ms = 0.0
         self.answered_ms = -math.inf
+        self.verified_steps = 0
+        """The follower's answers since it has had all files.  Each follows a step of their verification."""
         self._reply: InstallSnapshotReply | None = None
 
     @property
@@ -113,6 +115,14 @@ class OutgoingSnapshot:
         """The sender's term, and whether it leads the group."""
         replica = self.source.replica
         return replica.raft.term, replica.leads
+
+    @property
+    def log_factor(self) -> float:
+        """How many times the snapshot is larger than the log for which the disk has room, or else 1."""
+        free = self.source.first_free_bytes
+        return (
+            1 if free is None else max(1, self.source.size / (self._context.config.log_bytes_max + free / 2))
+        )
 
     def deliver(self, reply: InstallSnapshotReply) -> None:
         """Pass a follower's reply to the sending task, unless it is for another snapshot or term."""
@@ -192,12 +202,15 @@ class OutgoingSnapshot:
         while True:
             self._reply = None
             wait(self.source.changed, 0)
+            if not self.source.has_room():
+                raise StartOverError("the disk is nearly full, and it keeps files that compactions replace")
             if may_send(self._context, self.source.replica, self.peer, self._links):
                 if self.source.error:
                     raise StartOverError(self.source.error)
                 return self._reply
 
     def _acknowledge(self, offset: int) -> None:
+        self.verified_steps += self.source.store is not None and offset == self.acked == self.source.size
         self.acked = offset
         self.source.release(offset)
         if offset > self._furthest:

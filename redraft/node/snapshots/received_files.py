@@ -5,8 +5,8 @@ Invariant: a file gets its final name only when it is complete and synced, so a 
 
 from __future__ import annotations
 
-import errno
 import re
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,8 @@ One large sync at the end would delay the log's syncs.
 """
 UNPACED_SYNC_BYTES: Final = 32 * MIB
 """The same while neither node has clients."""
-FILES_MAX: Final = 100_000
+FILES_MAX: Final = 1_000_000
+"""A terabyte usually takes 30,000 files, and 500,000 before RocksDB's small blob files are merged."""
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 
@@ -48,12 +49,15 @@ def check_file_list(store: StoreFileList, file_format: str) -> str:
 
 
 def receive_files(
-    incoming: IncomingSnapshot, listed: StoreFileList, directories: TransferDirectories
+    incoming: IncomingSnapshot,
+    listed: StoreFileList,
+    directories: TransferDirectories,
+    make_room: Callable[[int], None],
 ) -> Path:
     """Receive the listed store files and return their directory.  The list must pass `check_file_list`.
 
-    The directory is removed when the task ends, unless another transfer takes it over at once.  Raises
-    OSError.
+    `make_room` is called first, with the size of the missing files.  The directory is removed when the task
+    ends, unless another transfer takes it over at once.  Raises OSError.
     """
     files = directories.files
     path = directories.claim(f"{incoming.group}-{incoming.peer}-{listed.store_id}")
@@ -61,6 +65,7 @@ def receive_files(
     writer = incoming.writer = FileWriter(files, directories.submit, SYNC_BYTES, files.uncache)
     defer(writer.abort)
     kept = run_job(writer.submit, partial(_prepare, files, path, incoming.group, dict(listed.files)))
+    make_room(sum(size for name, size in listed.files if name not in kept))
     for name, size in listed.files:
         if name in kept:
             incoming.offset += size
@@ -88,7 +93,7 @@ def _receive_file(incoming: IncomingSnapshot, writer: FileWriter, path: Path, si
 def _prepare(files: FileTree, path: Path, group: int, sizes: dict[str, int]) -> set[str]:
     """Prepare a directory for receiving, and return the files that can be reused from an earlier transfer.
 
-    Only immutable files from the same store are reused.  Raises OSError if the rest won't fit on the disk.
+    Only immutable files from the same store are reused.  Raises OSError.
     """
     for name in files.children(path.parent):
         if name != path.name and name.startswith(f"{group}-"):
@@ -100,7 +105,4 @@ def _prepare(files: FileTree, path: Path, group: int, sizes: dict[str, int]) -> 
             kept.add(name)
         else:
             files.remove(path / name)
-    needed, free = sum(sizes[name] for name in sizes.keys() - kept), files.free_bytes(path)
-    if needed > free:
-        raise OSError(errno.ENOSPC, f"No space left on device: it needs {needed} bytes, {free} are free")
     return kept

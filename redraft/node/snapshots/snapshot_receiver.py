@@ -4,14 +4,16 @@ Invariants:
 
 - A replica keeps its old state until the snapshot is durable, as a file or as a store with a checkpoint.  If
   the process dies just after that, it restarts from the snapshot and resets its log (`replica_loader`).
+- The exception is a snapshot that fits only in place of the old state, which is then discarded first.
+- A snapshot never fills the disk.  Files that don't fit are refused, since the live keys may be smaller.
 - Received store files are read back in full before they are moved into place, where a restart would open
   them.
 - A group receives one snapshot at a time, and at most `SNAPSHOT_RECEIVES_MAX` make progress at once.  The
   topology group never waits for that, and stalled transfers don't count.
 - Only a leader's offer replaces the transfer of another node.
 
-A corrupt chunk of a file is resent, whereas a corrupt stream starts over.  If the disk is full, the partial
-snapshot is discarded.
+A corrupt chunk of a file is resent, whereas a corrupt stream starts over.  If the disk is nearly full, the
+partial snapshot is discarded.
 """
 
 from __future__ import annotations
@@ -30,9 +32,11 @@ from redraft.node.hosting.transfer_directories import KEEP_MS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.runtime.scheduler import defer, wait_until
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
+from redraft.node.runtime.scheduler import Cancelled, defer, wait_until
 from redraft.node.snapshots.copy_check import check_copy
-from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
+from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot, NoRoomError
+from redraft.node.snapshots.log_compactor import reserve_bytes
 from redraft.node.snapshots.received_files import check_file_list, receive_files
 from redraft.node.transport.snapshot_messages import (
     TRANSFER_ID_MIN,
@@ -43,6 +47,7 @@ from redraft.node.transport.snapshot_messages import (
 )
 from redraft.raft.configuration import Configuration
 from redraft.raft.messages import InstallSnapshot
+from redraft.replica import statistics
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
@@ -53,6 +58,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 RETRY_MS: Final = 5000.0
 """How long a group ignores incoming snapshots after failing to store one, as on a full disk."""
+LOADED_FACTOR: Final = 2
+"""A store that is loaded from a stream may take this many times its size, with short values or `btree`."""
 
 log = logging.getLogger("redraft.node")
 
@@ -77,6 +84,8 @@ class SnapshotReceiver:
         self._retry_ms: dict[int, float] = {}
         self._damaged: dict[int, tuple[int, int]] = {}
         """Maps each group to the (peer, transfer id) whose files were corrupt, to reject a repeated offer."""
+        self._too_large: set[int] = set()
+        """The groups whose files were refused for their size, since their last installation."""
 
     def progress(self, group: int) -> tuple[int, int] | None:
         """Return the received and total bytes of a group's incoming snapshot, or None if there is none."""
@@ -118,7 +127,7 @@ class SnapshotReceiver:
                 why = f"node {peer} is sending a different snapshot, as of entry {offer.index}"
                 self._context.measurements.started_over(LongOperation.SNAPSHOT, f"group {group}", why)
             self.drop(group)
-            incoming.heard_ms = now_ms
+            incoming.heard_ms, incoming.check_room = now_ms, partial(self._check_room, offer)
             incoming.task = self._context.scheduler.spawn(
                 self._receive, incoming, only_while=partial(self._is_needed, incoming)
             )
@@ -144,7 +153,9 @@ class SnapshotReceiver:
         lacks_entries = (
             incoming.offer.index > raft.commit_index or raft.is_uninitialized or raft.stalled_index > 0
         )
-        return lacks_entries and self._context.now_ms() - incoming.heard_ms <= KEEP_MS
+        # Files are worth waiting for as long as it would take to receive them again.
+        keep_ms = KEEP_MS + (1000 * incoming.offset / FLOOR_BYTES_PER_S if incoming.offer.store else 0)
+        return lacks_entries and self._context.now_ms() - incoming.heard_ms <= keep_ms
 
     def _has_room(self) -> bool:
         since_ms = self._context.now_ms() - SNAPSHOT_STALLED_MS
@@ -175,12 +186,66 @@ class SnapshotReceiver:
             self._retry_ms[group] = self._context.now_ms() + RETRY_MS
             log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
 
+    def _check_room(self, offer: SnapshotOffer) -> None:
+        free, least = self._loader.storage.free_bytes(), reserve_bytes(self._context.config, offer.size) // 2
+        if free is not None and free < least:
+            raise NoRoomError(least, free)
+
+    def _make_room(self, incoming: IncomingSnapshot, size: int) -> None:
+        """Discard the stale state if `size` more bytes of a snapshot fit on the disk only without it.
+
+        Raises NoRoomError if they are known not to fit even then.
+        """
+        storage, replica, offer = self._loader.storage, incoming.replica, incoming.offer
+        reserve = reserve_bytes(self._context.config, offer.size)
+        others = (each for each in self.incoming.values() if each.is_admitted and each is not incoming)
+        coming = sum(max(0, each.offer.size - each.offset) for each in others)
+        wanted = (size if offer.store else LOADED_FACTOR * size) + coming + reserve
+        if (free := storage.free_bytes()) is None or wanted <= free:
+            return
+        stale = storage.file_bytes(incoming.group)
+        if (free := storage.free_bytes()) is None or wanted <= free:
+            return
+        # A stream may shrink on disk as the stale data did, so it is tried unless its files were too large.
+        is_known = offer.store is not None or incoming.group in self._too_large
+        least = (size if is_known else min(size, size * stale // max(replica.data_bytes, 1))) + reserve
+        if least <= free + stale:
+            self._discard_state(incoming)
+        if is_known and least > free:
+            raise NoRoomError(least, free)
+
+    def _lacks_memory(self, incoming: IncomingSnapshot) -> bool:
+        """Return whether a second state of a group would exceed the memory for keys."""
+        used = sum(map(statistics.used_bytes, self._hosted.replicas.values()))
+        room = self._context.share.room_bytes
+        return room > 0 and used + max(incoming.offer.size, incoming.replica.stored_bytes) > room
+
+    def _discard_state(self, incoming: IncomingSnapshot) -> None:
+        """Discard a replica's state and end the task, unless the replica has no state that is stale.
+
+        If a split or the archive still needs the state, the next offer tries again.
+        """
+        replica, offer = incoming.replica, incoming.offer.probe
+        if incoming.group != TOPOLOGY_GROUP and replica.raft.may_discard(offer):
+            if self._hosted.discard_state(replica, offer):
+                self._context.scheduler.call_later(partial(self._begin_again, incoming))
+            raise Cancelled
+
+    def _begin_again(self, incoming: IncomingSnapshot) -> None:
+        blank = self._hosted.replicas.get(incoming.group)
+        if blank and incoming.group not in self.incoming and blank.raft.takes_snapshot(incoming.offer.probe):
+            self.on_message(incoming.peer, blank, incoming.offer)
+
     def _receive_stream(self, incoming: IncomingSnapshot) -> None:
         """Receive and install a snapshot in the engine-independent format.
 
         The in-memory engine also saves it to a file.
         """
         group, store = incoming.group, self._store
+        if incoming.replica.disk is not None:
+            self._make_room(incoming, incoming.offer.size)
+        elif self._lacks_memory(incoming):
+            self._discard_state(incoming)
         applier = self._loader.stage(incoming.replica.group)
         if applier.disk is None:
             writer = incoming.writer = store.create(group, incoming.offer.index)
@@ -216,7 +281,14 @@ class SnapshotReceiver:
     def _receive_store(self, incoming: IncomingSnapshot, listed: StoreFileList) -> None:
         """Receive the files of the leader's store, verify them, and install them as the replica's state."""
         group, offer, storage = incoming.group, incoming.offer, self._loader.storage
-        path = receive_files(incoming, listed, storage.incoming)
+        try:
+            path = receive_files(incoming, listed, storage.incoming, partial(self._make_room, incoming))
+        except NoRoomError as error:
+            if incoming.offset:  # The files did fit at first, so the next offer gets a new decision.
+                raise
+            self._too_large.add(group)
+            self._links.send(incoming.peer, group, SnapshotRefusal(offer.transfer_id, str(error.strerror)))
+            return
         try:
             for count in check_copy(storage.sent_store(group), path, storage.incoming, is_own=False):
                 self._budget.spend(count // 2)  # Verifying is cheaper than receiving, so it counts half.
@@ -245,6 +317,7 @@ class SnapshotReceiver:
         except OSError:  # The replica is still marked as dropped, so the leader must resend the snapshot.
             self._store.drop(incoming.group)
             raise
+        self._too_large.discard(incoming.group)
         incoming.reply(incoming.offset, done=True)
 
 

@@ -7,7 +7,8 @@ count.
 
 The log is *pinned* until the follower has installed the snapshot and caught up, since it would otherwise need
 another snapshot right away.  A pin ends early if the follower is unreachable for `ABSENCE_MS`, or the logs
-grow too large (`log_compactor`).
+grow too large (`log_compactor`).  A transfer also starts over before its files fill this node's disk.  The
+follower then keeps the files that the store still has, so each attempt has less to send.
 
 A snapshot is committed state, so a transfer belongs to its two ends and outlasts a change of leader:
 
@@ -47,7 +48,7 @@ from redraft.node.snapshots.outgoing_snapshot import (
     may_send,
     progress_of,
 )
-from redraft.node.snapshots.snapshot_sources import SnapshotSources
+from redraft.node.snapshots.snapshot_sources import SnapshotSources, StreamSource
 from redraft.node.transport.snapshot_messages import SnapshotFloor, SnapshotNotice, SnapshotRefusal
 from redraft.raft.messages import InstallSnapshotReply
 from redraft.raft.progress import Progress, ProgressState
@@ -159,7 +160,10 @@ class SnapshotSender:
         return follower
 
     def arrived_bytes(self, group: int, peer: int) -> int:
-        """Return how much of a snapshot a follower has received, from this node or another."""
+        """Return how much of a snapshot a follower has received, from this node or another.
+
+        The number keeps growing slowly while the follower verifies the snapshot.
+        """
         follower = self._followers.get((group, peer))
         return self._notice_of(follower).arrived_bytes if follower else 0
 
@@ -198,8 +202,9 @@ class SnapshotSender:
         except StartOverError as error:
             self._count_restart(follower, str(error))
             follower.retry_ms = self._context.now_ms() + (RETRY_MS if follower.retry_ms else 1)
-            if source.error:  # The files may be the cause, so use the common format next time.
-                follower.takes_files = False
+            # The files may be the cause of an error.  If a stream wasn't taken either, they may fit by now.
+            if source.error:
+                follower.takes_files = isinstance(source, StreamSource) and not transfer.acked
             self._withdraw(follower)
             return
         log.info("group %d: node %d has the snapshot of entry %d", *key, source.index)
@@ -338,15 +343,15 @@ class SnapshotSender:
         wait_ms = NOTICE_MS
         if transfer.source.store and transfer.acked:  # Only files outlast a restart of their sender.
             wait_ms = int(min(RESTART_MS + _resend_ms(transfer.acked), ABSENCE_MS))
-        return SnapshotNotice(
-            follower.peer, transfer.source.index, self._context.node_id, transfer.acked, wait_ms
-        )
+        arrived = transfer.acked + transfer.verified_steps
+        return SnapshotNotice(follower.peer, transfer.source.index, self._context.node_id, arrived, wait_ms)
 
     def _announce_floor(self) -> None:
         """While this node has clients, tell snapshot receivers to pace themselves, and the minimum rate."""
         pacer = self._context.pacer
         for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
-            floor = max(pacer.log_floor, REPAIR_BYTES_PER_S if _lacks_a_voter(transfer.source.replica) else 0)
+            floor = int(pacer.log_floor * transfer.log_factor)
+            floor = max(floor, REPAIR_BYTES_PER_S if _lacks_a_voter(transfer.source.replica) else 0)
             pacer.raise_floor(floor)
             if self._links.semantics(peer) >= SNAPSHOT_OFFERS:
                 self._links.send(peer, group, SnapshotFloor(floor))

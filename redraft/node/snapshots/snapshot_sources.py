@@ -4,6 +4,8 @@
 - `FilesSource` concatenates the files of a hard-linked copy of a store.  The worker reads them, bypassing the
   page cache.  The copy outlasts a restart, after which the same transfer goes on.
 
+With a disk engine, both keep the files that compactions replace.  `has_room` limits the space for those.
+
 Invariants: a source's bytes never change and represent the state as of `header.index`, and only a bounded
 number are in memory.  An engine has a single read view, so a group's streams take turns, and a stream that is
 not being read loses the view.  The reader must retain the log after `index` and charge the pacer.
@@ -29,6 +31,8 @@ from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.replica_storage import ReplicaStorage
 from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait, wait_until
 from redraft.node.snapshots.copy_check import check_copy
+from redraft.node.snapshots.incoming_snapshot import UNWRITTEN_BYTES_MAX
+from redraft.node.snapshots.log_compactor import reserve_bytes
 from redraft.node.transport.snapshot_messages import StoreFileList
 from redraft.raft.log_view import matches_term
 from redraft.replica.snapshot_conversion import checkpoint_header
@@ -106,6 +110,22 @@ class SnapshotSource(ABC):
         """The reason that the snapshot was aborted, or "" if it is still usable."""
         self.changed: Event[None] = Event()
         """Wakes the reader when the snapshot becomes readable, and whenever more data is available."""
+        self.first_free_bytes = None if replica.disk is None else sources.storage.free_bytes()
+        """The free space of the store's disk when the snapshot was opened, if that is known."""
+
+    def has_room(self) -> bool:
+        """Free what is possible if space gets short, and return False if the snapshot must be given up.
+
+        That takes a loss of space, so that a node with little to begin with can still repair its peers.
+        """
+        first = self.first_free_bytes
+        if first is None or (free := self._sources.storage.free_bytes()) is None or free >= first // 2:
+            return True
+        self._unpin()
+        return free >= min(first // 4, self._sources.reserve_bytes(self.size))
+
+    def _unpin(self) -> None:  # noqa: B027 - only a copy has files of its own
+        """Stop keeping the files that the receiver has."""
 
     def _readable_index(self) -> int:
         disk = self.replica.disk
@@ -213,6 +233,7 @@ class FilesSource(SnapshotSource):
         self._pieces: dict[int, bytes] = {}
         self._reading: set[int] = set()
         self._suspected: Event[None] = Event()
+        self._acked = 0
 
     def run(self) -> None:
         """Copy the store in the worker, between checkpoints, and keep the copy until the task ends."""
@@ -243,7 +264,7 @@ class FilesSource(SnapshotSource):
         wait(self._suspected)
         # If the local files are corrupt too, the error stops the node like any other corruption.  A copy from
         # an earlier start proves nothing, because the store may have been rebuilt since.
-        if self._path.name == name:
+        if self._path.name == name and not self.released:
             with suppress(OSError, MiscountError):  # The stream that follows reports wrong counts.
                 sum(check_copy(store, self._path, directories, is_own=True))
 
@@ -267,7 +288,22 @@ class FilesSource(SnapshotSource):
             super().close()
 
     def has(self, offset: int) -> bool:
-        return offset <= self.size
+        return self.released <= offset <= self.size
+
+    def release(self, offset: int) -> None:
+        self._acked = offset
+
+    def _unpin(self) -> None:
+        """Unlink the acknowledged files.  The copy can then neither be verified nor outlast a restart."""
+        directories = self._sources.storage.outgoing
+        # The last chunks before `_acked` may not be on the receiver's disk yet.
+        safe = self._acked - UNWRITTEN_BYTES_MAX
+        while self.store and safe > self.released:
+            number = bisect_right(self._starts, self.released) - 1
+            if self._starts[number + 1] > safe:
+                return
+            self.released = self._starts[number + 1]
+            directories.submit(partial(directories.files.remove, self._path / self._files[number][0]), ignore)
 
     def read(self, offset: int, bytes_max: int) -> bytes | None:
         """Return buffered bytes from a single file, and have the worker read ahead."""
@@ -367,6 +403,9 @@ class SnapshotSources:
     def idle(self) -> bool:
         """Whether no snapshot is open for a follower or a backup."""
         return not self._open
+
+    def reserve_bytes(self, snapshot_bytes: int) -> int:
+        return reserve_bytes(self._context.config, snapshot_bytes)
 
     def new_number(self) -> int:
         """Return an id below 2**62 that is unique on this node, even across restarts."""

@@ -174,6 +174,8 @@ class Identity(msgspec.Struct, frozen=True):
     - `localities` are the founders' labels, if the first replicas were placed by them.
     - `dropped` lists the groups whose local replica was dropped and not recreated.  Its remains must not
       vote.
+    - `discarded` lists the groups whose replica may have deleted its state to make room for a snapshot.
+      Releases before 0.8 forget it, and treat such a replica as damaged.
     - `is_older_copy` means that the node once had a later state, so the directory may lack votes and entries.
     - `saves` counts the versions of this file.  Releases before 0.7 reset it.
     - `groups_given` means that `groups` was set explicitly.
@@ -207,6 +209,7 @@ class Identity(msgspec.Struct, frozen=True):
     localities: tuple[str, ...] = ()
     node_id: int = 0
     dropped: frozenset[int] = frozenset()
+    discarded: frozenset[int] = frozenset()
     is_older_copy: bool = False
     groups_given: bool = False
     protected: bool = False
@@ -334,9 +337,18 @@ class DataDirectory:
         with self._updating:
             self.save(msgspec.structs.replace(self.identity, dropped=self.dropped | {group}))
 
+    @property
+    def discarded(self) -> frozenset[int]:
+        """The groups whose local replica may have discarded its state to make room for a snapshot."""
+        return self.identity.discarded
+
+    def mark_discarded(self, group: int) -> None:
+        """Durably record that a group's replica is about to discard its state."""
+        self.update(discarded=self.discarded | {group})
+
     def clear_dropped(self, group: int) -> None:
-        """Durably record that a dropped group has a replica here again, created from a snapshot."""
-        self.update(dropped=self.dropped - {group})
+        """Durably clear both marks of a group, which has a state here again, created from a snapshot."""
+        self.update(dropped=self.dropped - {group}, discarded=self.discarded - {group})
 
     @property
     def topology(self) -> Topology | None:

@@ -29,8 +29,17 @@ class NodeMetadata(Protocol):
         """Record that a group's replica is about to be dropped."""
         ...
 
+    @property
+    def discarded(self) -> Collection[int]:
+        """The groups whose local replica may have discarded its state to make room for a snapshot."""
+        ...
+
+    def mark_discarded(self, group: int) -> None:
+        """Record that a group's replica is about to discard its state."""
+        ...
+
     def clear_dropped(self, group: int) -> None:
-        """Record that a group has a new replica here, which started from a snapshot."""
+        """Clear both marks of a group, because it has a state here again, which came from a snapshot."""
         ...
 
     @property

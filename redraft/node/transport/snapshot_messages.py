@@ -41,9 +41,9 @@ _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 class StoreFileList(msgspec.Struct, frozen=True, array_like=True):
     """The files of a disk store's snapshot, as (name, size), in the order in which they are sent.
 
-    The follower accepts them only if its own stores have the same `file_format`, and there are 1 to 100,000
-    distinct names.  Each name must match `[A-Za-z0-9][A-Za-z0-9._-]{0,99}`, must not end with ".new", and
-    must not be "damaged".
+    The follower accepts them only if its own stores have the same `file_format`, and there are 1 to 1,000,000
+    distinct names, or 100,000 before release 0.8.  Each name must match `[A-Za-z0-9][A-Za-z0-9._-]{0,99}`,
+    must not end with ".new", and must not be "damaged".
     """
 
     file_format: str
@@ -93,7 +93,7 @@ class SnapshotNotice(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SnapshotRefusal(msgspec.Struct, frozen=True, array_like=True):
-    """Tells the leader that the follower can't use its store files and needs the common format."""
+    """Tells the leader that the follower can't use or hold its store files, and needs the common format."""
 
     transfer_id: _Number
     why: str

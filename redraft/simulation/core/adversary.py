@@ -77,6 +77,7 @@ class Adversary:
             self._wait: 1,
             self._compact: 1,
             self._pass_snapshot: 1,
+            self._discard: 0.5,
             self._stall: 0.5,
             self._retire: 1,
             self._at_leader(self._change): 3,
@@ -319,6 +320,11 @@ class Adversary:
             elif message.index and other.raft.takes_snapshot(message):
                 other.received = node.number, message
 
+    def _discard(self, node: Driver) -> None:
+        """Offer a snapshot, for which a node has no room."""
+        self._pass_snapshot(node)
+        self._rng.choice([node, *(each for each in self._group.nodes if each.received)]).discard_state()
+
     def _stall(self, node: Driver) -> None:
         rng = self._rng
         node = rng.choice(
@@ -387,7 +393,11 @@ class Adversary:
         learners = [each.number for each in group.nodes if each.number not in voters and rng.random() < 0.7]
         leader.trace(f"changes to voters {voters} and learners {learners}")
         raft.change(voters, learners)
-        blank = [each for each in voters if group.nodes[each - 1].raft.is_uninitialized]
+        blank = [
+            each.number
+            for each in group.nodes
+            if each.number in voters and each.raft.is_uninitialized and not each.has_discarded
+        ]
         if blank and raft.term == group.newest_term and not self._has_damaged:
             raise ViolationError(Checker.MEMBERSHIP, f"node {leader.number} promotes blank replicas: {blank}")
 

@@ -86,6 +86,8 @@ class Driver:
         """The outputs that wait for the log to be durable up to a sequence number."""
         self.received: tuple[int, InstallSnapshot] | None = None
         """A snapshot that is being stored, and its sender."""
+        self.has_discarded = False
+        """Whether the replica has discarded its state for a snapshot, and has kept its log."""
         self._group, self._options = group, group.options
         self._rate = group.rng.choice((1.0, 1.0 - 0.99 * DRIFT))
         self._epoch_ms = group.rng.random() * 10 * TIMEOUT_MS
@@ -130,7 +132,7 @@ class Driver:
         self.raft = Raft(
             node_id=self.number,
             configuration=configuration,
-            applied_index=index,
+            applied_index=index if configuration.voters else log.first_index - 1,
             log=log,
             options=self._options,
             random=group.jitter,
@@ -138,6 +140,7 @@ class Driver:
             may_vote_from_ms=self.now_ms + TIMEOUT_MS if waits else NEVER_MS,
             leader_contact_ms=lambda leader, term: self.liveness.leader_contact_ms(leader, GROUP, term),
         )
+        self.raft.votes_uninitialized = self.has_discarded
         self.stepped()
 
     def follows(self, peer: int, group: int, term: int) -> bool:
@@ -153,13 +156,20 @@ class Driver:
             log.restore(log.last_index, log.term(log.last_index))
         self.start()
 
+    def discard_state(self) -> None:
+        """Make room for the snapshot that is being received, if the core allows it."""
+        if self.received is not None and self.raft.may_discard(self.received[1]):
+            self.trace("discards its state")
+            self.snapshot, self.has_discarded = Snapshot(), True
+            self._open(waits=True)
+
     def retire(self, index: int, term: int) -> None:
         """Replace the replica with a blank one, if it agrees that it was removed as of (index, term)."""
         raft, entries = self.raft, list(self.log.entries)
-        if not raft.is_uninitialized and raft.retire(index, term):
+        if (self.has_discarded or not raft.is_uninitialized) and raft.retire(index, term):
             self.trace(f"is dropped as of entry {index} of term {term}")
             self._group.check_retirement(self, entries)
-            self.snapshot = Snapshot()
+            self.snapshot, self.has_discarded = Snapshot(), False
             self._open(waits=True)
 
     # ---- the core's output ----
@@ -330,7 +340,7 @@ class Driver:
         if self.raft.restore(*snapshot):
             self.trace(f"installs a snapshot up to entry {message.index}")
             self._group.check_installation(self, snapshot)
-            self.snapshot = snapshot
+            self.snapshot, self.has_discarded = snapshot, False
             self.stepped()
             self.send(sender, InstallSnapshotReply(message.term, *snapshot[:2], message.size, True))
             self.flush()

@@ -36,6 +36,7 @@ class Group:
         self.inputs = 0
         self.confirmed_reads = 0
         self.invariants = RaftInvariants(sees_every_input=True)
+        self.invariants.has_discarded = lambda number, _group: self.nodes[number - 1].has_discarded
         self.confirmations = Confirmations(self.invariants)
         self.committed = self.invariants.committed.setdefault(GROUP, [])
         self.newest_term = 0
@@ -88,7 +89,8 @@ class Group:
         self.invariants.check_core(GROUP, raft)
         if raft.role is LEADER and raft.term > self.newest_term:
             self.newest_term = raft.term
-        if not node.snapshot.configuration.voters and (node.log.entries or not raft.is_uninitialized):
+        takes_part = (node.log.entries and not node.has_discarded) or not raft.is_uninitialized
+        if takes_part and not node.snapshot.configuration.voters:
             raise ViolationError(Checker.MEMBERSHIP, f"node {node.number} takes part without a snapshot")
 
     def check_append(self, node: Driver, message: AppendEntries, commit_index: int) -> None:

@@ -173,7 +173,7 @@ class Faults:
         for number, machine in cluster.machines.items():
             machine.sync_latency_us, machine.disk_hangs = (50, 1000), False
             machine.job_delay_us = 0
-            machine.files.capacity = BOUNDLESS
+            machine.files.capacity = machine.files.store_quota = BOUNDLESS
             machine.files.sync_fails_in = 0
             machine.files.failing = None
             process = machine.process

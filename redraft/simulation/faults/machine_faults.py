@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -42,6 +43,9 @@ HANG_PROBABILITY = 0.3
 """The probability that a slow disk stops altogether."""
 OTHER_ENGINE_PROBABILITY = 0.2
 """The probability that a node restarts on the other engine, in a run that has both."""
+CRAMPED_PROBABILITY = 0.5
+"""The probability that a node restarts with too little room for a second copy of its stores."""
+CRAMPED_MS = 1500
 
 
 class MachineFaults:
@@ -126,6 +130,16 @@ class MachineFaults:
         if may_change and rng.random() < OTHER_ENGINE_PROBABILITY:
             cluster.trace_event(machine.number, "changes its engine")
             change_engine(machine)
+        if machine.has_disk_engine and self._context.active:
+            self._cramp(machine, random.Random(cluster.events.now_us))
+
+    def _cramp(self, machine: Machine, rng: random.Random) -> None:
+        """Leave a node so little room for a while that a snapshot may fit only in place of its old state."""
+        cluster, files = self._context.cluster, machine.files
+        if rng.random() < CRAMPED_PROBABILITY:
+            files.store_quota = int(files.store_bytes * rng.choice((1.1, 1.4, 1.9)))
+            cluster.trace_event(machine.number, f"has room for {files.store_quota} bytes of stores")
+            cluster.events.after(CRAMPED_MS * MS, partial(setattr, files, "store_quota", BOUNDLESS))
 
     def pause(self) -> None:
         """Pause a process (SIGSTOP, a slow or suspended machine) while time continues."""

@@ -155,6 +155,12 @@ def replica_without_log_takes_part() -> Iterator[None]:
         yield
 
 
+@mutation("a replica that has discarded its state for a snapshot still votes")
+def no_vote_after_discard() -> Iterator[None]:
+    with replaced(ReplicaLoader, _has_discarded=lambda _loader, _group: False):
+        yield
+
+
 @mutation("a joint configuration also needs a majority of the old voters (Raft §6)")
 def joint_without_old_majority() -> Iterator[None]:
     reached, tally = Configuration.quorum_value, Configuration.count_votes

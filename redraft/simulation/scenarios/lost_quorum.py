@@ -134,6 +134,7 @@ def _recover(machine: Machine, founding: Topology) -> set[int] | None:
         path=LOG.parent,
         engine_path=ENGINES,
         dropped=metadata.dropped,
+        discarded=metadata.discarded,
         identity=_Identity(machine.incarnation, metadata.dropped),
         save=lambda identity: setattr(metadata, "dropped", identity.dropped),
     )

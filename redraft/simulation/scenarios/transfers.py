@@ -9,8 +9,9 @@ import msgspec
 from redraft.node.transport.snapshot_messages import SnapshotNotice, SnapshotOffer
 from redraft.raft.messages import InstallSnapshot
 from redraft.simulation.runs.run import Shape
-from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.scenarios.stage import STEP_MS, Match, Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
+from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
 from redraft.simulation.world.offline import change_engine
 from redraft.simulation.world.violations import Checker
@@ -140,6 +141,28 @@ def transfer_of_files_is_abandoned(stage: Stage) -> None:
     stage.await_sent(Match(InstallSnapshot, group=1, where=lambda message: message.offset > 5000))
     stage.cluster.machines[RECEIVER].file_format = "other tables"
     stage.restart(RECEIVER)
+
+
+@scenario(SHAPE, is_swept=False)
+def leader_lost_after_discard(stage: Stage) -> None:
+    """A follower discards its state for a snapshot and loses power, and the sender stays down."""
+    stage.send_large(SENDER, 2)
+    stage.write(SENDER)
+    stage.snapshot(RECEIVER)
+    stage.wait(100)
+    _fall_behind(stage, "tables" if stage.seed % 2 else "other tables")
+    files = stage.cluster.machines[RECEIVER].files
+    sent = stage.cluster.machines[SENDER].files
+    files.store_quota = max(files.store_bytes, sent.store_bytes) + files.store_bytes // 2
+    stage.until(lambda: stage.replica(RECEIVER).raft.is_uninitialized, "the discarding")
+    stage.cluster.kill(SENDER, power=True)
+    stage.wait(stage.seed % 3 * 10)
+    stage.restart(RECEIVER, power=True)
+    files.store_quota = BOUNDLESS
+    Checker.CONVERGENCE.require(
+        stage.wait(STEP_MS, lambda: stage.leads(2)), "the two other voters elect no leader"
+    )
+    stage.write(2)
 
 
 def _move_slowly(stage: Stage, file_format: str, disturb: Callable[[], None]) -> None:

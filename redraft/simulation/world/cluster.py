@@ -68,6 +68,9 @@ class Cluster:
         self.rng = random.Random(seed)
         self._releases = random.Random(seed * 3 + 1)  # Upgrades must not perturb the other draws.
         self.invariants = Invariants()
+        self.invariants.has_discarded = lambda number, group: self.machines[number].metadata.has_discarded(
+            group
+        )
         self.trace = Trace(self.events, trace) if trace is not None else None
         self.network = Network(self.events, random.Random(self.rng.getrandbits(64)), self._message_sent)
         self.on_start: list[Callable[[Process], None]] = []

@@ -12,7 +12,7 @@ import random
 from pathlib import Path
 from typing import Self
 
-from redraft.simulation.world.disk import SimulatedFileSystem, _File, _Names
+from redraft.simulation.world.disk import BOUNDLESS, SimulatedFileSystem, _File, _Names
 
 ENGINES = Path("/node/engine")
 """The root below which directories are modeled.  Elsewhere, a path is just a file's name."""
@@ -36,6 +36,20 @@ class SimulatedFileTree(SimulatedFileSystem):
     def __init__(self, rng: random.Random) -> None:
         super().__init__(rng)
         self._made = 0
+        self.store_quota = BOUNDLESS
+        """The room that the disk reports for stores, however large the log is.  Writes may exceed it."""
+
+    @property
+    def store_bytes(self) -> int:
+        """The total length of the stores' files, in which hard links count once."""
+        files = {id(self._names[name]): self._names[name] for name in self.walk().values() if name}
+        return sum(len(file.cache) for file in files.values())
+
+    def free_bytes(self, directory: Path) -> int:
+        free = super().free_bytes(directory)
+        if self.store_quota < BOUNDLESS and directory.is_relative_to(ENGINES):
+            return max(0, min(free, self.store_quota - self.store_bytes))
+        return free
 
     def _key(self, directory: Path) -> Path:
         """Return the stable key under which a directory's entries are stored, or raise FileNotFoundError."""

@@ -371,12 +371,16 @@ class Process:
             f"node {self.number} has given up a snapshot, but the disk was not corrupted",
         )
         for group, replica in self.node.replicas.items():
+            has_discarded = machine.metadata.has_discarded(group)
             Checker.RECOVERY.require(
-                machine.corrupted or group not in had_entries or not replica.raft.is_uninitialized,
+                machine.corrupted
+                or has_discarded
+                or group not in had_entries
+                or not replica.raft.is_uninitialized,
                 f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
             )
             if group in promised:
-                promised[group].check(group, replica.raft)
+                promised[group].check(group, replica.raft, has_discarded=has_discarded)
         self.node.semantics_upgrade.newest = self.semantics
         self.node.semantics_upgrade.founding_semantics = self._cluster.founding_semantics
         if machine.has_disk_engine and rng.random() < COLD_SHARE:

@@ -17,10 +17,13 @@ from redraft.topology.role import ClusterRole
 class SimulatedMetadata:
     """A simulated `redraft.node.startup.startup_state.NodeMetadata`, which survives restarts."""
 
-    __slots__ = ("dropped", "effect", "promise_ms", "role", "semantics", "topology", "wall_offset_ms")
+    __slots__ = (
+        "discarded", "dropped", "effect", "promise_ms", "role", "semantics", "topology", "wall_offset_ms",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.dropped: set[int] = set()
+        self.discarded: set[int] = set()
         self.topology: Topology | None = None
         self.wall_offset_ms: float | None = None
         self.semantics = semantics.OLDEST
@@ -32,9 +35,17 @@ class SimulatedMetadata:
         self.effect()
         self.dropped.add(group)
 
+    def has_discarded(self, group: int) -> bool:
+        return group in self.discarded - self.dropped
+
+    def mark_discarded(self, group: int) -> None:
+        self.effect()
+        self.discarded.add(group)
+
     def clear_dropped(self, group: int) -> None:
-        if group in self.dropped:
+        if group in self.dropped | self.discarded:
             self.effect()
+            self.discarded.discard(group)
             self.dropped.discard(group)
 
     def save_topology(self, topology: Topology) -> None:

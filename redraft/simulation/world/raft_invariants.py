@@ -75,6 +75,8 @@ class RaftInvariants(LogInvariants):
         self.first_indexes: dict[int, int] = {}
         """Maps each group that was created by a split to the index after which its log begins."""
         self.leader_of: dict[tuple[int, int], int] = {}
+        self.has_discarded: Callable[[int, int], bool] = lambda _number, _group: False
+        """Returns whether a node has discarded a group's state on purpose, and has not dropped its log."""
         self.on_elected: list[Callable[[int, int], None]] = []
         self.successors: dict[tuple[int, int], list[int]] = {}
         """Maps (group, term) to the nodes that its leader has told to take over."""
@@ -210,7 +212,9 @@ class RaftInvariants(LogInvariants):
             request = self._requests.get((core.group, now.term, now.voted_for))
             if request is None or (request.last_log_term, request.last_log_index) < now.log_end:
                 core.fail(Checker.ELECTIONS, f"granted {request}, but its own log ends at {now.log_end}")
-            if now.log_end[1] and not now.configuration.voters:
+            if now.log_end[1] and not (
+                now.configuration.voters or self.has_discarded(core.number, core.group)
+            ):
                 core.fail(Checker.ELECTIONS, "has voted although it lost its log")
         if before.role is now.role is LEADER and before.term == now.term:
             _check_reconfiguration(core, before.configuration_index)

@@ -86,9 +86,9 @@ class Promises:
         index = min(view.last_index, len(committed_terms))
         while index >= view.first_index and view.term(index) != committed_terms[index - 1]:
             index -= 1
-        self._hard_state, self._index = view.hard_state, index
+        self._hard_state, self._index, self._first_index = view.hard_state, index, view.first_index
 
-    def check(self, group: int, raft: Raft) -> None:
+    def check(self, group: int, raft: Raft, *, has_discarded: bool) -> None:
         """Check that opening the replica, even a damaged one, has kept them."""
         hard_state, index, who = self._hard_state, self._index, f"node {raft.node_id} in group {group}"
         Checker.RECOVERY.require(
@@ -96,7 +96,8 @@ class Promises:
             f"{who} has forgotten {hard_state}",
         )
         Checker.RECOVERY.require(raft.log.last_index >= index, f"{who} has forgotten entry {index}")
+        has_whole_log = has_discarded and raft.log.first_index == self._first_index
         Checker.RECOVERY.require(
-            not (index and raft.is_uninitialized and raft.votes_uninitialized),
+            has_whole_log or not (index and raft.is_uninitialized and raft.votes_uninitialized),
             f"{who} has lost its state, but may vote",
         )

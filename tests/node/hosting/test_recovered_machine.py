@@ -24,7 +24,9 @@ def survivor(cluster, number, topology):
 
     cluster.incarnations[number] += 1
     identity, log = Identity(1, "", cluster.incarnations[number]), cluster.disks[number]
-    directory = SimpleNamespace(path="DIR", dropped=frozenset(), identity=identity, save=save)
+    directory = SimpleNamespace(
+        path="DIR", dropped=frozenset(), discarded=frozenset(), identity=identity, save=save
+    )
     initial = SimpleNamespace(
         node_id=number, cluster_id="", topology=cluster.standing(number).initial_topology
     )

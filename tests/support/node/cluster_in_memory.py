@@ -259,6 +259,7 @@ class MetadataInMemory:
 
     def __init__(self) -> None:
         self.dropped: set[int] = set()
+        self.discarded: set[int] = set()
         self.topology: Topology | None = None
         self.wall_offset_ms: float | None = None
         self.semantics = OLDEST
@@ -286,9 +287,14 @@ class MetadataInMemory:
         self._check_space()
         self.dropped.add(group)
 
+    def mark_discarded(self, group: int) -> None:
+        self._check_space()
+        self.discarded.add(group)
+
     def clear_dropped(self, group: int) -> None:
-        if group in self.dropped:
+        if group in self.dropped | self.discarded:
             self._check_space()
+            self.discarded.discard(group)
             self.dropped.discard(group)
 
     def save_topology(self, topology: Topology) -> None:

@@ -26,7 +26,7 @@ class Identity(msgspec.Struct):
     incidents: tuple = ()
 
 
-def recover_survivor(cluster: Mixed) -> set[int]:
+def recover_survivor(cluster: Mixed, missing: tuple[int, ...] = ()) -> set[int]:
     """All nodes lose their power, and one starts as the whole cluster.  Returns the slots that are lost."""
     for number in list(cluster.nodes):
         cluster.crash(number)
@@ -34,13 +34,14 @@ def recover_survivor(cluster: Mixed) -> set[int]:
     known, log = cluster.standing(SURVIVOR), cluster.disks[SURVIVOR]
     identity = Identity(cluster.incarnations[SURVIVOR])
     directory = SimpleNamespace(path="DIR", dropped=set(), identity=identity, save=lambda _identity: None)
+    directory.discarded = cluster.memories[SURVIVOR].discarded
     directory.engine_path = cluster.path / str(SURVIVOR)
     initial = SimpleNamespace(node_id=SURVIVOR, cluster_id="", topology=known.initial_topology)
     with closing(Worker(threaded=False)) as worker:
         store = SnapshotStore(Path("/snapshots"), cluster.snapshot_files[SURVIVOR], worker)
         checkpoints = find_checkpoints(directory.engine_path)
         plan = examine(directory, initial, known.known_members.topology, log, store, checkpoints)
-    assert not plan.missing_groups
+    assert plan.missing_groups == missing
     survivors = [Survivor(directory, plan, log)]
     lost = lost_slots(survivors)
     recover(survivors)

@@ -1,0 +1,248 @@
+"""Snapshots between nodes whose free space is a fraction of their data, on real stores."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import pytest
+
+from redraft.base.limits import KIB
+from redraft.node.control import fills
+from redraft.node.runtime.scheduler import sleep
+from redraft.node.snapshots import outgoing_snapshot, snapshot_receiver, snapshot_sources
+from redraft.storage.snapshot.file_tree import OsFileTree
+from redraft.topology.state import Place
+from tests.rules import checks, raft_rules
+from tests.support.node.engines import Mixed, check_equal
+from tests.support.node.recovery import recover_survivor
+from tests.support.node.snapshots import led_where_it_belongs, restarts, votes
+
+KEYS, VALUE_BYTES = 200, 4000
+DATA_BYTES = KEYS * VALUE_BYTES
+SETTINGS = {
+    "snapshot_bytes_per_s": 512 * KIB,
+    "snapshot_log_bytes": 64 * KIB,
+    "engine_memory_bytes": 64 * KIB,
+    "log_tail_bytes": 0,
+}
+
+
+class Cramped:
+    """Node 1 leads, and node 3 has just started with all keys but a log that is too old."""
+
+    def __init__(self, cluster: Mixed, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.cluster = cluster
+        self.capacity: dict[int, int] = {}
+        self.peak_bytes = 0
+        monkeypatch.setattr(OsFileTree, "free_bytes", lambda _files, path: self._free(path))
+        cluster.elect()
+        led_where_it_belongs(cluster)
+        self.write(range(KEYS))
+        cluster.crash(3)
+        self.write(range(40))
+        for node in cluster.nodes.values():
+            node.snapshots.make(node.replicas[1])
+        cluster.run(3000)
+        cluster.start(3)
+
+    def write(self, keys: range) -> None:
+        rng = random.Random(len(keys))
+        for first in keys[::20]:
+            commands = [[b"SET", b"%d" % key, rng.randbytes(VALUE_BYTES)] for key in range(first, first + 20)]
+            self.cluster.call(1, *commands, write=True)
+            self.cluster.run(600)
+
+    def used(self, number: int) -> int:
+        sizes = {}
+        for path in (self.cluster.path / str(number)).rglob("*"):
+            with suppress(FileNotFoundError):
+                sizes[path.stat().st_ino] = path.stat().st_size * path.is_file()
+        return sum(sizes.values())
+
+    def _free(self, path: Path) -> int:
+        number = int(path.relative_to(self.cluster.path).parts[0])
+        if number not in self.capacity:
+            return 1 << 40
+        self.peak_bytes = max(self.peak_bytes, used := self.used(number))
+        return max(0, self.capacity[number] - used)
+
+    def cramp(self) -> None:
+        """Give node 3 a tenth more space than the leader's store takes."""
+        self.capacity[3] = int(1.1 * max(self.used(1), self.used(3)))
+
+    def run_until(self, share: float, number: int = 3) -> None:
+        receiver = self.cluster.nodes[number].snapshots.receiver
+        assert self.cluster.run(10_000, until=lambda: (receiver.progress(1) or (0,))[0] > share * DATA_BYTES)
+
+    @property
+    def is_blank(self) -> bool:
+        return self.cluster.nodes[3].replicas[1].raft.is_uninitialized
+
+    def finish(self) -> None:
+        assert len(check_equal(self.cluster)) == KEYS
+        assert not self.cluster.memories[3].discarded
+
+
+Begin = Callable[..., Cramped]
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def begin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Begin]:
+    monkeypatch.setattr(outgoing_snapshot, "CHUNK_BYTES", 5000)
+    with ExitStack() as stack:
+
+        def make(*engines: str) -> Cramped:
+            cluster = Mixed(path=tmp_path, engines=engines or ("rocksdb",), settings=SETTINGS)
+            return Cramped(stack.enter_context(closing(cluster)), monkeypatch)
+
+        yield make
+
+
+def test_receiver_with_room_keeps_its_state(begin: Begin) -> None:
+    case = begin()
+    case.capacity[3] = 3 * case.used(1)
+    case.run_until(0.5)
+    assert not case.is_blank
+    case.finish()
+
+
+@pytest.mark.parametrize("sender", ["rocksdb", "hash"])
+def test_snapshot_takes_the_place_of_the_stale_state(begin: Begin, sender: str) -> None:
+    case = begin(sender, sender, "rocksdb")
+    case.cramp()
+    case.run_until(0.5)
+    assert case.is_blank
+    assert case.cluster.call(3, [b"STRLEN", b"0"], write=False) == [b":%d\r\n" % VALUE_BYTES]
+    case.finish()
+    assert case.peak_bytes < case.capacity[3]
+    assert not restarts(case.cluster)
+
+
+def test_stale_keys_in_memory_are_discarded_if_two_states_do_not_fit(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    case = begin("hash")
+    share = case.cluster.nodes[3].context.share
+    monkeypatch.setattr(type(share), "room_bytes", property(lambda _: DATA_BYTES * 3 // 2, print), False)
+    case.run_until(0.5)
+    assert case.is_blank
+    case.finish()
+
+
+@checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
+@pytest.mark.parametrize("restarts_too", [False, True])
+def test_group_survives_the_loss_of_the_sender(begin: Begin, restarts_too: bool) -> None:
+    case = begin()
+    cluster = case.cluster
+    case.capacity[3] = int(1.1 * max(map(case.used, (1, 2, 3))))
+    case.run_until(0.5)
+    cluster.crash(1)
+    if restarts_too:
+        cluster.crash(3)
+        cluster.start(3)
+    assert case.is_blank
+    assert cluster.run(10_000, until=lambda: cluster.leader() == 2)
+    case.finish()
+    assert cluster.call(3, [b"INCR", b"n"], write=True) == [b":1\r\n"]
+
+
+def test_replica_that_was_dropped_after_discarding_does_not_vote(begin: Begin) -> None:
+    case = begin()
+    cluster = case.cluster
+    case.cramp()
+    case.run_until(0.1)
+    cluster.change(1, Place(1, (1, 2)))
+    assert cluster.run(10_000, until=lambda: 1 in cluster.memories[3].dropped)
+    cluster.change(1, Place(1, (1, 2, 3)))
+    case.run_until(0.1)
+    assert not cluster.nodes[3].replicas[1].raft.votes_uninitialized
+    case.finish()
+
+
+def test_recovery_reports_a_discarded_state_as_missing(begin: Begin) -> None:
+    case = begin()
+    case.cramp()
+    case.run_until(0.5)
+    recover_survivor(case.cluster, missing=(1,))
+
+
+def test_receiver_with_room_only_for_the_live_keys_gets_a_stream(begin: Begin) -> None:
+    case = begin()
+    cluster = case.cluster
+    case.finish()
+    cluster.call(1, [b"DEL", *(b"%d" % key for key in range(KEYS // 2))], write=True)
+    case.capacity[4] = DATA_BYTES * 3 // 4
+    cluster.join(1)
+    cluster.change(1, Place(1, (1, 2, 4)))
+    assert cluster.run(30_000, until=lambda: votes(cluster, 4))
+    assert case.peak_bytes < case.capacity[4]
+
+
+def test_snapshot_is_dropped_before_the_disk_is_full(begin: Begin, caplog: pytest.LogCaptureFixture) -> None:
+    case = begin()
+    case.run_until(0.3)
+    case.capacity[3] = case.used(3) + KIB
+    case.cluster.run(200)
+    assert "could not be stored" in caplog.text
+    case.capacity.clear()
+    case.finish()
+
+
+def test_sender_unlinks_acknowledged_files_when_space_gets_short(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_sources, "UNWRITTEN_BYTES_MAX", 0)
+    case = begin()
+    case.run_until(0.1)
+    (copy,) = case.cluster.path.glob("1/*/outgoing/*")
+    before = set(copy.glob("*"))
+    case.capacity[1] = case.used(1) + DATA_BYTES
+    assert case.cluster.run(5000, until=lambda: set() < set(copy.glob("*")) < before)
+    case.finish()
+    assert not restarts(case.cluster)
+
+
+def test_sender_gives_up_its_copy_once_before_its_disk_is_full(begin: Begin) -> None:
+    """The next attempt has as little space, and sends only the files that the receiver lacks."""
+    case = begin()
+    measurements = case.cluster.nodes[3].context.measurements
+    case.run_until(0.8)
+    case.capacity[1] = case.used(1) + DATA_BYTES // 50
+    assert case.cluster.run(1000, until=lambda: restarts(case.cluster))
+    case.capacity[1] += DATA_BYTES // 200
+    case.finish()
+    assert measurements.snapshot_bytes_received < case.used(1) + DATA_BYTES
+
+
+def test_pinned_log_does_not_grow_into_the_last_free_space(begin: Begin) -> None:
+    case = begin()
+    case.run_until(0.1)
+    node, files = case.cluster.nodes[1], case.cluster.snapshot_files[1]
+    usual = node.context.config.log_bytes_max
+    assert node.snapshots._compactor.bytes_max > 2 * usual + DATA_BYTES
+    files.capacity = usual
+    assert node.snapshots._compactor.bytes_max == 2 * usual
+
+
+def test_learner_that_verifies_its_files_is_not_stalled(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check_slowly(*_arguments: object, **_keywords: object) -> Iterator[int]:
+        for _ in range(100):
+            sleep(100)
+            yield 0
+
+    monkeypatch.setattr(fills, "STALLED_MS", 4000)
+    case = begin()
+    cluster = case.cluster
+    case.finish()
+    monkeypatch.setattr(snapshot_receiver, "check_copy", check_slowly)
+    cluster.join(1)
+    cluster.change(1, Place(1, (1, 2, 4)))
+    stalled = cluster.nodes[1].reconciler._fills
+    assert cluster.run(30_000, until=lambda: votes(cluster, 4) or stalled.stalled)
+    assert not stalled.stalled
