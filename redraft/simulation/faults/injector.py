@@ -127,7 +127,9 @@ class Faults:
             machine.job_delay_us = rng.choice(JOB_DELAYS_MS) * MS
         if only_busy:
             self._next(in_burst=False)
-        else:  # A run may be shorter than the mean time between its faults.
+        else:
+            cluster.on_message.append(machines.cramp_receiver)
+            # A run may be shorter than the mean time between its faults.
             context.schedule(FIRST_FAULT_MS, self._inject)
             context.schedule(RESTART_MS, partial(self._inject_kind, restart))
 

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from redraft.node.transport.snapshot_messages import SnapshotOffer
 from redraft.replica.replica import Replica
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
@@ -43,9 +44,9 @@ HANG_PROBABILITY = 0.3
 """The probability that a slow disk stops altogether."""
 OTHER_ENGINE_PROBABILITY = 0.2
 """The probability that a node restarts on the other engine, in a run that has both."""
-CRAMPED_PROBABILITY = 0.5
-"""The probability that a node restarts with too little room for a second copy of its stores."""
-CRAMPED_MS = 1500
+CRAMPED_PROBABILITY = 0.7
+"""The probability that a snapshot is offered to a node that lacks the room for it."""
+CRAMPED_MS = 500
 
 
 class MachineFaults:
@@ -130,16 +131,6 @@ class MachineFaults:
         if may_change and rng.random() < OTHER_ENGINE_PROBABILITY:
             cluster.trace_event(machine.number, "changes its engine")
             change_engine(machine)
-        if machine.has_disk_engine and self._context.active:
-            self._cramp(machine, random.Random(cluster.events.now_us))
-
-    def _cramp(self, machine: Machine, rng: random.Random) -> None:
-        """Leave a node so little room for a while that a snapshot may fit only in place of its old state."""
-        cluster, files = self._context.cluster, machine.files
-        if rng.random() < CRAMPED_PROBABILITY:
-            files.store_quota = int(files.store_bytes * rng.choice((1.1, 1.4, 1.9)))
-            cluster.trace_event(machine.number, f"has room for {files.store_quota} bytes of stores")
-            cluster.events.after(CRAMPED_MS * MS, partial(setattr, files, "store_quota", BOUNDLESS))
 
     def pause(self) -> None:
         """Pause a process (SIGSTOP, a slow or suspended machine) while time continues."""
@@ -230,6 +221,17 @@ class MachineFaults:
             files.capacity = BOUNDLESS
 
         self._context.schedule((100, 500, 1500), end)
+
+    def cramp_receiver(self, _sender: int, number: int, _group: int, message: object) -> None:
+        """Watch a message, and now and then leave too little room beside the stores for a snapshot."""
+        if type(message) is not SnapshotOffer or not self._context.active:
+            return
+        cluster = self._context.cluster
+        files, rng = cluster.machines[number].files, random.Random(cluster.events.now_us)
+        if files.store_quota == BOUNDLESS and rng.random() < CRAMPED_PROBABILITY:
+            files.store_quota = files.store_bytes + int(message.size * rng.choice((0.5, 0.9, 1.0)))
+            cluster.trace_event(number, f"has room for {files.store_quota} bytes of stores")
+            cluster.events.after(CRAMPED_MS * MS, partial(setattr, files, "store_quota", BOUNDLESS))
 
     def failed_sync(self) -> None:
         """Make an upcoming sync fail.  The node must exit, and must distrust the page cache on restart."""

@@ -143,22 +143,38 @@ def transfer_of_files_is_abandoned(stage: Stage) -> None:
     stage.restart(RECEIVER)
 
 
+def _discard_state(stage: Stage) -> None:
+    """Offer the receiver files that fit only in place of its own, and wait until it has discarded those."""
+    stage.send_large(SENDER, 2)
+    stage.write(SENDER)
+    stage.wait(100)
+    stage.snapshot(RECEIVER)
+    stage.wait(100)
+    stage.write(SENDER)  # This makes the compaction of the receiver's log durable.
+    stage.wait(50)
+    offers = stage.record(Match(SnapshotOffer, group=1))
+    _fall_behind(stage)
+    stage.until(lambda: offers, "an offer")
+    files = stage.cluster.machines[RECEIVER].files
+    files.store_quota = offers[0][1].size + files.store_bytes * 3 // 4
+    stage.until(lambda: stage.replica(RECEIVER).raft.is_uninitialized, "the discarding")
+
+
+@scenario(SHAPE)
+def power_cut_after_discard(stage: Stage) -> None:
+    """A follower discards its state for a snapshot, installs that, appends, and loses power."""
+    _discard_state(stage)
+    _cut_power_after_transfer(stage)
+
+
 @scenario(SHAPE, is_swept=False)
 def leader_lost_after_discard(stage: Stage) -> None:
     """A follower discards its state for a snapshot and loses power, and the sender stays down."""
-    stage.send_large(SENDER, 2)
-    stage.write(SENDER)
-    stage.snapshot(RECEIVER)
-    stage.wait(100)
-    _fall_behind(stage, "tables" if stage.seed % 2 else "other tables")
-    files = stage.cluster.machines[RECEIVER].files
-    sent = stage.cluster.machines[SENDER].files
-    files.store_quota = max(files.store_bytes, sent.store_bytes) + files.store_bytes // 2
-    stage.until(lambda: stage.replica(RECEIVER).raft.is_uninitialized, "the discarding")
+    _discard_state(stage)
     stage.cluster.kill(SENDER, power=True)
-    stage.wait(stage.seed % 3 * 10)
+    stage.wait(100)
     stage.restart(RECEIVER, power=True)
-    files.store_quota = BOUNDLESS
+    stage.cluster.machines[RECEIVER].files.store_quota = BOUNDLESS
     Checker.CONVERGENCE.require(
         stage.wait(STEP_MS, lambda: stage.leads(2)), "the two other voters elect no leader"
     )
