@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
+from copy import copy
 from pathlib import Path
 
 import pytest
@@ -198,10 +199,10 @@ def test_sender_unlinks_acknowledged_files_when_space_gets_short(
     monkeypatch.setattr(snapshot_sources, "UNWRITTEN_BYTES_MAX", 0)
     case = begin()
     case.run_until(0.1)
-    (copy,) = case.cluster.path.glob("1/*/outgoing/*")
-    before = set(copy.glob("*"))
+    (links,) = case.cluster.path.glob("1/*/outgoing/*")
+    before = set(links.glob("*"))
     case.capacity[1] = case.used(1) + DATA_BYTES
-    assert case.cluster.run(5000, until=lambda: set() < set(copy.glob("*")) < before)
+    assert case.cluster.run(5000, until=lambda: set() < set(links.glob("*")) < before)
     case.finish()
     assert not restarts(case.cluster)
 
@@ -226,6 +227,32 @@ def test_pinned_log_does_not_grow_into_the_last_free_space(begin: Begin) -> None
     assert node.snapshots._compactor.bytes_max > 2 * usual + DATA_BYTES
     files.capacity = usual
     assert node.snapshots._compactor.bytes_max == 2 * usual
+
+
+def test_sender_with_little_room_for_the_log_raises_the_minimum_rate(begin: Begin) -> None:
+    case = begin()
+    node = case.cluster.nodes[1]
+    case.capacity[1] = case.used(1) * 11 // 10
+    case.run_until(0.1)
+    (transfer,) = node.snapshots.sender._transfers.values()
+    assert transfer.log_factor == 1
+    node.context.config = copy(node.context.config)
+    object.__setattr__(node.context.config, "log_bytes_max", 0)
+    assert transfer.log_factor > 10
+
+
+def test_receiver_waits_longer_for_the_sender_of_many_files(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_receiver, "KEEP_MS", 500)
+    monkeypatch.setattr(snapshot_receiver, "FLOOR_BYTES_PER_S", DATA_BYTES // 4)
+    case = begin()
+    receiver = case.cluster.nodes[3].snapshots.receiver
+    case.run_until(0.5)
+    case.cluster.crash(1)
+    case.cluster.crash(2)
+    assert not case.cluster.run(2000, until=lambda: not receiver.incoming)
+    assert case.cluster.run(2000, until=lambda: not receiver.incoming)
 
 
 def test_learner_that_verifies_its_files_is_not_stalled(
