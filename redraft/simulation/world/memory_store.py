@@ -64,7 +64,7 @@ class MemoryStore:
     def check_files(self) -> None:
         pass
 
-    def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
+    def reclaim(self, *, anew: bool, only: Sequence[KeyRange] = ()) -> bool:  # noqa: ARG002
         return True
 
     def copy_to(self, path: Path) -> None:

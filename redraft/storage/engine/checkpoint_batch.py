@@ -16,6 +16,7 @@ import msgspec
 from redraft.accel.table import Table
 from redraft.storage.engine.lazy_copy import LazyCopy, newest_of
 from redraft.storage.engine.memtable import MemtableLayer
+from redraft.storage.engine.shrinkage import Reclaim
 from redraft.storage.engine.store_format import STATE_KEY, TOMBSTONE, EngineState
 from redraft.storage.stores.disk_store import DiskStore, StoreView, Write, prefix_end
 
@@ -36,6 +37,7 @@ class CheckpointBatch(msgspec.Struct, frozen=True, kw_only=True):
     state: EngineState
     copies: dict[tuple[int, int], LazyCopy]
     tombstones: list[bytes]
+    reclaim: Reclaim
     metadata: dict[bytes, bytes]
     """The values of the store's metadata keys, such as `STATE_KEY`."""
 

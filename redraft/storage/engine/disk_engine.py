@@ -51,7 +51,7 @@ from redraft.storage.engine.interface import (
 from redraft.storage.engine.layered_store import LayeredStore
 from redraft.storage.engine.lazy_copy import LazyCopy
 from redraft.storage.engine.memtable import ENTRY_OVERHEAD_BYTES, ITEM_OVERHEAD_BYTES
-from redraft.storage.engine.shrinkage import Shrinkage
+from redraft.storage.engine.shrinkage import Reclaim, Shrinkage
 from redraft.storage.engine.store_format import (
     CHECKPOINT_KEY,
     HEADED_BYTES_MIN,
@@ -77,6 +77,8 @@ MEMTABLE_BYTES_MAX: Final[Local] = 32 << 20
 """The default memtable size at which a checkpoint is due.  Writes stall at twice this size."""
 TOMBSTONES_MAX: Final[Local] = SLOTS
 """The maximum number of tombstones that one `collect_garbage` call processes."""
+RANGE_SLOTS_MAX: Final[Local] = 16
+"""The most slots in one deleted range.  RocksDB reads all data under a range in a single compaction."""
 GARBAGE_STEP_BYTES: Final[Local] = 1 << 20
 """The bytes of a checkpoint that add fewer rows than one step of garbage collection deletes."""
 DELETED_RATIO: Final[Local] = 8
@@ -139,7 +141,9 @@ class DiskEngine(LayeredStore, Engine):
         """The deleted key prefixes whose data is still in the store, oldest first."""
         self.collected_tombstones = 0
         """The number of tombstones whose data has been deleted since the engine was opened."""
-        self._must_reclaim = store.get(RECLAIM_KEY) is not None
+        self._must_reclaim = Reclaim.NOTHING if store.get(RECLAIM_KEY) is None else Reclaim.ALL
+        self._dropped: dict[bytes, KeyRange] = {}
+        """Maps each slot version to a range that covers the slots deleted since space was last reclaimed."""
         self._is_reclaiming = False
         self._extra_dirty_bytes = 0
         """The bytes that new tombstones and lazy copies add to the size of the memtable."""
@@ -502,7 +506,7 @@ class DiskEngine(LayeredStore, Engine):
         state.slot_sizes = self.sizes.nonzero()
         state.expiry_bounds = self.expiry_queue.bounds
         metadata = {CHECKPOINT_KEY: checkpoint, STATE_KEY: msgspec.msgpack.encode(state)}
-        if self.shrinkage.checkpoint_begins(sum(state.slot_sizes.values())):
+        if reclaim := self.shrinkage.checkpoint_begins(sum(state.slot_sizes.values())):
             metadata[RECLAIM_KEY] = b""
         self._batch = CheckpointBatch(
             index=self.last_applied,
@@ -512,6 +516,7 @@ class DiskEngine(LayeredStore, Engine):
             state=EngineState(state.first_version, dict(state.slot_versions)),
             copies=dict(self._copies),
             tombstones=self._new_tombstones,
+            reclaim=reclaim,
             metadata=metadata,
         )
         bytes_max = self.loader.bytes_max
@@ -576,7 +581,7 @@ class DiskEngine(LayeredStore, Engine):
         self.durable_index = batch.index
         self.skipped_rows = 0
         self._tombstones += batch.tombstones
-        self._must_reclaim |= RECLAIM_KEY in batch.metadata
+        self._must_reclaim = max(self._must_reclaim, batch.reclaim)
 
     def checkpoint_now(self, checkpoint: bytes) -> None:
         """Begin, write and finish a checkpoint in the calling thread.  Raises OSError."""
@@ -603,13 +608,13 @@ class DiskEngine(LayeredStore, Engine):
     @property
     def has_garbage(self) -> bool:
         """Whether the store contains deleted data that `collect_garbage` has yet to remove."""
-        return bool(self._tombstones) or self._must_reclaim or self._is_reclaiming
+        return bool(self._tombstones or self._must_reclaim) or self._is_reclaiming
 
     @property
     def is_shrinking(self) -> bool:
         """Whether the space of a large deletion is being reclaimed, or is about to be."""
-        is_written = self._batch is not None and RECLAIM_KEY in self._batch.metadata
-        return self.shrinkage.is_due or is_written or self._must_reclaim or self._is_reclaiming
+        is_written = self._batch is not None and self._batch.reclaim
+        return bool(self.shrinkage.is_due or is_written or self._must_reclaim or self._is_reclaiming)
 
     def collect_garbage(self) -> bool:
         """Remove some deleted data from disk or poll its compaction, and return whether work remains.
@@ -619,8 +624,11 @@ class DiskEngine(LayeredStore, Engine):
         if self._tombstones:
             self._delete_below_tombstones()
         if not self._tombstones and (self._must_reclaim or self._is_reclaiming):
-            anew, self._is_reclaiming, self._must_reclaim = self._must_reclaim, True, False
-            if self.store.reclaim(anew=anew):
+            due, self._is_reclaiming, self._must_reclaim = self._must_reclaim, True, Reclaim.NOTHING
+            only = sorted(self._dropped.values()) if due is Reclaim.SLOTS else []
+            if due:
+                self._dropped = {}
+            if self.store.reclaim(anew=bool(due), only=only):
                 self.store.write([(RECLAIM_KEY, None)])
                 self._is_reclaiming = False
         return self.has_garbage
@@ -628,8 +636,12 @@ class DiskEngine(LayeredStore, Engine):
     def _delete_below_tombstones(self) -> None:
         """Delete one step's worth of data under the oldest tombstones, and then the finished tombstones."""
         prefixes = list(islice(self._tombstones, TOMBSTONES_MAX))
-        slots = [HEADS + prefix for prefix in prefixes if len(prefix) == SLOT_BYTES and self.state.kinds]
-        heads, ranges = _ranges_below(slots), _ranges_below(prefixes)
+        slots = [prefix for prefix in prefixes if len(prefix) == SLOT_BYTES]
+        slot_heads = [HEADS + prefix for prefix in slots if self.state.kinds]
+        for prefix in chain(slots, slot_heads):
+            low, high = self._dropped.get(version := prefix[:-2], (prefix, prefix))
+            self._dropped[version] = min(low, prefix), max(high, prefix_end(prefix))
+        heads, ranges = _ranges_below(slot_heads), _ranges_below(prefixes)
         while heads:
             del heads[: self.store.delete_ranges(heads)]
         done, count = set(prefixes), self.store.delete_ranges(ranges)
@@ -732,10 +744,11 @@ def _delete_heads(store: DiskStore) -> bool:
 
 
 def _ranges_below(prefixes: list[bytes]) -> list[KeyRange]:
-    """Convert slot and collection prefixes to the fewest sorted key ranges that cover them."""
+    """Convert slot and collection prefixes to few sorted key ranges that cover them."""
     ranges: list[KeyRange] = []
     for prefix in sorted(prefixes):
-        if ranges and prefix == ranges[-1][1].ljust(len(prefix), b"\0"):  # Merge adjacent ranges.
+        is_adjacent = ranges and prefix == ranges[-1][1].ljust(len(prefix), b"\0")
+        if is_adjacent and (prefix[-1] % RANGE_SLOTS_MAX or len(prefix) > len(HEADS) + SLOT_BYTES):
             ranges[-1] = ranges[-1][0], prefix_end(prefix)
         elif not ranges or prefix >= ranges[-1][1]:  # Skip a collection within a deleted slot.
             ranges.append((prefix, prefix_end(prefix)))

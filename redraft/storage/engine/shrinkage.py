@@ -2,11 +2,13 @@
 
 Reclaiming takes a checkpoint and a compaction, which may rewrite all remaining data.  It is therefore due
 only when the data has shrunk by a fraction of the store; smaller deletions wait for the compactions that
-writes cause.  None of this state is replicated: each replica decides for its own files.
+writes cause.  Deleted slots are whole ranges of keys, and are reclaimed without rewriting the other slots.
+None of this state is replicated: each replica decides for its own files.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Final
 
 from redraft.base.apply_format import Local
@@ -18,37 +20,65 @@ SUDDEN_SHARE: Final[Local] = 32
 SUDDEN_BYTES_MIN: Final[Local] = 16 << 20
 """Space is reclaimed if the data shrinks by 1/SUDDEN_SHARE and this many bytes between two samples.
 
-Such a drop usually comes from a huge collection or from whole slots, whose keys are adjacent in the store.
+Such a drop usually comes from a huge collection, whose keys are adjacent in the store.  The same limit
+applies to the sum of all deleted slots, since a merge takes them away piece by piece.
 """
+
+
+class Reclaim(IntEnum):
+    """The deletions whose space is to be reclaimed."""
+
+    NOTHING = 0
+    SLOTS = 1
+    ALL = 2
 
 
 class Shrinkage:
     """Tracks how much an engine's data has shrunk since space was last reclaimed."""
 
-    __slots__ = ("_bytes", "_dropped_keys", "_stored_bytes", "is_due")
+    __slots__ = ("_bytes", "_dropped_bytes", "_dropped_keys", "_due", "_has_dropped", "_stored_bytes")
 
     def __init__(self) -> None:
         self._bytes = 0
         self._stored_bytes = 0
         """The largest data size of any checkpoint since space was last reclaimed."""
-        self._dropped_keys = 0
-        self.is_due = False
+        self._dropped_keys = self._dropped_bytes = 0
+        self._has_dropped = False
+        """Whether slots were deleted since the last sample."""
+        self._due = Reclaim.NOTHING
+
+    @property
+    def is_due(self) -> bool:
         """Whether a checkpoint should begin in order to reclaim disk space."""
+        return bool(self._due)
 
     def note(self, data_bytes: int, *, is_stored: bool = False) -> None:
         """Record the current data size.  `is_stored` means that all of the data is in the store."""
         stored = self._stored_bytes = max(self._stored_bytes, data_bytes if is_stored else 0)
         sudden, self._bytes = min(self._bytes, stored) - data_bytes, data_bytes
-        self.is_due |= stored - data_bytes >= max(stored // GRADUAL_SHARE, GRADUAL_BYTES_MIN)
-        self.is_due |= sudden >= max(stored // SUDDEN_SHARE, SUDDEN_BYTES_MIN)
+        if self._has_dropped:
+            self._dropped_bytes += max(sudden, 0)
+            self._has_dropped, sudden = False, 0
+        gradual_min = max(stored // GRADUAL_SHARE, GRADUAL_BYTES_MIN)
+        sudden_min = max(stored // SUDDEN_SHARE, SUDDEN_BYTES_MIN)
+        if stored - data_bytes - self._dropped_bytes >= gradual_min or sudden >= sudden_min:
+            self._due = Reclaim.ALL
+        elif stored - data_bytes >= gradual_min or self._dropped_bytes >= sudden_min:
+            self._due = max(self._due, Reclaim.SLOTS)
 
     def slots_dropped(self, keys: int) -> None:
         """Count the keys of deleted slots, which matter even where `note` is never called, as in a split."""
         self._dropped_keys += keys
+        self._has_dropped |= keys > 0
 
-    def checkpoint_begins(self, keys: int) -> bool:
-        """Return whether to reclaim space after a checkpoint with this number of keys."""
-        reclaims = self.is_due or self._dropped_keys * SUDDEN_SHARE > keys
-        self._stored_bytes = self._bytes if reclaims else max(self._stored_bytes, self._bytes)
-        self._dropped_keys, self.is_due = 0, False
-        return reclaims
+    def checkpoint_begins(self, keys: int) -> Reclaim:
+        """Return what to reclaim after a checkpoint with this number of keys."""
+        due, self._due = self._due, Reclaim.NOTHING
+        if self._dropped_keys * SUDDEN_SHARE > keys:
+            is_little_left = keys * GRADUAL_SHARE < self._dropped_keys
+            due = max(due, Reclaim.ALL if is_little_left else Reclaim.SLOTS)
+        if due:
+            self._stored_bytes = 0 if due is Reclaim.ALL else self._stored_bytes - self._dropped_bytes
+            self._dropped_keys = self._dropped_bytes = 0
+        self._stored_bytes = max(self._stored_bytes, self._bytes)
+        return due

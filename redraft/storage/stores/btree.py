@@ -227,7 +227,7 @@ class BTreeStore:
     def check_files(self) -> None:
         (self._path / DATA).stat()
 
-    def reclaim(self, *, anew: bool) -> bool:  # noqa: ARG002
+    def reclaim(self, *, anew: bool, only: Sequence[KeyRange] = ()) -> bool:  # noqa: ARG002
         """Do nothing: LMDB reuses free pages, and only `write_copy` shrinks its file."""
         return True
 

@@ -204,11 +204,11 @@ class DiskStore(StoreView, Protocol):
     def check_files(self) -> None:
         """Raise FileNotFoundError if a file that the store needs is gone.  Any thread may call this."""
 
-    def reclaim(self, *, anew: bool) -> bool:
+    def reclaim(self, *, anew: bool, only: Sequence[KeyRange] = ()) -> bool:
         """Free the disk space of deleted keys in the background, and return whether that has finished.
 
-        `anew` starts a pass that covers all deletions so far; otherwise the call only polls.  Raises OSError
-        if the pass failed, and the next call then retries.  Closing the store abandons the pass.
+        `anew` starts a pass that covers all deletions so far, or those in `only`; otherwise the call polls.
+        Raises OSError if the pass failed, and the next call then retries.  Closing the store abandons it.
         """
 
     @property

@@ -15,6 +15,7 @@ import contextlib
 import errno
 import functools
 import importlib
+import os
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -66,6 +67,8 @@ from redraft.storage.stores.rocksdb_compaction import (
 
 SLICE: Final = 500
 """The number of keys written between two releases of the GIL, which takes about half a millisecond."""
+SYNC_BYTES: Final = 4 << 20
+"""The bytes of a batch between two syncs.  One large final sync would delay the log's syncs for seconds."""
 FILL_BYTES: Final = 8 << 20
 """The number of bytes after which a bulk load flushes RocksDB's memtable.  Four memtables may queue up."""
 BUFFER_BYTES: Final = 64 << 20
@@ -323,13 +326,16 @@ class RocksDBStore:
         """Write a batch to an SST file; return False if the batch is empty."""
         writer = SstFileWriter(_batch_options())
         writer.open(str(path))
-        count, first_deleted, last_deleted = 0, b"", b""
+        count, unsynced, first_deleted, last_deleted = 0, 0, b"", b""
         for count, (key, value) in enumerate(batch, start=1):
             if value is None:
                 del writer[key]
                 first_deleted, last_deleted = first_deleted or key, key
             else:
                 writer[key] = value
+                if (unsynced := unsynced + len(key) + len(value)) >= SYNC_BYTES:
+                    fsync_path(path)
+                    unsynced = 0
             if not count % SLICE:
                 self._pause()
         if not count:
@@ -363,7 +369,7 @@ class RocksDBStore:
         if changed_ns == self._checked_ns:
             return
         needed, blobs = live = self._live_files()
-        names = [each.name for each in self._path.iterdir()]
+        names = os.listdir(self._path)
         lost = needed.difference(names)
         if sum(name.endswith(".blob") for name in names) < blobs:
             lost.add("*.blob")
@@ -379,8 +385,8 @@ class RocksDBStore:
             tables = (each["name"].lstrip("/") for each in self._db.live_files())
             return {manifest, *tables}, self._db.property_int_value("rocksdb.num-blob-files") or 0
 
-    def reclaim(self, *, anew: bool) -> bool:
-        return self._compactions.reclaim(anew=anew)
+    def reclaim(self, *, anew: bool, only: Sequence[KeyRange] = ()) -> bool:
+        return self._compactions.reclaim(anew=anew, only=only)
 
     def copy_to(self, path: Path) -> None:
         with (

@@ -5,7 +5,8 @@ values stay there as garbage.  RocksDB would move old blobs with every compactio
 switched on only for a *cleaning*: a compaction of the whole store, which empties the oldest blob files.
 
 One thread runs these compactions for all stores of a process, a step of each in turn.  It only waits for
-RocksDB's threads, without the GIL.  Nothing here changes what a store contains.
+RocksDB's threads, without the GIL.  A step covers a bounded range of keys, and takes at most half of the free
+space.  Nothing here changes what a store contains.
 
 All compactions write at the rate of the node's pacer, except while a store is close to delaying its writes.
 
@@ -18,10 +19,12 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
+import os
 import shutil
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, NamedTuple
@@ -41,6 +44,8 @@ COMPACTION_BYTES_MAX: Final = 256 << 20
 """The input limit of a compaction below level 0, and thus the extra disk space that it needs."""
 LEVEL_FACTOR: Final = 4
 """The size ratio between adjacent levels of the LSM tree."""
+LEVELS: Final = 7
+"""The number of levels, including level 0.  This is RocksDB's default."""
 LEVEL_0_FILES: Final = 8
 """The number of level 0 files that trigger a compaction.
 
@@ -57,16 +62,22 @@ DELETED_RANGES_MAX: Final = 8
 GARBAGE_SHARE: Final = 4
 """Blob files are cleaned while their garbage exceeds 1/GARBAGE_SHARE of the store."""
 RECLAIMED_GARBAGE_SHARE: Final = 16
-"""After a large deletion, blob files are cleaned until garbage is 1/RECLAIMED_GARBAGE_SHARE of the store."""
+"""The same limit while garbage exceeds half of the free space, and the goal after a large deletion."""
 GARBAGE_BYTES_MIN: Final = 4 << 20
 CLEANED_SHARE: Final = 4
 CLEANED_BYTES_MIN: Final = 64 << 20
-"""One garbage collection rewrites 1/CLEANED_SHARE of the blob files, but at least this many bytes."""
+"""A cleaning rewrites 1/CLEANED_SHARE of the blob files and at least this many bytes, if there is room."""
+CLEANED_BYTES_MAX: Final = 1 << 30
+"""The most blobs that a cleaning rewrites per `COMPACTION_BYTES_MAX` of tables.  Level 0 may have to wait."""
+STEP_BYTES: Final = 2 << 30
+"""The bytes of tables in the key range of one step."""
 BLOB_FILES_MIN: Final = 64
 BYTES_PER_BLOB_FILE: Final = 2 << 20
 """A store may have `BLOB_FILES_MIN` blob files plus one per this many bytes, before all are rewritten."""
 SPARE_BYTES: Final = 64 << 20
 """The disk space that must remain free while blob files are rewritten."""
+HELD_SPARE_SHARE: Final = 32
+"""1/HELD_SPARE_SHARE of the store must remain free too, while a copy or a view keeps the old blob files."""
 
 LEVEL_0_FILES_MAX: Final = 20
 PENDING_BATCHES_MAX: Final = 256
@@ -83,6 +94,7 @@ HURRY_S: Final = 10
 """How long compactions run unthrottled after a write finds their debt above `PACED_DEBT_MAX`."""
 STALL_FILES: Final = 64
 """The number of level 0 files at which RocksDB slows down a bulk load, which holds the GIL as it waits."""
+_UNLIMITED: Final = 1 << 62
 _EVERYTHING: Final = (b"", b"\xff" * 16)
 
 log = logging.getLogger("redraft.node")
@@ -98,6 +110,9 @@ def set_compaction_options(options: Options) -> None:
     options.set_level_zero_file_num_compaction_trigger(LEVEL_0_FILES)
     options.set_level_zero_slowdown_writes_trigger(STALL_FILES)
     options.set_level_zero_stop_writes_trigger(2 * STALL_FILES)
+    # A large store could reach RocksDB's own limits, at which a write would wait while holding the GIL.
+    options.set_soft_pending_compaction_bytes_limit(_UNLIMITED)
+    options.set_hard_pending_compaction_bytes_limit(_UNLIMITED)
     options.set_max_bytes_for_level_base(LEVEL_BASE_BYTES)
     options.set_max_bytes_for_level_multiplier(LEVEL_FACTOR)
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
@@ -122,10 +137,12 @@ class Space(NamedTuple):
 
         RocksDB also compacts level 0 when it is larger than the first level.  With long values, only the keys
         reach the first level, so it should be as small as that rule allows, to rewrite them less often.
+        It can't be so small that the levels run out, or the last would be far larger than the one above it.
         """
+        base_bytes_min = self.tables // LEVEL_FACTOR ** (LEVELS - 2)
         if self.blobs <= 2 * self.tables:
-            return LEVEL_0_FILES, 2 * LEVEL_0_FILES * batch_bytes
-        return LEVEL_0_FILES // 2, LEVEL_0_FILES // 2 * batch_bytes
+            return LEVEL_0_FILES, max(2 * LEVEL_0_FILES * batch_bytes, base_bytes_min)
+        return LEVEL_0_FILES // 2, max(LEVEL_0_FILES // 2 * batch_bytes, base_bytes_min)
 
     def share_to_clean(self, garbage_share: int) -> float:
         """Return the fraction of the blob files, oldest first, to garbage-collect now."""
@@ -143,7 +160,8 @@ class Compactions:
 
     __slots__ = (
         "_batches", "_closed", "_db", "_deleted", "_failed", "_failure", "_is_queued", "_levels", "_path",
-        "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running", "_state", "_steps", "changing",
+        "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running", "_state", "_steps", "_wanted",
+        "changing",
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path, *, is_paused: bool = False) -> None:
@@ -167,6 +185,8 @@ class Compactions:
         self._requested = self._reclaimed = 0
         self._deleted: list[KeyRange] = []
         """The key ranges deleted since space was last reclaimed.  An empty list means the whole store."""
+        self._wanted: list[KeyRange] = []
+        """The key ranges that `reclaim` has asked for, and whose compaction is not yet planned."""
         self._steps: Iterator[None] = iter(())
         self._running = threading.Lock()
         """The lock held during a manual compaction, so that `close` can wait for it."""
@@ -242,8 +262,13 @@ class Compactions:
             if files != self._levels[0] or not 2 / 3 < base_bytes / self._levels[1] < 3 / 2:
                 self._levels = files, base_bytes
                 self._set(level0_file_num_compaction_trigger=files, max_bytes_for_level_base=base_bytes)
-        if space.share_to_clean(GARBAGE_SHARE):
+        if self._share_due():
             self._queue()
+
+    def _share_due(self) -> float:
+        space = self.space
+        is_tight = 2 * space.garbage > _free_bytes(self._path)
+        return space.share_to_clean(RECLAIMED_GARBAGE_SHARE if is_tight else GARBAGE_SHARE)
 
     def _set(self, **options: object) -> None:
         # The call fails if RocksDB can't write the options to a file, which is never read.  They apply
@@ -272,13 +297,16 @@ class Compactions:
 
     # ---- in the background ----
 
-    def reclaim(self, *, anew: bool) -> bool:
+    def reclaim(self, *, anew: bool, only: Sequence[KeyRange]) -> bool:
+        if anew:
+            self._wanted += only or self._deleted or [_EVERYTHING]
+            self._deleted = self._deleted if only else []
         with self._state:
             self._requested += anew
             failed, self._failed = self._failed, False
             is_done = self._reclaimed == self._requested
         if failed:
-            self.note_deleted(*_EVERYTHING)
+            self._wanted = [_EVERYTHING]
             raise OSError(errno.EIO, "A compaction failed", str(self._path))
         if not is_done:
             self._queue()
@@ -288,9 +316,8 @@ class Compactions:
         with self._state:
             if self._is_queued:
                 return
-            self._is_queued, self._steps = True, self._plan(self._requested, self._deleted)
-            if self._requested != self._reclaimed:
-                self._deleted = []
+            self._is_queued, self._steps = True, self._plan(self._requested, self._wanted)
+            self._wanted = []
         _THREAD.add(self)
 
     def step(self) -> bool:
@@ -314,15 +341,14 @@ class Compactions:
             self._is_queued = False
         return False
 
-    def _plan(self, request: int, deleted: list[KeyRange]) -> Iterator[None]:
+    def _plan(self, request: int, wanted: list[KeyRange]) -> Iterator[None]:
         reclaims, errors = request != self._reclaimed, self._number("background-errors")
-        for low, high in (deleted or [_EVERYTHING]) if reclaims else ():
-            self._compact(low, high, BottommostLevelCompaction.skip())
-            yield
-        for _ in range(CLEANED_SHARE + 1):  # These passes are enough to move every existing blob.
-            if not self._clean(RECLAIMED_GARBAGE_SHARE if reclaims else GARBAGE_SHARE):
-                break
-            yield
+        for deleted in (wanted or [_EVERYTHING]) if reclaims else ():
+            for low, high in self._cut(*deleted):
+                self._compact(low, high, BottommostLevelCompaction.skip())
+                yield
+        if self._share_due():
+            yield from self._clean(reclaims=reclaims)
         has_failed = reclaims and (self.is_stopped() or self._number("background-errors") > errors)
         with self._state:
             self._failed = has_failed
@@ -337,21 +363,59 @@ class Compactions:
             return True
         return False
 
-    def _clean(self, garbage_share: int) -> bool:
-        """Move the live values out of the oldest blob files.  Return False if there is no need or no room."""
-        space = self.space
-        share = space.share_to_clean(garbage_share)
-        needed = share * (space.blobs - space.garbage) + min(space.tables, COMPACTION_BYTES_MAX) + SPARE_BYTES
-        if not share or _free_bytes(self._path) < needed:
-            return False
-        self._set(enable_blob_garbage_collection="true", blob_garbage_collection_age_cutoff=share)
-        try:
-            self._compact(None, None, BottommostLevelCompaction.force_optimized())
-        finally:
-            self._set(enable_blob_garbage_collection="false")
-        return True
+    def _cut(self, low: bytes, high: bytes) -> list[KeyRange]:
+        """Divide a range of keys into those of single steps."""
+        bounds, size = [low], 0
+        for key, table_bytes in sorted((each["start_key"], each["size"]) for each in self._db.live_files()):
+            if bounds[-1] < key < high:
+                if size >= STEP_BYTES:
+                    bounds, size = [*bounds, key], 0
+                size += table_bytes
+        return list(pairwise([*bounds, high]))
 
-    def _compact(self, low: bytes | None, high: bytes | None, bottom: BottommostLevelCompaction) -> None:
+    def _clean(self, *, reclaims: bool) -> Iterator[None]:
+        """Move the live values out of the oldest blob files, while there is need and room."""
+        left = self.space.blob_files
+        left += left // CLEANED_SHARE  # This many are enough to move every existing blob.
+        while left > 0 and (
+            share := self.space.share_to_clean(RECLAIMED_GARBAGE_SHARE) if reclaims else self._share_due()
+        ):
+            files = 0
+            for low, high in self._cut(*_EVERYTHING):
+                space = self.space
+                if not (files := self._files_that_fit(space, share)):
+                    return
+                cutoff = min((files + 0.5) / space.blob_files, 1.0)  # RocksDB rounds down.
+                self._set(enable_blob_garbage_collection="true", blob_garbage_collection_age_cutoff=cutoff)
+                try:
+                    self._compact(low, high, BottommostLevelCompaction.force_optimized())
+                finally:
+                    self._set(enable_blob_garbage_collection="false")
+                yield
+            left -= files
+
+    def _files_that_fit(self, space: Space, share: float) -> int:
+        """Return how many of the oldest blob files a step may rewrite, even if they have no garbage.
+
+        Rewriting a file that the other half of a split shares frees nothing yet.  The half that is ahead
+        therefore gets less room, and the other catches up.
+        """
+        names = [name for name in os.listdir(self._path) if name.endswith(".blob")]
+        names.sort(key=lambda name: (len(name), name))
+        room = _free_bytes(self._path) - min(space.tables, COMPACTION_BYTES_MAX) - SPARE_BYTES
+        bytes_max = CLEANED_BYTES_MAX * max(space.tables // COMPACTION_BYTES_MAX, 1)
+        is_viewed = self._number("total-blob-file-size") > space.blobs
+        count = size = 0
+        for name in names[: int(share * space.blob_files)]:
+            with contextlib.suppress(FileNotFoundError):
+                file = (self._path / name).stat()
+                spare = space.total // HELD_SPARE_SHARE if is_viewed or file.st_nlink > 1 else 0
+                if size >= bytes_max or 2 * (size + file.st_size) > room - spare:
+                    break
+                count, size = count + 1, size + file.st_size
+        return count
+
+    def _compact(self, low: bytes, high: bytes, bottom: BottommostLevelCompaction) -> None:
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         options.set_bottommost_level_compaction(bottom)

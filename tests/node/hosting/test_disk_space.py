@@ -8,12 +8,14 @@ from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine import shrinkage
-from redraft.storage.engine.disk_engine import DiskEngine
-from redraft.storage.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN, Shrinkage
+from redraft.storage.engine.disk_engine import RANGE_SLOTS_MAX, DiskEngine
+from redraft.storage.engine.shrinkage import GRADUAL_BYTES_MIN, SUDDEN_BYTES_MIN, Reclaim, Shrinkage
 from redraft.storage.stores import rocksdb_compaction
 from redraft.storage.stores.rocksdb_compaction import Compactions
 from tests.rules import checks, storage_rules
@@ -94,3 +96,31 @@ def test_space_is_reclaimed_only_for_a_share_of_what_is_stored() -> None:
     assert not watch.checkpoint_begins(1000)
     watch.slots_dropped(100)
     assert watch.checkpoint_begins(1000)
+
+
+def test_slots_that_leave_in_small_pieces_add_up() -> None:
+    """They never cause the other slots to be rewritten."""
+    watch, reclaims = Shrinkage(), []
+    watch.note(1000 * SUDDEN_BYTES_MIN, is_stored=True)
+    for left in range(990, 500, -10):
+        watch.slots_dropped(1)
+        watch.note(left * SUDDEN_BYTES_MIN)
+        reclaims.append((watch.is_due, watch.checkpoint_begins(1_000_000)))
+    assert reclaims[:4] == [(False, Reclaim.NOTHING)] * 3 + [(True, Reclaim.SLOTS)]
+    assert reclaims.count((True, Reclaim.SLOTS)) > 12
+    assert (True, Reclaim.ALL) not in reclaims
+
+
+def test_deleted_slots_are_reclaimed_alone_and_in_short_ranges() -> None:
+    store = Mock(wraps=MemoryStore(), wants_heads=False)
+    engine = DiskEngine(store)
+    for slot in range(8 * RANGE_SLOTS_MAX):
+        engine.insert(slot, [b"key"], [b"$1\r\nv\r\n"])
+    engine.checkpoint_now(b"")
+    first, last = engine.state.prefix(0), engine.state.prefix(2 * RANGE_SLOTS_MAX - 1)
+    engine.delete_slots(range(2 * RANGE_SLOTS_MAX))
+    engine.checkpoint_now(b"")
+    assert not engine.collect_garbage()
+    assert len(store.delete_ranges.call_args.args[0]) == 2
+    ((low, high),) = store.reclaim.call_args.kwargs["only"]
+    assert low < first < last < high < engine.state.prefix(2 * RANGE_SLOTS_MAX)

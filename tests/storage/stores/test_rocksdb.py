@@ -6,12 +6,15 @@ import os
 import re
 import subprocess
 import sys
+from contextlib import closing
+from operator import sub
 from pathlib import Path
 from threading import Thread
 
 import pytest
 
 from redraft.accel.native import NATIVE
+from redraft.storage.stores import rocksdb
 from redraft.storage.stores.rocksdb import CACHE_BYTES, RocksDBStore
 from tests.support.storage.syscall_recorder import TREE, compiled
 
@@ -44,6 +47,15 @@ def test_rocksdb_has_its_filter_and_its_cache_after_a_restart(tmp_path: Path) ->
         logged = (tmp_path / "LOG").read_text()
         assert re.findall(r"filter_policy: (\w+)", logged) == ["bloomfilter"]
         assert re.findall(r" capacity : (\d+)", logged) == [str(CACHE_BYTES)]
+
+
+def test_rocksdb_syncs_a_large_batch_in_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log's syncs would wait for the whole file."""
+    sizes = [0]
+    monkeypatch.setattr(rocksdb, "fsync_path", lambda path: sizes.append(path.stat().st_size))
+    with closing(RocksDBStore(tmp_path)) as store:
+        store.write((b"%04d" % number, os.urandom(20_000)) for number in range(800))
+    assert max(map(sub, sizes[1:], sizes)) < 6 << 20
 
 
 READING_DURING_SYNCS = """

@@ -115,6 +115,87 @@ def test_cleaning_needs_room(
     assert store._compactions.space.garbage > KEYS * 900
 
 
+def disk_bytes(path: Path) -> int:
+    """Return the size of the blob files below a directory, counting shared ones once."""
+    return sum({each.stat().st_ino: each.stat().st_size for each in path.rglob("*.blob")}.values())
+
+
+def fill_blob_files(store: RocksDBStore) -> dict[bytes, bytes]:
+    """Write a hundred blob files that have keys from all over the store."""
+    rng, items = random.Random(9), {}
+    for first in range(100):
+        batch = {b"%04d" % number: rng.randbytes(4000) for number in range(first, 1000, 100)}
+        store.write(batch.items())
+        store._db.compact_range(None, None)
+        items |= batch
+    return items
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("halves", [1, 2])
+def test_halves_are_cleaned_in_turns_within_a_tenth_of_free_space(
+    store: RocksDBStore,
+    tmp_path: Path,
+    queued: list[Compactions],
+    monkeypatch: pytest.MonkeyPatch,
+    halves: int,
+) -> None:
+    """While the other half does nothing, no file goes away, and the first must not fill the disk."""
+    monkeypatch.setattr(rocksdb_compaction, "BLOB_FILES_MIN", 1000)
+    items = fill_blob_files(store)
+    size = disk_bytes(tmp_path)
+    monkeypatch.setattr(rocksdb_compaction, "_free_bytes", lambda _path: 1.1 * size - disk_bytes(tmp_path))
+    store.copy_to(tmp_path / "copy")
+    with closing(RocksDBStore(tmp_path / "copy")) as copy:
+        dropped = [(store, (b"", b"0500")), (copy, (b"0500", END))][:halves]
+        for half, deleted in dropped:
+            half.delete_ranges([deleted])
+            half.reclaim(anew=True)
+        while queued:
+            if (compactions := queued.pop(0)).step():
+                queued.append(compactions)
+            assert disk_bytes(tmp_path) < 1.07 * size
+        for half, (low, high) in dropped:
+            assert halves == 1 or half._compactions.space.blobs < 0.55 * size
+            assert dict(half.range(b"", END)) == {key: items[key] for key in items if not low <= key < high}
+
+
+@pytest.mark.parametrize("is_tight", [False, True])
+def test_little_garbage_is_cleaned_only_on_a_tight_disk(
+    store: RocksDBStore, queued: list[Compactions], monkeypatch: pytest.MonkeyPatch, *, is_tight: bool
+) -> None:
+    fill(store, 2000, random.Random(10))
+    store._db.compact_range(None, None)
+    store.delete_ranges([(b"", b"0050")])
+    store._db.compact_range(None, None)
+    monkeypatch.setattr(rocksdb_compaction, "_free_bytes", lambda _path: 150_000 if is_tight else 1 << 30)
+    store.write([(b"k", b"v")])
+    assert bool(queued) == is_tight
+
+
+def test_step_covers_a_bounded_range_of_keys(
+    store: RocksDBStore, queued: list[Compactions], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Other stores get their turns in between."""
+    monkeypatch.setattr(rocksdb_compaction, "STEP_BYTES", 1)
+    rng = random.Random(11)
+    for first in range(0, KEYS, 100):
+        store.write((b"%04d" % number, rng.randbytes(500)) for number in range(first, first + 100))
+    store.write((b"%04d" % number, None) for number in range(KEYS))
+    store.reclaim(anew=True)
+    steps = 0
+    while queued[0].step():
+        steps += 1
+    assert steps >= 3
+    assert store.reclaim(anew=False)
+    assert store._compactions.space.total < KEYS * 50
+
+
+def test_small_batches_do_not_shrink_the_levels_of_a_large_store() -> None:
+    _files, base_bytes = Space(tables=1 << 40, blobs=0, garbage=0, blob_files=0).levels_for(1 << 20)
+    assert base_bytes == 1 << 30
+
+
 def test_compaction_that_was_refused_is_reported_and_repeated(
     store: RocksDBStore, queued: list[Compactions], monkeypatch: pytest.MonkeyPatch
 ) -> None:
