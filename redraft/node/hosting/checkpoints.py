@@ -72,7 +72,7 @@ class Checkpoints:
         self._work = work
         self._on_written = on_written
         self._on_failure = on_failure
-        self.memtables = Memtables(replicas, context.awake, work)
+        self.memtables = Memtables(replicas, context.awake, work, context.now_ms)
         self.written: Event[None] = Event()
         """Wakes tasks after each checkpoint, before the next one can begin."""
         self._queued: deque[Action] = deque()

@@ -11,6 +11,7 @@ from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.limits import KIB, MIB
 from redraft.base.system_memory import SystemMemory
+from redraft.node.hosting import memtables
 from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.node.memory import engine_caches, memory_budget
 from redraft.node.memory.heap_feedback import CHECK_MS, INTERPRETER_BYTES, HeapFeedback
@@ -184,6 +185,17 @@ def test_apply_waits_while_checkpoints_fall_behind(monkeypatch: pytest.MonkeyPat
         assert cluster.node.memory.parts()["memtables"] < BUDGET // 2 + 2 * MIB
         assert all(cluster.engine(group).write_stalled for group in range(1, 9))
     assert cluster.run(1500, until=lambda: all(each.replies == [b"+OK\r\n"] for each in requests))
+
+
+def test_writes_slow_down_instead_of_stopping_during_a_long_checkpoint(monkeypatch) -> None:
+    """Without that, the first writes would take all the room, and the next one would wait to the end."""
+    monkeypatch.setattr(memtables, "RELEASED_BYTES_PER_MS", KIB)
+    cluster = Budgeted(groups=1)
+    monkeypatch.setattr(Worker, "step", lambda _worker: False)
+    keys, until_ms = iter(cluster.keys(1, 130)), cluster.node.context.now_ms() + 5000
+    while cluster.node.context.now_ms() < until_ms:
+        request = cluster.ask(1, [b"SET", next(keys), VALUE], write=True)
+        assert cluster.run(1000, until=lambda request=request: request.replies is not None)
 
 
 def test_unanswered_writes_stop_the_reading_of_clients() -> None:
