@@ -44,6 +44,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (EVERY_TICK, node.snapshots.sources.renew_slice),
         (SELDOM_MS, node.snapshots.checkpoints.find_garbage),
         (SELDOM_MS, node.snapshots.free_logs),
+        (SECOND_MS, node.snapshots.make_way_for_repairs),
         (SELDOM_MS, node.snapshots.writing_due.start),
         (SECOND_MS, node.weigher.weighing.start),
         # Memory.  Checkpoints start last, or they would starve the storage jobs above under heavy writes.

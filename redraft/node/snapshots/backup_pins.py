@@ -143,6 +143,10 @@ class BackupPins:
             if not pins:
                 del self._pins[name]
 
+    def holds(self, stream: SnapshotSource) -> bool:
+        """Return whether a snapshot stream is a backup's."""
+        return any(pin.stream is stream for pins in self._pins.values() for pin in pins.values())
+
     def pinned_index(self, group: int) -> int | None:
         """Return the index after which backups still need a group's log, or None if none does."""
         pins = [pins[group] for pins in self._pins.values() if group in pins]

@@ -3,7 +3,7 @@
 A digest is requested by an entry in the group's log, so every replica hashes the same state.  It is computed
 from a read view, for which a disk engine first writes a checkpoint, and is shown by REDRAFT STATUS.  A new
 request replaces the previous one.  A replica whose state is already being read or checkpointed reports
-"busy", and the request must be repeated.
+"busy", and the request must be repeated.  So does one that needs the view back meanwhile.
 
 A node hashes one replica at a time, for part of each tick, at the rate that the pacer allows.
 """
@@ -33,7 +33,7 @@ class Digests:
         self, context: NodeContext, checkpoints: Checkpoints, ask_for_view: Callable[[Replica], bool]
     ) -> None:
         self._now_ms = context.now_ms
-        self._budget = context.pacer.budget(pins_log=False, is_capped=False)
+        self._budget = context.pacer.budget(is_capped=False)
         self._checkpoints = checkpoints
         self._ask_for_view = ask_for_view
         self._hashing = SingleTask(context.scheduler, self._hash_all)
@@ -94,6 +94,12 @@ class Digests:
                 self._latest[group] = builder.index, builder.hexdigest
             if self._now_ms() >= until_ms:
                 return
+
+    def give_up(self, group: int) -> None:
+        """Free a group's read view if a digest has it, and report "busy"."""
+        if (builder := self._builders.get(group)) is not None and builder.is_open:
+            self.cancel(group)
+            self._latest[group] = builder.index, BUSY
 
     def cancel(self, group: int) -> None:
         """Forget a group's digest, and stop reading its state."""

@@ -5,7 +5,8 @@ A node writes one snapshot at a time, a little in each tick.  A snapshot is due 
 - a group whose log has grown by `snapshot_log_bytes`, or by the size of its last snapshot if that is larger,
   so that each byte is written at most twice on average.  The threshold is staggered so that a group's
   replicas are rarely busy at the same time;
-- the group with the largest log, when all logs together exceed `log_bytes_max`;
+- the group with the largest log, when all logs together exceed `log_bytes_max`, unless that log is still
+  small beside the group's last snapshot;
 - a modified group whose last snapshot is older than `snapshot_interval`;
 - every group, when a client requests it (`saves`).
 
@@ -50,6 +51,11 @@ STAGGER: Final = 0.75
 """The fraction of the log threshold over which the snapshots of a group's replicas are spread.
 
 With three replicas, the second is due at 1.25 times the threshold and the third at 1.5 times.
+"""
+FORCED_SHARE: Final = 4
+"""`log_bytes_max` forces a snapshot only for a log of 1/FORCED_SHARE of the last one's size.
+
+A large group would otherwise write all its data over and over.
 """
 SNAPSHOT_PAUSE_MS: Final = 500.0
 CHECKPOINT_PAUSE_MS: Final = 50.0
@@ -142,6 +148,13 @@ class SnapshotScheduler:
             if largest.disk is None:
                 self.sources.take_view(largest, f"the logs have outgrown {bytes_max} bytes")
 
+    def make_way_for_repairs(self) -> None:
+        """Take a read view that a repair needs from a digest or a backup, which might keep it for hours."""
+        for replica in self.sender.waiting_repairs():
+            self.digests.give_up(replica.group.group_id)
+            if (stream := self.sources.stream_of(replica)) and self.backups.holds(stream):
+                stream.fail("a repair needed the group's state")
+
     @property
     def idle(self) -> bool:
         """Whether no snapshot, checkpoint or digest is being written, sent or received."""
@@ -209,13 +222,15 @@ class SnapshotScheduler:
 
         Returns 0 if the log is below the threshold or a snapshot would free too little.
         """
-        newest = self._store.newest.get(replica.group.group_id)
-        size = newest.size if newest is not None else 0
-        if replica.disk is not None:
-            size = self.checkpoints.log_bytes_allowed(replica.disk)
-        limit = int(max(self._context.config.snapshot_log_bytes, size) * (1 + STAGGER * _position(replica)))
+        disk = replica.disk
+        size = self._snapshot_bytes(replica) if disk is None else self.checkpoints.log_bytes_allowed(disk)
+        limit = _staggered(replica, max(self._context.config.snapshot_log_bytes, size))
         grown = (replica.raft.log.bytes - self._compactor.tail_bytes) / limit
         return grown if grown >= 1 and self._would_free(replica, limit) else 0.0
+
+    def _snapshot_bytes(self, replica: Replica) -> int:
+        newest = self._store.newest.get(replica.group.group_id)
+        return newest.size if newest is not None and replica.disk is None else 0
 
     def _interval_due_ms(self, replica: Replica) -> float:
         """Return the time at which `snapshot_interval` or a miscount makes a replica's next snapshot due."""
@@ -236,7 +251,11 @@ class SnapshotScheduler:
             return None
         least = max(self._compactor.tail_bytes, bytes_max // (4 * len(replicas)))
         useful = [
-            each for each in replicas if self._has_changes_to_save(each) and self._would_free(each, least)
+            each
+            for each in filter(self._has_changes_to_save, replicas)
+            if self._would_free(
+                each, max(least, _staggered(each, self._snapshot_bytes(each) // FORCED_SHARE))
+            )
         ]
         return max(useful, key=lambda replica: replica.raft.log.bytes, default=None)
 
@@ -251,10 +270,8 @@ class SnapshotScheduler:
 
     def _is_free(self, replica: Replica) -> bool:
         group = replica.group.group_id
-        lacks_view = replica.disk is None and self.sources.stream_of(replica)
-        if self._hosted.lends(group):
-            return False
-        return not (replica.raft.is_uninitialized or lacks_view or self.digests.reads(group))
+        lacks_view = replica.disk is None and (self.sources.stream_of(replica) or self.digests.reads(group))
+        return not (self._hosted.lends(group) or replica.raft.is_uninitialized or lacks_view)
 
     # ---- writing ----
 
@@ -309,8 +326,9 @@ class SnapshotScheduler:
         self._compactor.compact(replica)
 
     def _checkpoint_failed(self, replica: Replica) -> None:
-        """Abort the replica's snapshot stream, since LMDB can't grow or reuse pages while it is read."""
+        """Take back the replica's read view, which keeps replaced data on disk and LMDB from growing."""
         self.sources.take_view(replica, NO_ROOM)
+        self.digests.give_up(replica.group.group_id)
 
     def _is_read(self, replica: Replica) -> bool:
         """Return whether a digest or a local snapshot is using a replica's read view."""
@@ -350,7 +368,8 @@ class SnapshotScheduler:
         }
 
 
-def _position(replica: Replica) -> float:
-    """Return a replica's position among its group's members, scaled to [0, 1), to stagger snapshots."""
+def _staggered(replica: Replica, log_bytes: int) -> int:
+    """Raise a log threshold according to a replica's position among its group's members."""
     nodes = replica.raft.configuration.nodes
-    return nodes.index(replica.raft.node_id) / len(nodes) if replica.raft.node_id in nodes else 0.0
+    position = nodes.index(replica.raft.node_id) / len(nodes) if replica.raft.node_id in nodes else 0.0
+    return int(log_bytes * (1 + STAGGER * position))

@@ -175,6 +175,11 @@ class SnapshotSender:
             if each.group == group and each.source.header is not None
         }
 
+    def waiting_repairs(self) -> list[Replica]:
+        """Return the replicas that lack a voter, and whose stream to a follower has not begun."""
+        streams = (each.source for each in self._transfers.values() if isinstance(each.source, StreamSource))
+        return [each.replica for each in streams if each.header is None and _lacks_a_voter(each.replica)]
+
     # ---- the task ----
 
     def _send(self, follower: _Follower) -> None:

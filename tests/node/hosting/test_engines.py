@@ -555,3 +555,36 @@ def test_digests_of_all_engines_are_equal_during_writes(made: Make) -> None:
     ((index, digest),) = latest()
     assert index == int(requested.replies[0][1:-2])
     assert digest != BUSY
+
+
+def digesting(made: Make, kind: str) -> Mixed:
+    """Return a node whose digest has the read view, and makes no progress."""
+    cluster = made(3, kind, size=1, settings={"engine_memory_bytes": 1 << 20})
+    cluster.elect()
+    digests = cluster.nodes[1].snapshots.digests
+    digests._hash_slice = lambda: None  # type: ignore[method-assign]
+    cluster.call(1, DIGEST, write=True)
+    assert cluster.run(5000, until=lambda: digests._builders[1].is_open)
+    return cluster
+
+
+def overwrite(cluster: Mixed) -> None:
+    for _ in range(50):
+        cluster.call(1, [b"SET", b"key", bytes(4000)], write=True)
+    cluster.run(1000)
+
+
+def test_log_is_compacted_during_a_digest(made: Make) -> None:
+    """The memtable stays small, so only the log asks for a checkpoint."""
+    cluster = digesting(made, "rocksdb")
+    overwrite(cluster)
+    assert cluster.disks[1].group(1).bytes < 100_000
+    assert cluster.nodes[1].snapshots.digests.reads(1)
+
+
+@pytest.mark.parametrize("kind", ["btree", "rocksdb"])
+def test_digest_gives_way_to_a_checkpoint_without_room(made: Make, kind: str) -> None:
+    cluster = digesting(made, kind)
+    cluster.failing = {1}
+    overwrite(cluster)
+    assert cluster.nodes[1].snapshots.digests.latest(1)[1] == BUSY

@@ -360,3 +360,37 @@ def test_node_continues_without_space_for_snapshots() -> None:
         files.capacity = 1 << 40
     cluster.run(10_000)
     assert all(first_index(cluster, number) > 1 for number in cluster.nodes)
+
+
+def test_log_limit_does_not_make_a_large_group_write_its_data_over_and_over() -> None:
+    """The log grows to a quarter of the snapshot instead."""
+    cluster = Cluster(size=1, settings={"log_bytes_max": 1 << 20, "log_tail_bytes": 0})
+    cluster.elect()
+    node = cluster.nodes[1]
+    fill(cluster, 1, 32, size=1 << 18)
+    assert cluster.run(5000, until=lambda: node.snapshots.idle)
+    node.snapshots.make(node.replicas[1])
+    cluster.run(2000)
+    index = node.snapshots.status(1)["snapshot_index"]
+    for count, is_due in ((6, False), (4, True)):
+        fill(cluster, 1, count, size=1 << 18)
+        cluster.run(2000)
+        assert (node.snapshots.status(1)["snapshot_index"] != index) == is_due
+
+
+@pytest.mark.parametrize("reader", ["backup", "digest"])
+def test_repair_takes_the_read_view_from_a_slow_reader(reader: str) -> None:
+    cluster = Cluster(settings=SETTINGS)
+    leader = led_where_it_belongs(cluster)
+    late = others(cluster, leader)[0]
+    cluster.crash(late)
+    fill(cluster, leader, 120)
+    snapshots = cluster.nodes[leader].snapshots
+    assert cluster.run(5000, until=lambda: snapshots.idle)
+    if reader == "backup":
+        snapshots.backups.open_stream(b"name", 1, 1)
+    else:
+        snapshots.digests._hash_slice = lambda: None  # type: ignore[method-assign]
+        cluster.call(leader, [b"REDRAFT", b"DIGEST"], write=True)
+    cluster.start(late)
+    assert cluster.run(4000, until=lambda: keys(cluster, late) == 120)
