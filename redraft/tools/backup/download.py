@@ -81,6 +81,8 @@ FOLLOWED_BYTES_MIN: Final = 64 * KIB
 """A BACKUP-LOG reply smaller than this means that the backup has nearly caught up with the log."""
 UNSENT_BYTES_MAX: Final = 16 * MIB
 """The total bytes of log to buffer before uploading to a bucket, whose objects can't be appended to."""
+SIZE_MARGIN: Final = 2
+"""A group's upload may be this many times as large as its stored data, since fingerprints are added."""
 RESTARTS_MAX: Final = 3
 """The number of times a group's copy may restart because its snapshot or log was gone or damaged."""
 GROWTH_RESTARTS_MAX: Final = 16
@@ -440,10 +442,13 @@ class _Download:
                 self._waiting.remove(group)
                 self._discard(group)
                 path, salt = _new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
+                size = (
+                    SIZE_MARGIN * self._sources.bytes_of(group, node) if isinstance(path, ObjectPath) else 0
+                )
                 writer = (
-                    GroupWriter(path, group, salt, self._since, self._keys)
+                    GroupWriter(path, group, salt, self._since, self._keys, bytes_max=size)
                     if salt
-                    else PlainWriter(path, group, self._keys)
+                    else PlainWriter(path, group, self._keys, size)
                 )
                 self._copies[node] = SnapshotCopy(
                     self._sources, self.name, group, node, writer, reads_ahead=self._spreads

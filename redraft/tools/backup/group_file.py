@@ -87,12 +87,13 @@ class Earlier(Protocol):
 class FrameFile:
     """Appends a snapshot's frames to a new file, syncing periodically.  Methods raise OSError."""
 
-    def __init__(self, path: Location, group: int, keys: Keys) -> None:
+    def __init__(self, path: Location, group: int, keys: Keys, bytes_max: int = 0) -> None:
+        """`bytes_max` is a generous estimate of the file's size, without which an upload ends at 78 GiB."""
         self.path, self._group, self._encryption = path, group, keys
         self.headers = bytearray()
         self.keys = 0
         """The number of keys received so far, which subclasses maintain."""
-        self._file = open_to_append(path) if isinstance(path, Path) else Upload(path)
+        self._file = open_to_append(path) if isinstance(path, Path) else Upload(path, bytes_max)
         self._sha256 = hashlib.sha256()
         self._unsynced_bytes = 0
 
@@ -138,9 +139,16 @@ class GroupWriter(FrameFile):
     """Writes a snapshot as it arrives, omitting what the parent backup contains.  Methods raise OSError."""
 
     def __init__(
-        self, path: Location, group: int, salt: bytes, earlier: Earlier | None, keys: Keys = NO_KEYS
+        self,
+        path: Location,
+        group: int,
+        salt: bytes,
+        earlier: Earlier | None,
+        keys: Keys = NO_KEYS,
+        *,
+        bytes_max: int = 0,
     ) -> None:
-        super().__init__(path, group, keys)
+        super().__init__(path, group, keys, bytes_max)
         self._salt, self._earlier = salt, earlier
         self._contents = Contents()
         self._state: list[Item] = []

@@ -8,7 +8,6 @@ from typing import Final
 
 from redraft.accel.loading import ExpiryRule
 from redraft.accel.payload import encode_string
-from redraft.accel.words import slots_of_keys
 from redraft.base.databases import STANDBY_KEY, database_of, name_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
@@ -39,7 +38,6 @@ from redraft.storage.snapshot.format import Item
 from redraft.tools.backup.log_footprint import LogFootprint
 from redraft.tools.backup.stored_keys import collection_commands, encode_small_keys
 from redraft.tools.transfer.records import EncodedKeys, KeyRecord, Loadable
-from redraft.topology.slots import SLOTS
 
 _WITHOUT_CLOCK: Final = (EntryKind.NOOP, EntryKind.TIMELINE, EntryKind.CONFIGURATION)
 READ_KEYS_MAX: Final = 1000
@@ -70,13 +68,12 @@ class GroupReplay:
         """
         keyspace, used_ids, hidden_ids = self.keyspace, set[tuple[int, int]](), set[tuple[int, int]]()
         passed = set() if footprint.is_total else set(keyspace.served)
-        read = range(SLOTS) if footprint.is_total else {*slots, *slots_of_keys(list(footprint.keys))}
-        for chunk in chunks(read):
+        for chunk in chunks({*slots, *footprint.slots}):
             if chunk.slot not in passed or (chunk.slot, chunk.id) in used_ids:
                 keyspace.load_chunk(chunk)
                 continue
             rest = chunk
-            if not chunk.id and (named := footprint.keys.intersection(chunk.keys)):
+            if not chunk.id and (named := footprint.used_among(chunk.keys)):
                 used, rest = _divided(chunk, named)
                 keyspace.load_chunk(used)
                 used_ids.update(_collections(used))

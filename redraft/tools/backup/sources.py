@@ -67,6 +67,8 @@ class Sources:
         self.holders: dict[int, int] = {}
         """Maps each group to the node that retains its log for this backup."""
         self._keys: dict[int, int] = {}
+        self._bytes: dict[tuple[int, int], int] = {}
+        """Maps (node, group) to the size of the replica's data."""
         self._voters: dict[int, list[int]] = {}
         self._learn(self._status)
         first = next(each for each in self._status.nodes if each.id == self._first)
@@ -83,6 +85,7 @@ class Sources:
 
     def _learn(self, status: Report) -> None:
         self._keys |= {each.id: each.keys for each in status.groups if each.role != "none"}
+        self._bytes |= {(status.node, each.id): each.stored_bytes for each in status.groups}
         self._voters = {each.id: each.voters for each in self._status.groups}
         self._voters[TOPOLOGY_GROUP] = [member.id for member in self._status.nodes]
 
@@ -94,6 +97,13 @@ class Sources:
         """Estimate the number of keys in the given groups.  A group of unknown size counts as average."""
         average = sum(self._keys.values()) // max(1, len(self._keys))
         return sum(self._keys.get(group, average) for group in groups if group != TOPOLOGY_GROUP)
+
+    def bytes_of(self, group: int, node: int) -> int:
+        """Return the size of a data group on a node, which is asked unless it has already said."""
+        if group != TOPOLOGY_GROUP and not self._bytes.get((node, group)):
+            with self._using(self._clients, node) as client:
+                self._learn(_status_of(client))
+        return self._bytes.get((node, group), 0)
 
     def refresh(self) -> list[int]:
         """Fetch the current placement of replicas, and return all group IDs."""

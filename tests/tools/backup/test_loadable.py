@@ -11,7 +11,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import STANDBY_KEY
 from redraft.commands.strings.uploads import upload_name
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.tools.backup import state, stored_keys
+from redraft.tools.backup import log_footprint, state, stored_keys
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.state import open_backup
 from redraft.tools.client import TransferError
@@ -44,7 +44,8 @@ UNNAMED_WRITES = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", campaign.seeds(2, 30))
-def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed):
+@pytest.mark.parametrize("names_bytes_max", [log_footprint.NAMES_BYTES_MAX, 1000])
+def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed, names_bytes_max):
     rng, client = random.Random(seed), site.client()
     for database in (1, 0):
         client.call("SELECT", database)
@@ -72,6 +73,7 @@ def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed):
     with open_backup(site.backup_dir) as opened:
         expected = sorted(opened.records())
     monkeypatch.setattr(state, "MEMORY_BYTES_MAX", 0)
+    monkeypatch.setattr(log_footprint, "NAMES_BYTES_MAX", names_bytes_max)
     unpacked, load = [], Keyspace.load
     monkeypatch.setattr(Keyspace, "load", lambda *of: (unpacked.extend(of[2]), load(*of)))
     with open_backup(site.backup_dir) as opened:

@@ -6,6 +6,7 @@ import os
 import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +17,7 @@ from redraft.storage.archive import locations, upload
 from redraft.storage.archive.frames import Frame, Kind, frames_of
 from redraft.storage.archive.locations import delete_files, in_background, location_of, read_ahead
 from redraft.storage.archive.upload import Upload
-from redraft.tools.backup import download
+from redraft.tools.backup import download, group_file
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.manifest import MANIFEST, BackupError
 from redraft.tools.client import encode_command
@@ -174,6 +175,16 @@ def test_parts_grow_if_the_size_is_known(s3_url, front, monkeypatch):
         file.write(bytes(17 * MIB))
         file.finish()
     assert sum(each.command == "PUT" for each in front.requests) == 2
+
+
+def test_a_backup_tells_an_upload_the_size_of_its_group(source, monkeypatch):
+    """With parts of the least size, an object can't exceed 78 GiB."""
+    monkeypatch.setattr(group_file, "Upload", uploads := Mock(wraps=Upload))
+    source.back_up()
+    sizes = {path.name.partition(".")[0]: size for (path, size), _ in uploads.call_args_list}
+    assert sizes.pop("group-0") == 0
+    assert min(sizes.values()) > 0
+    assert sum(sizes.values()) > sum(len(key) + len(value) for key, value in KEYS.items())
 
 
 def test_a_small_unfinished_upload_leaves_nothing(s3_url):
