@@ -23,6 +23,7 @@ typedef int sync_call(int);
 enum {
     STEP_BYTES = 512 << 10, /* The bytes that a compaction thread writes between rate checks. */
     NAP_US = 10000,         /* How long a throttled thread sleeps before it checks the rate again. */
+    LINKS_PER_TURN = 64,    /* The hard links made between two releases of the GIL, in about a millisecond. */
 };
 
 static _Thread_local int unlocks_in_syncs, unlocks_in_reads;
@@ -51,9 +52,14 @@ static void report_quota_as_space(ssize_t result) {
     if (result < 0 && errno == EDQUOT) errno = ENOSPC;
 }
 
-/* RocksDB copies a file that it can't link, but most file systems without hard links answer EPERM. */
+/* RocksDB copies a file that it can't link, but most file systems without hard links answer EPERM.
+ * A copy of a large store links tens of thousands of files, with no mutex held, so other threads get turns.
+ */
 static int link_if_supported(const char *from, const char *to) {
+    static _Thread_local unsigned count;
+    void *thread = unlock_if(unlocks_in_syncs && ++count % LINKS_PER_TURN == 0);
     int result = link(from, to);
+    lock_again(thread);
     if (result < 0 && (errno == EPERM || errno == ENOSYS)) errno = EXDEV;
     return result;
 }

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import time
 from collections.abc import Callable, Mapping
 from math import inf
 from pathlib import Path
@@ -19,6 +20,8 @@ from redraft.storage.snapshot.worker import Submit
 
 PROBE_MS: Final = 20.0
 """The least time between two checks, per path, so that a node with many groups checks less often."""
+CPU_SHARE: Final = 100
+"""Checks take at most 1/CPU_SHARE of a core, since a large store has tens of thousands of files."""
 
 Probe = Callable[[], object]
 """Raises FileNotFoundError if a file is gone.  It runs in the worker."""
@@ -53,12 +56,14 @@ class FileCheck:
         lost: dict[Path, str] = {}
 
         def probe_all() -> None:
+            began_s = time.thread_time()
             for path, probe in probes.items():
                 try:
                     probe()
                 except OSError as error:
                     if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ESTALE):
                         lost[path] = str(error.filename)
+            self._due_ms += 1000 * CPU_SHARE * (time.thread_time() - began_s)
 
         self.is_running = True
         self._submit(probe_all, lambda _error: self._report(lost))

@@ -2,7 +2,8 @@
 
 The stores opened at startup get equal shares, and some shares are held back for stores that splits and moves
 add later.  Each later store gets a fraction of what is left, so the total stays within the limit until shares
-reach RocksDB's minimum.  A store with more files than its share reopens them as needed, which is slower.
+reach RocksDB's minimum.  A single store may have all of a node's data, so the first ones also get large
+parts of a third of the descriptors.  A store with more files than its share reopens them, which is slower.
 
 An idle store needs 6 descriptors, 0.4 MiB of memory and no thread of its own.
 """
@@ -16,9 +17,10 @@ from typing import Final
 from redraft.base.limits import FILES_MAX, FILES_RESERVED
 
 SPARE_PARTS: Final = 64
+LARGE_SPARE_PARTS: Final = 2
 STORE_FILES_MIN: Final = 20
 """The smallest open file limit that RocksDB accepts for a store."""
-STORE_FILES_MAX: Final = 4096
+STORE_FILES_MAX: Final = 65_536
 
 log = logging.getLogger("redraft.node")
 
@@ -40,8 +42,9 @@ class FileAllowance:
         """Return how many files a store may keep open until `release`."""
         limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         limit = FILES_MAX if limit == resource.RLIM_INFINITY else limit
-        free = limit - min(self._clients + FILES_RESERVED, limit // 2) - sum(self._granted.values())
-        part = free // (abs(self._expected - len(self._granted)) + SPARE_PARTS)
+        total = limit - min(self._clients + FILES_RESERVED, limit // 2)
+        free, others = total - sum(self._granted.values()), abs(self._expected - len(self._granted))
+        part = max(free // (others + SPARE_PARTS), (free - total * 2 // 3) // (others + LARGE_SPARE_PARTS))
         granted = self._granted[store] = min(max(part, STORE_FILES_MIN), STORE_FILES_MAX)
         if granted > free and not self._has_warned:
             self._has_warned = True

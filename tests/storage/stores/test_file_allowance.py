@@ -35,3 +35,8 @@ def test_low_limit_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: pytes
     files = allowance(monkeypatch, 1024, 128)
     assert {files.take(store) for store in range(128)} == {STORE_FILES_MIN}
     assert caplog.text.count("ulimit -n") == 1
+
+
+@pytest.mark.parametrize("at_start", [0, 1])
+def test_first_store_may_have_all_the_data(monkeypatch: pytest.MonkeyPatch, at_start: int) -> None:
+    assert allowance(monkeypatch, 65_536, at_start).take(0) > 6000
