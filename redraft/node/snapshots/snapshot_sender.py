@@ -59,6 +59,8 @@ ABSENCE_MS: Final = 60_000.0
 """How long a snapshot and the log after it are kept for a disconnected follower."""
 RETRY_MS: Final = 2000.0
 """The delay before restarting a snapshot transfer, from a follower's second failure onward."""
+VIEW_WAIT_MS: Final = 30_000
+"""How long a repair waits for a digest or a backup to finish reading the group."""
 NOTICE_MS: Final = 5000
 """How long a notice stays in force, and how long a leader usually waits for a silent sender."""
 OUTAGE_MS: Final = 1500
@@ -176,9 +178,11 @@ class SnapshotSender:
         }
 
     def waiting_repairs(self) -> list[Replica]:
-        """Return the replicas that lack a voter, and whose stream to a follower has not begun."""
-        streams = (each.source for each in self._transfers.values() if isinstance(each.source, StreamSource))
-        return [each.replica for each in streams if each.header is None and _lacks_a_voter(each.replica)]
+        """Return the replicas that lack a voter, and whose stream has waited `VIEW_WAIT_MS` to begin."""
+        since_ms = self._context.now_ms() - VIEW_WAIT_MS
+        sources = (each.source for each in self._transfers.values() if each.advanced_ms < since_ms)
+        streams = (each for each in sources if isinstance(each, StreamSource) and each.header is None)
+        return [each.replica for each in streams if _lacks_a_voter(each.replica)]
 
     # ---- the task ----
 

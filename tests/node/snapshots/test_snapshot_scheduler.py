@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from redraft.base.errors import CorruptionError
+from redraft.node.snapshots import snapshot_sender
 from redraft.raft.messages import InstallSnapshot
 from tests.rules import checks, raft_rules, request_rules, storage_rules
 from tests.support.campaign import seeds
@@ -379,7 +380,8 @@ def test_log_limit_does_not_make_a_large_group_write_its_data_over_and_over() ->
 
 
 @pytest.mark.parametrize("reader", ["backup", "digest"])
-def test_repair_takes_the_read_view_from_a_slow_reader(reader: str) -> None:
+def test_repair_takes_the_read_view_from_a_slow_reader(reader: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_sender, "VIEW_WAIT_MS", 500)
     cluster = Cluster(settings=SETTINGS)
     leader = led_where_it_belongs(cluster)
     late = others(cluster, leader)[0]

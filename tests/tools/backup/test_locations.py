@@ -6,7 +6,6 @@ import os
 import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from unittest.mock import Mock
 
 import pytest
 
@@ -17,7 +16,7 @@ from redraft.storage.archive import locations, upload
 from redraft.storage.archive.frames import Frame, Kind, frames_of
 from redraft.storage.archive.locations import delete_files, in_background, location_of, read_ahead
 from redraft.storage.archive.upload import Upload
-from redraft.tools.backup import download, group_file
+from redraft.tools.backup import download
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.manifest import MANIFEST, BackupError
 from redraft.tools.client import encode_command
@@ -179,9 +178,14 @@ def test_parts_grow_if_the_size_is_known(s3_url, front, monkeypatch):
 
 def test_a_backup_tells_an_upload_the_size_of_its_group(source, monkeypatch):
     """With parts of the least size, an object can't exceed 78 GiB."""
-    monkeypatch.setattr(group_file, "Upload", uploads := Mock(wraps=Upload))
+    sizes, begin = {}, Upload.__init__
+
+    def note(self, path, size):
+        sizes[path.name.partition(".")[0]] = size
+        begin(self, path, size)
+
+    monkeypatch.setattr(Upload, "__init__", note)
     source.back_up()
-    sizes = {path.name.partition(".")[0]: size for (path, size), _ in uploads.call_args_list}
     assert sizes.pop("group-0") == 0
     assert min(sizes.values()) > 0
     assert sum(sizes.values()) > sum(len(key) + len(value) for key, value in KEYS.items())
