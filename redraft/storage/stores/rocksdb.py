@@ -15,7 +15,6 @@ import contextlib
 import errno
 import functools
 import importlib
-import os
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -369,7 +368,7 @@ class RocksDBStore:
         if changed_ns == self._checked_ns:
             return
         needed, blobs = live = self._live_files()
-        names = os.listdir(self._path)
+        names = [each.name for each in self._path.iterdir()]
         lost = needed.difference(names)
         if sum(name.endswith(".blob") for name in names) < blobs:
             lost.add("*.blob")

@@ -19,7 +19,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
-import os
 import shutil
 import threading
 from collections import deque
@@ -400,7 +399,7 @@ class Compactions:
         Rewriting a file that the other half of a split shares frees nothing yet.  The half that is ahead
         therefore gets less room, and the other catches up.
         """
-        names = [name for name in os.listdir(self._path) if name.endswith(".blob")]
+        names = [each.name for each in self._path.glob("*.blob")]
         names.sort(key=lambda name: (len(name), name))
         room = _free_bytes(self._path) - min(space.tables, COMPACTION_BYTES_MAX) - SPARE_BYTES
         bytes_max = CLEANED_BYTES_MAX * max(space.tables // COMPACTION_BYTES_MAX, 1)
