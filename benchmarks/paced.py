@@ -6,7 +6,8 @@ one right answer.  Prints one JSON object: for each request when it was due and 
 milliseconds, what errors came, when the failed requests were due, and which keys did not hold the last value
 that was acknowledged.  A SET that has failed may take effect at any time, so its value is right too.
 
-Each line of standard input lists the addresses to use from then on, and an empty line ends the load.
+Each line of standard input lists the addresses to use from then on, and an empty line ends the load.  The
+line `pause` stops it until the next addresses.  The line `report` prints and forgets what it has seen so far.
 """
 
 from __future__ import annotations
@@ -112,6 +113,8 @@ class Load:
         """Maps keys to the versions of their failed SETs."""
         self._addresses: list[tuple[str, int]] = []
         self._connections: dict[int, Connection] = {}
+        self._sending: asyncio.Task[None] | None = None
+        self._next_versions = count(FIRST_VERSION)
         self.rows: list[tuple[float, float]] = []
         self.errors: Counter[str] = Counter()
         self.failures: list[float] = []
@@ -143,18 +146,46 @@ class Load:
 
     async def run(self, connection_count: int, rate: float) -> None:
         """Send requests to the addresses that standard input names, until it names none."""
-        sending = None
         while words := (await asyncio.to_thread(sys.stdin.readline)).split():
-            self._addresses = [(host, int(port)) for host, port in (word.split(":") for word in words)]
-            lost = [number for number, each in self._connections.items() if each.is_lost]
-            for number in dict.fromkeys((*lost, *range(connection_count))):
-                await self._reconnect(number)
-            sending = sending or asyncio.create_task(self._send_forever(rate))
+            if words == ["report"]:
+                await self._wait_for_replies()
+                click.echo(self.take_report())
+                continue
+            if words == ["pause"]:
+                self._pause()
+            else:
+                await self._move(words, connection_count)
+                self._sending = self._sending or asyncio.create_task(self._send_forever(rate))
             click.echo("ready")
-        if sending is not None and not sending.cancel():
-            sending.result()
+        self._pause()
         for each in self._connections.values():
             await self._close_when_answered(each)
+
+    def take_report(self) -> str:
+        """Return what has happened since the last call, as JSON."""
+        seen = {"rows": self.rows, "errors": self.errors, "failures": self.failures, "wrong": self.wrong}
+        report = json.dumps(seen)
+        for each in seen.values():
+            each.clear()
+        return report
+
+    def _pause(self) -> None:
+        sending, self._sending = self._sending, None
+        if sending is not None and not sending.cancel():
+            sending.result()
+
+    async def _wait_for_replies(self) -> None:
+        """Wait for the requests that are due by now, so that a report lacks none of the slowest."""
+        now = time.monotonic()
+        for each in self._connections.values():
+            while each.owed and each.owed[0].due < now and time.monotonic() < now + GRACE_S:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+
+    async def _move(self, addresses: Sequence[str], connection_count: int) -> None:
+        self._addresses = [(host, int(port)) for host, port in (each.split(":") for each in addresses)]
+        lost = [number for number, each in self._connections.items() if each.is_lost]
+        for number in dict.fromkeys((*lost, *range(connection_count))):
+            await self._reconnect(number)
 
     async def _reconnect(self, number: int) -> None:
         """Replace a connection.  New requests wait until the old ones are answered, to keep their order."""
@@ -179,7 +210,7 @@ class Load:
             due, at = begun + sent / rate, self._choose()
             if (early_s := due - time.monotonic()) > 0:
                 await asyncio.sleep(early_s)
-            self._send(connections[at % len(connections)], due, self._numbers[at], sent)
+            self._send(connections[at % len(connections)], due, self._numbers[at])
 
     def _choose(self) -> int:
         """Return the index of a key.  Zipf's law is approximated by the inverse of its integral."""
@@ -189,11 +220,11 @@ class Load:
         rank = (1 + random.random() * (len(self._numbers) ** power - 1)) ** (1 / power)
         return int(rank) - 1
 
-    def _send(self, connection: Connection, due: float, number: int, sent: int) -> None:
+    def _send(self, connection: Connection, due: float, number: int) -> None:
         if random.random() < self._reads:
             connection.send(Request(due, number), b"GET", key(number))
         else:
-            version = FIRST_VERSION + sent
+            version = next(self._next_versions)
             connection.send(Request(due, number, version), b"SET", key(number), noise(version, self._size))
 
     def read_back(self) -> None:
@@ -206,11 +237,11 @@ class Load:
                     self._check(number, value)
 
 
-def numbers_of(slots: set[int], keys: int) -> Sequence[int]:
-    """Return the numbers of the first so many keys of these slots."""
+def numbers_of(slots: set[int], keys: int, first: int = 0) -> Sequence[int]:
+    """Return the numbers of so many keys of these slots, from `first` on."""
     if len(slots) == SLOTS:
-        return range(keys)
-    return list(islice((number for number in count() if key_slot(key(number)) in slots), keys))
+        return range(first, first + keys)
+    return list(islice((number for number in count(first) if key_slot(key(number)) in slots), keys))
 
 
 def start_writer(slots: str, rate: float, keys: int, size: int, *more: str) -> subprocess.Popen[bytes]:
@@ -223,14 +254,20 @@ def start_writer(slots: str, rate: float, keys: int, size: int, *more: str) -> s
     )
 
 
-def aim(writer: subprocess.Popen[bytes], addresses: Iterable[str]) -> None:
-    """Move a writer's connections to these addresses."""
+def tell(writer: subprocess.Popen[bytes], line: str) -> bytes:
+    """Send a line to a writer, and return its answer."""
     assert writer.stdin is not None
     assert writer.stdout is not None
-    writer.stdin.write(" ".join(addresses).encode() + b"\n")
+    writer.stdin.write(line.encode() + b"\n")
     writer.stdin.flush()
-    if writer.stdout.readline() != b"ready\n":
+    if not (answer := writer.stdout.readline()):
         raise click.ClickException("The load has ended early.")
+    return answer
+
+
+def aim(writer: subprocess.Popen[bytes], addresses: Iterable[str]) -> None:
+    """Move a writer's connections to these addresses."""
+    tell(writer, " ".join(addresses))
 
 
 def summary(times: list[float]) -> dict[str, float]:
@@ -248,20 +285,21 @@ def summary(times: list[float]) -> dict[str, float]:
 @click.command()
 @click.option("--slots", required=True, help="Slots of the keys.")
 @click.option("--keys", default=20_000)
+@click.option("--first", default=0, help="The lowest number of a key.")
 @click.option("--size", default=64)
 @click.option("--rate", default=5_000.0, help="Requests in a second.")
 @click.option("--reads", default=0.0, help="The part of them that are GETs.")
 @click.option("--skewed", is_flag=True, help="Choose keys by Zipf's law, not uniformly.")
 @click.option("--connections", default=25)
-def main(slots: str, keys: int, size: int, rate: float, reads: float, skewed: bool, connections: int) -> None:
+def main(
+    slots: str, keys: int, first: int, size: int, rate: float, reads: float, skewed: bool, connections: int
+) -> None:
     """Send requests, and say how it went."""
     gc.disable()  # its pauses are not the server's
-    load = Load(numbers_of(slots_in(parse_ranges(slots)), keys), size, reads, is_skewed=skewed)
+    load = Load(numbers_of(slots_in(parse_ranges(slots)), keys, first), size, reads, is_skewed=skewed)
     asyncio.run(load.run(connections, rate))
     load.read_back()
-    click.echo(
-        json.dumps({"rows": load.rows, "errors": load.errors, "failures": load.failures, "wrong": load.wrong})
-    )
+    click.echo(load.take_report())
 
 
 if __name__ == "__main__":

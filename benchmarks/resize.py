@@ -1,59 +1,65 @@
-"""`python -m benchmarks.resize`: a cluster with more data than memory grows, loses a node, and shrinks.
+"""`python -m benchmarks.resize`: a cluster with more data than memory is repaired, grows, and shrinks.
 
 Three nodes in three zones, each with a memory limit, are filled with values that can't be compressed.  Then
-clients at every node read and write skewed keys at a fixed rate (`benchmarks.paced`), and check every reply.
-Two nodes join; one of the first three is killed and removed; another node is drained and removed.  A node's
-clients leave it just before it stops.  Each step lasts until the controller has nothing left to do.
+clients at every node read and write skewed keys at a fixed rate, and check every reply, while drawn loads
+come in bursts (`benchmarks.resize_clients`).  A node's clients leave it just before it stops.  Each step
+lasts until the controller has nothing left to do, not even a merge.
 
 With `--kill-leaders`, a leader that has sent a part of a snapshot gets kill -9 and is restarted, while the
-cluster grows or shrinks.  Its clients move only after the kill.  The step that has already lost a node is
-spared, because groups would lose their majority.  Requests that fail around a kill are counted and allowed.
+cluster grows or shrinks.  Its paced clients move only after the kill.  The steps that have already lost a
+node are spared, because groups would lose their majority.  Paced requests may fail around a kill.
 
-Exits with 1 if another request has failed, a value is wrong, a node has died, the replicas' digests differ,
-or the settled cluster is not calm.  That happens on a virtual machine whose host steals CPU time.  With
-`--kill-leaders` it also does if no leader was killed, or the kills made a step send far too much.
+Exits with 1 if another request has failed, a value is wrong or missing, a node has died, the replicas'
+digests differ, or the settled cluster is not calm.  That happens on a virtual machine whose host steals CPU
+time.  With `--kill-leaders` it also does if no leader was killed, or the kills made a step send far too much.
 """
 
 from __future__ import annotations
 
-import json
-import os
-import re
-import subprocess
-import sys
+import shutil
+import statistics
 import tempfile
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
-import redis
-from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 
-from benchmarks import machine
+from benchmarks import drawn, machine
 from benchmarks.cgroups import MemoryLimits
-from benchmarks.fill import fill_at_once
-from benchmarks.paced import aim, start_writer, summary
-from benchmarks.paired import Zones, open_zones, zone_options
+from benchmarks.fill import fill_at_once, fill_redis
+from benchmarks.load import Route
+from benchmarks.paced import start_writer
+from benchmarks.paired import open_zones, zone_options
+from benchmarks.resize_clients import Clients, drawn_rate
 from benchmarks.results import write_json
+from benchmarks.systems import settings_of_checkout
+from benchmarks.zoned_cluster import INSTALLED, NODES_MAX, ZONES, ZonedCluster, ask, wide_groups
 from redraft.storage.stores.registry import STORES
-from tests.support.cluster.harness import READY_S, ROOT, Node, connect, server_environment
-from tests.support.cluster.machines import Machine
-from tests.support.cluster.ports import free_client_port
-from tests.support.cluster.wait import wait_until
+from tests.support import resources
+from tests.support.cluster.harness import Node, connect
 
-SLOWEST_BYTES_PER_S = 1_000_000
-"""A step that is slower than this, after two minutes of grace, has failed."""
+STEPS = ("wipe", "snapshot", "grow", "lose", "shrink")
+GRACE_S, SLOWEST_BYTES_PER_S = 300, 1_000_000
+"""A step that is slower than this, after that much time, has failed."""
 REST_S = 12.0
 """A step is over when nothing has moved or been planned for this long.  That time does not count."""
-POLL_S = 0.5
-ZONES, NODES_MAX = 3, 5
+IDLE_S_MAX = 120.0
+"""A step has failed if the cluster rests for this long without reaching the step's goal."""
+PROGRESS_S = 30.0
 CONNECTIONS = 16
+SPARE_KEYS, SPARE_BYTES = 1000, 4000
+"""These keys follow the checked ones.  Clients use them during the fill, and they make the logs grow."""
+FILL_RATE = 50
+"""The paced requests per second during the fill."""
+SHARE_MIN = 0.2
+"""A node has its share once it stores this part of what the average node does."""
+DRAWN_S = 2
 BASELINE_TRIES = 5
 STOLEN_PERCENT_MAX = 3.0
 KILLED_SHARES = 0.25, 0.9
@@ -61,290 +67,327 @@ KILLED_SHARES = 0.25, 0.9
 DOWN_S = 2.0
 SENT_RATIO_MAX = 1.5
 """The most bytes that a step with kills may send for each byte of its new replicas."""
-IN_FLIGHT_S = 5.0
-"""A request that was due this long before a kill may still fail because of it."""
-INSTALLED = re.compile(r"group ([1-9]\d*): installed the snapshot of entry \d+, with (\d+) bytes")
+COLUMNS = {
+    "seconds": ("s", 1),
+    "p50_ms": ("p50 ms", 1),
+    "p99_ms": ("p99 ms", 1),
+    "longest_ms": ("longest ms", 1),
+    "burst_p99_ms": ("p99 in bursts", 1),
+    "groups": ("groups", 1),
+    "peak_disk_bytes": ("peak MB on each disk", 1e6),
+    "peak_bytes": ("peak MB of memory", 1e6),
+    "stolen_percent": ("CPU stolen, %", 1),
+    "kills": ("kills", 1),
+    "failed": ("failed", 1),
+    "sent_bytes": ("MB sent", 1e6),
+    "created_bytes": ("MB of new replicas", 1e6),
+    "restarts": ("restarts", 1),
+}
+"""The heading and the unit of each field of a row that the table shows."""
 
 
-class ZonedCluster:
-    """Nodes that take the zones in turn.  They are killed when `stack` is closed."""
+@dataclass(frozen=True)
+class Plan:
+    """The options that the steps use."""
 
-    def __init__(
-        self, directory: Path, zones: Zones, limits: MemoryLimits, settings: dict[str, str], stack: ExitStack
-    ) -> None:
-        self.directory, self._zones, self._limits, self._stack = directory, zones, limits, stack
-        self._settings = settings | {
-            "REDRAFT_CLUSTER_SECRET": os.urandom(16).hex(),
-            "REDRAFT_PROTECTED_MODE": "no",
-        }
-        first = free_client_port(NODES_MAX)
-        self._ports = range(first, first + NODES_MAX)
-        self.nodes: list[Node] = []
-        self._received: dict[tuple[int, int], int] = {}
-        """Maps (node, incarnation) to the bytes of snapshots that it had received when it was last asked."""
-        self._created_bytes = 0
-        self._counted: Counter[Path] = Counter()
-        """The length of the part of each log whose new replicas have been counted."""
-        self.add(ZONES, "--cluster", ",".join(map(self.address, range(ZONES))))
-
-    def address(self, number: int) -> str:
-        return f"{self._zones.of(number).host}:{self._ports[number]}"
+    steps: tuple[str, ...]
+    megabytes: int
+    size: int
+    rate: float
+    calm_s: float
+    calm_ms: float
+    rest_s: float
+    kill_s: float
+    burst_every_s: float
+    drawn_loads: int
+    seed: int
 
     @property
-    def living(self) -> list[Node]:
-        return [node for node in self.nodes if node.living]
-
-    def add(self, count: int, *flags: str) -> None:
-        for number in range(len(self.nodes), len(self.nodes) + count):
-            zone = self._zones.of(number)
-            new = Machine(
-                self.directory,
-                self._ports[number],
-                *(*flags, "--locality", f"zone={number % ZONES}"),
-                number=number,
-                host=zone.host,
-                launcher=[*self._limits.launcher(), *zone.server],
-                settings=self._settings,
-            )
-            self._stack.enter_context(new).start(None)
-            self.nodes.append(new.node)
-        self.wait_until_ready()
-
-    def wait_until_ready(self) -> None:
-        wait_until(
-            lambda: all(ask(node, "STATUS")["ready"] for node in self.living),
-            timeout_s=READY_S,
-            what="all nodes are ready",
-            poll_s=POLL_S,
-            expected=(redis.RedisError,),
-        )
-        self.check()
-
-    def status(self, node: Node) -> Any:
-        """Return a node's status, and note what it has received, which a kill would make it forget."""
-        status = ask(node, "STATUS")
-        self._received[node.number, status["incarnation"]] = status["snapshot_bytes_received"]
-        return status
-
-    def copies(self) -> Counter[str]:
-        """Return what has been copied so far.  A replica installed twice between calls counts once."""
-        for node in self.living:
-            self.status(node)
-        logs = {path: path.read_text() for path in self.directory.glob("*.log")}
-        for path, log in logs.items():
-            installed = dict(INSTALLED.findall(log, self._counted[path]))
-            self._created_bytes += sum(map(int, installed.values()))
-            self._counted[path] = len(log)
-        return Counter(
-            sent_bytes=sum(self._received.values()),
-            created_bytes=self._created_bytes,
-            restarts=sum(log.count(" starts over: ") for log in logs.values()),
-        )
-
-    def check(self) -> None:
-        for node in self.nodes:
-            node.process.check()
-            if "Traceback (most recent call last)" in (tail := node.process.tail()):
-                raise click.ClickException(tail)
+    def keys(self) -> int:
+        return self.megabytes * 1_000_000 // self.size
 
 
 class Drill:
-    """The steps on one cluster.  Each adds a row to `rows`."""
+    """The steps on one cluster.  Each adds a row to `rows`, and then calls `publish`."""
 
     def __init__(
-        self, cluster: ZonedCluster, keys: int, size: int, rest_s: float, console: Console, *, kill_s: float
+        self, cluster: ZonedCluster, plan: Plan, publish: Callable[[Drill], None], problems: list[str]
     ) -> None:
-        self._kill_s = kill_s
-        self._kills: list[tuple[float, float]] = []
-        """When each leader was killed, and when its clients were back."""
-        self._kill_leader: Callable[[Node | None], None] = lambda _spared: None
-        self._rest_s = rest_s
-        self._cluster = cluster
-        self._keys = keys
-        self._size = size
-        self._console = console
-        self._timeout_s = 120 + keys * size / SLOWEST_BYTES_PER_S
+        self._cluster, self._plan, self._publish, self._problems = cluster, plan, publish, problems
         self._at = cluster.nodes[0]
+        self._clients: Clients
+        self._kills_leaders = False
         self.rows: list[dict[str, Any]] = []
+        self.rates: dict[str, list[float]] = {}
+        """The rates of the drawn loads, by the state of the cluster."""
 
-    def run(self, rate: float, calm_s: float, calm_ms: float) -> None:
-        """Take all steps; raises ClickException if anything is wrong."""
-        at = self._at
-        self._step("fill", lambda: fill_at_once([at.port] * CONNECTIONS, self._keys, self._size, at.host))
-        with start_writer("0-16383", rate, self._keys, self._size, "--reads=0.5", "--skewed") as load:
-            self._aim(load)
-            self._step("after the fill", partial(self._settle, calm_s))
-            calm = self._baseline(calm_s)
-            with self._killing_leaders(load):
-                self._step("grow to five", partial(self._grow, load))
-            self._step("lose one", partial(self._lose, load))
-            with self._killing_leaders(load):
-                self._step("shrink to three", partial(self._shrink, load))
-            seen = json.loads(load.communicate(b"\n")[0])
-        for row in (calm, *self.rows[1:]):
-            row |= summary([took_ms for due, took_ms in seen["rows"] if row["began"] <= due <= row["ended"]])
-            row["failed"] = sum(row["began"] <= due <= row["ended"] for due in seen["failures"])
-            row["p99_ratio"] = row["p99_ms"] / calm["p99_ms"]
-        self._console.print(table_of(self.rows))  # The digests take long.
-        self._step("compare digests, without load", lambda: self._admin("digest"))
-        with connect(at.port, host=at.host) as client:
-            missing = self._keys - client.dbsize()
-        unexplained = sum(
-            not any(began - IN_FLIGHT_S <= due <= ended for began, ended in self._kills)
-            for due in seen["failures"]
-        )
-        self._console.print(
-            f"Failed requests: {seen['errors']}, {unexplained} of them not around a kill.", highlight=False
-        )
-        if unexplained or seen["wrong"] or missing:
-            raise click.ClickException(
-                f"Failures: {unexplained}. Keys with wrong values: {seen['wrong'][:9]}. Missing: {missing}."
-            )
-        if self._kill_s and not self._kills:
-            raise click.ClickException("No transfer lasted long enough for its leader to be killed.")
-        for row in self.rows:
-            if row["kills"] and row["sent_bytes"] > SENT_RATIO_MAX * row["created_bytes"]:
-                raise click.ClickException(f"The step '{row['step']}' has copied replicas more than once.")
-        if calm["p99_ms"] > calm_ms:
-            raise click.ClickException(f"The settled cluster is not calm: p99 is {calm['p99_ms']:.0f} ms.")
-
-    def _baseline(self, calm_s: float) -> dict[str, Any]:
-        """Measure the settled cluster, and do so again if the host has stolen CPU time meanwhile."""
-        for _ in range(BASELINE_TRIES):
-            row = self._step("settled", partial(time.sleep, calm_s))
-            if row["stolen_percent"] <= STOLEN_PERCENT_MAX:
-                break
-        return row
-
-    def _aim(self, load: subprocess.Popen[bytes], without: Node | None = None) -> None:
-        aim(
-            load, (self._cluster.address(node.number) for node in self._cluster.living if node is not without)
-        )
+    def run(self, upgraded: dict[str, str] | None) -> None:
+        """Take the steps.  `upgraded` has the settings with which the nodes restart first, if they do."""
+        plan = self._plan
+        fill_redis(self._at.port, SPARE_KEYS, plan.size, plan.keys, is_random=True, host=self._at.host)
+        with self._paced(FILL_RATE, SPARE_KEYS, f"--first={plan.keys}"):
+            self._step("fill", self._fill)
+        with (
+            self._paced(plan.rate, plan.keys, "--skewed"),
+            self._clients.bursts(plan.burst_every_s, plan.seed),
+        ):
+            self._step("after the fill", self._settle)
+            self._baseline()
+            self._measure_drawn_loads("settled")
+            if upgraded is not None:
+                self._step("upgrade", partial(self._upgrade, upgraded))
+                self._step("after the upgrade", self._settle)
+                self._measure_drawn_loads("upgraded")
+            for name in plan.steps:
+                getattr(self, f"_{name}")()
+        self._step("compare digests", partial(self._cluster.administer, "digest"), has_clients=False)
+        with connect(self._at.port, host=self._at.host) as client:
+            if missing := plan.keys + SPARE_KEYS - client.dbsize():
+                self._problems.append(f"{missing} keys are missing.")
+        if plan.kill_s and not self._clients.kills:
+            self._problems.append("No transfer lasted long enough for its leader to be killed.")
 
     @contextmanager
-    def _killing_leaders(self, load: subprocess.Popen[bytes]) -> Iterator[None]:
-        spare_all = self._kill_leader
-        if self._kill_s:
-            self._kill_leader = partial(self._kill_sender, load)
-        yield
-        self._kill_leader = spare_all
+    def _paced(self, rate: float, keys: int, flag: str) -> Iterator[None]:
+        with start_writer("0-16383", rate, keys, self._plan.size, "--reads=0.5", flag) as writer:
+            try:
+                self._clients = Clients(writer, self._problems)
+                self._aim()
+                yield
+                self._clients.finish()
+            finally:
+                writer.kill()
 
-    def _kill_sender(self, load: subprocess.Popen[bytes], spared: Node | None) -> None:
-        """Kill and restart a leader in the middle of a transfer, if there is one and a kill is due."""
-        if self._kills and time.monotonic() < self._kills[-1][1] + self._kill_s:
-            return
+    def _aim(self, without: Node | None = None) -> None:
+        self._clients.aim(routes_of(self._cluster, without))
+
+    # ---- the steps ----
+
+    def _fill(self) -> None:
+        fill_at_once([self._at.port] * CONNECTIONS, self._plan.keys, self._plan.size, self._at.host)
+
+    def _settle(self) -> None:
+        time.sleep(self._plan.calm_s)
+        self._cluster.wait_until(
+            lambda: not any(ask(node, "STATUS")["operations"] for node in self._cluster.living),
+            "the end of the compactions",
+        )
+
+    def _baseline(self) -> None:
+        """Measure the settled cluster, and try again if stolen CPU time may have kept it from being calm."""
+        for _ in range(BASELINE_TRIES):
+            row = self._step("settled", partial(time.sleep, self._plan.calm_s))
+            if row.get("p99_ms", 0) <= self._plan.calm_ms:
+                return
+            if row["stolen_percent"] <= STOLEN_PERCENT_MAX:
+                break
+        self._problems.append(f"The settled cluster is not calm: p99 is {row['p99_ms']:.0f} ms.")
+
+    def _measure_drawn_loads(self, state: str) -> None:
+        if self._plan.drawn_loads:
+            self._clients.aim([])
+            self.rates[state] = drawn_rates(self._cluster, self._plan, self._problems)
+            self._publish(self)
+            self._aim()
+            self._wait_for_rest("the drawn loads")
+
+    def _upgrade(self, settings: dict[str, str]) -> None:
+        """Follow the manual, and end with the first node, which is most likely to lead."""
         cluster = self._cluster
+        cluster.settings = settings
+        ping = ("ping", "--wait", f"{cluster.timeout_s:.0f}", "--check")
+        for node in reversed(cluster.nodes):
+            cluster.administer(*ping, "safe-to-stop", at=node.number)
+            self._aim(without=node)
+            cluster.stop(node, kill=False)
+            cluster.restart(node)
+            cluster.administer(*ping, "node", at=node.number)
+            self._aim()
+        cluster.administer("upgrade", "finish")
+
+    def _wipe(self) -> None:
+        cluster, node = self._cluster, self._cluster.nodes[1]
+
+        def replace() -> None:
+            self._aim(without=node)
+            cluster.destroy(node)
+            cluster.join(node.number)
+            self._aim()
+
+        def is_refilled() -> bool:
+            return all(len(group["voters"]) == ZONES for group in ask(self._at, "STATUS")["groups"])
+
+        self._step("wipe and refill", replace, is_refilled)
+
+    def _snapshot(self) -> None:
+        """Write while a node is down, until no other node's logs connect to its own."""
+        cluster, node, at = self._cluster, self._cluster.nodes[2], self._at
+        needed: dict[int, int] = {}
+
+        def is_outrun() -> bool:
+            fill_redis(at.port, SPARE_KEYS, SPARE_BYTES, self._plan.keys, is_random=True, host=at.host)
+            views = [wide_groups(cluster.status(each)) for each in cluster.living]
+            return all(
+                view[each]["first_index"] > needed[each] for view in views for each in needed.keys() & view
+            )
+
+        def keep_down() -> None:
+            self._aim(without=node)
+            cluster.stop(node)
+            for group_id, group in wide_groups(cluster.status(at)).items():
+                needed[group_id] = group["last_index"] + 1
+            cluster.wait_until(is_outrun, "the logs are compacted")
+
+        def catch_up() -> None:
+            logged = len(node.process.log.read_text())
+            cluster.restart(node)
+            cluster.administer(
+                "ping", "--wait", f"{cluster.timeout_s:.0f}", "--check", "node", at=node.number
+            )
+            installed = {int(group) for group, _ in INSTALLED.findall(node.process.log.read_text(), logged)}
+            if without := (needed.keys() & wide_groups(cluster.status(at))) - installed:
+                self._problems.append(f"The node got no snapshot of the groups {sorted(without)}.")
+            self._aim()
+
+        self._step("keep one down", keep_down, rests=False)
+        self._step("catch up by snapshot", catch_up)
+
+    def _grow(self) -> None:
+        def join() -> None:
+            self._cluster.join(*range(ZONES, NODES_MAX))
+            self._aim()
+
+        def all_have_a_share() -> bool:
+            stored = self._cluster.stored_bytes()
+            return min(stored) >= SHARE_MIN * statistics.mean(stored)
+
+        with self._killing_leaders():
+            self._step("grow to six", join, all_have_a_share)
+
+    def _lose(self) -> None:
+        def lose() -> None:
+            self._aim(without=self._cluster.nodes[1])
+            self._cluster.destroy(self._cluster.nodes[1])
+
+        self._step("lose one", lose)
+
+    def _shrink(self) -> None:
+        """Leave the first node of each zone."""
+        cluster = self._cluster
+
+        def shrink() -> None:
+            for node in [each for each in cluster.living if has_elder(cluster, each)]:
+                node_id = str(cluster.status(node)["node"])
+                cluster.administer("node", "drain", node_id, meanwhile=partial(self._kill_sender, self._at))
+                self._aim(without=node)
+                cluster.status(node)
+                cluster.administer("node", "remove", node_id)
+                node.process.wait()
+                shutil.rmtree(node.directory)
+
+        with self._killing_leaders():
+            self._step("shrink to three", shrink)
+
+    # ---- kills ----
+
+    @contextmanager
+    def _killing_leaders(self) -> Iterator[None]:
+        self._kills_leaders = bool(self._plan.kill_s)
+        yield
+        self._kills_leaders = False
+
+    def _kill_sender(self, spared: Node | None = None) -> None:
+        """Kill and restart a leader in the middle of a transfer, if there is one and a kill is due."""
+        cluster, kills = self._cluster, self._clients.kills
+        if not self._kills_leaders or (kills and time.monotonic() < kills[-1][1] + self._plan.kill_s):
+            return
         victim = next(
             (node for node in cluster.living if node is not spared and is_sending(cluster.status(node))), None
         )
         if victim is not None:
+            self._clients.aim_bursts(routes_of(cluster, without=victim))
             began = time.monotonic()
-            victim.process.kill()
-            self._aim(load)
+            cluster.stop(victim)
+            self._aim()
             time.sleep(DOWN_S)
-            victim.process.start()
-            cluster.wait_until_ready()
-            self._aim(load)
-            self._kills.append((began, time.monotonic()))
+            cluster.restart(victim)
+            self._aim()
+            kills.append((began, time.monotonic()))
 
-    def _settle(self, least_s: float) -> None:
-        time.sleep(least_s)
-        wait_until(
-            lambda: not any(ask(node, "STATUS")["operations"] for node in self._cluster.nodes),
-            timeout_s=self._timeout_s,
-            what="the end of the compactions",
-            poll_s=POLL_S,
-        )
+    # ---- measuring a step ----
 
-    def _grow(self, load: subprocess.Popen[bytes]) -> None:
-        self._cluster.add(NODES_MAX - ZONES, "--join", self._cluster.address(0))
-        self._aim(load)
-
-        def all_have_replicas() -> bool:
-            self._kill_leader(None)
-            groups = ask(self._at, "STATUS")["groups"]
-            return len({voter for group in groups for voter in group["voters"]}) == NODES_MAX
-
-        wait_until(all_have_replicas, timeout_s=self._timeout_s, what="new nodes get replicas", poll_s=POLL_S)
-
-    def _lose(self, load: subprocess.Popen[bytes]) -> None:
-        lost = self._cluster.nodes[1]
-        node_id = self._cluster.status(lost)["node"]
-        self._aim(load, without=lost)
-        lost.process.kill()
-        self._admin("node", "remove", str(node_id))
-
-    def _shrink(self, load: subprocess.Popen[bytes]) -> None:
-        leaving = self._cluster.nodes[3]
-        node_id = ask(leaving, "STATUS")["node"]
-        self._admin("node", "drain", str(node_id), meanwhile=partial(self._kill_leader, self._at))
-        self._aim(load, without=leaving)
-        self._admin("node", "remove", str(node_id))
-        leaving.process.wait()
-
-    def _step(self, name: str, begin: Callable[[], None]) -> dict[str, Any]:
+    def _step(
+        self,
+        name: str,
+        begin: Callable[[], None],
+        goal: Callable[[], bool] = lambda: True,
+        *,
+        rests: bool = True,
+        has_clients: bool = True,
+    ) -> dict[str, Any]:
+        cluster, clients = self._cluster, self._clients
+        before, kills = cluster.copies(), len(clients.kills)
         began, stolen_s = time.monotonic(), machine.stolen_s()
-        before, kills = self._cluster.copies(), len(self._kills)
-        begin()
-        ended = self._wait_for_rest(name)
-        living = self._cluster.living
+        with cluster.disk_peaks() as peaks:
+            begin()
+            ended = self._wait_for_rest(name, goal) if rests else time.monotonic()
         row = {
             "step": name,
-            "began": began,
-            "ended": ended,
+            "seconds": ended - began,
             "stolen_percent": 100 * (machine.stolen_s() - stolen_s) / (time.monotonic() - began),
-            "groups": len(ask(living[0], "STATUS")["groups"]),
-            "disk_bytes": [machine.disk_bytes(node.directory) for node in living],
-            "peak_bytes": max(machine.peak_resident_bytes(node.process.pid) for node in living),
-            "kills": len(self._kills) - kills,
-            **{name: count - before[name] for name, count in self._cluster.copies().items()},
+            "groups": len(wide_groups(cluster.status(self._at))),
+            "stored_bytes": cluster.stored_bytes(),
+            "disk_bytes": [machine.disk_bytes(node.directory) for node in cluster.living],
+            "peak_disk_bytes": [peaks[number] for number in sorted(peaks)],
+            "peak_bytes": max(machine.peak_resident_bytes(node.process.pid) for node in cluster.living),
+            "kills": len(clients.kills) - kills,
+            **{name: count - before[name] for name, count in cluster.copies().items()},
+            **(clients.latencies(began, ended) if has_clients else {}),
         }
+        if row["kills"] and row["sent_bytes"] > SENT_RATIO_MAX * row["created_bytes"]:
+            self._problems.append(f"The step '{name}' has copied replicas more than once.")
         self.rows.append(row)
-        self._console.print(f"{name}: {ended - began:.0f} s", highlight=False)
+        self._publish(self)
         return row
 
-    def _wait_for_rest(self, name: str) -> float:
-        """Return when the cluster was last busy."""
-        busy_at = time.monotonic()
+    def _wait_for_rest(self, name: str, goal: Callable[[], bool] = lambda: True) -> float:
+        """Return when the cluster was last busy, or short of its goal."""
+        busy_at = unfinished_at = told_at = time.monotonic()
 
         def has_rested() -> bool:
-            nonlocal busy_at
-            if self._is_busy():
-                busy_at = time.monotonic()
-            return time.monotonic() - busy_at > self._rest_s
+            nonlocal busy_at, unfinished_at, told_at
+            self._kill_sender()
+            work, now = self._cluster.work_left(), time.monotonic()
+            if work:
+                busy_at = now
+                if now > told_at + PROGRESS_S:
+                    told_at = now
+                    click.echo(f"{name}: {work[:200]}")
+            if work or not goal():
+                unfinished_at = now
+                if now > busy_at + IDLE_S_MAX:
+                    stored = self._cluster.stored_bytes()
+                    raise click.ClickException(
+                        f"'{name}' has stalled, with these bytes on the nodes: {stored}"
+                    )
+            return now - unfinished_at > self._plan.rest_s
 
-        wait_until(has_rested, timeout_s=self._timeout_s, what=f"the end of '{name}'", poll_s=POLL_S)
-        return busy_at
+        self._cluster.wait_until(has_rested, f"the end of '{name}'")
+        return unfinished_at
 
-    def _is_busy(self) -> bool:
-        self._cluster.check()
-        self._kill_leader(None)
-        status = ask(self._at, "STATUS")
-        if status["moves"] or any(group["moving"] for group in status["groups"]):
-            return True
-        reports = [ask(node, "CONTROLLER") for node in self._cluster.living]
-        return not any(report["decides"] and not report["plan"] and not report["held"] for report in reports)
 
-    def _admin(self, *words: str, meanwhile: Callable[[], None] = lambda: None) -> None:
-        command = [sys.executable, "-m", "redraft", *words, "--at", self._cluster.address(0)]
-        with (
-            tempfile.TemporaryFile("w+") as output,
-            subprocess.Popen(
-                command, cwd=ROOT, env=server_environment(), stdout=output, stderr=output
-            ) as running,
-        ):
+def routes_of(cluster: ZonedCluster, without: Node | None = None) -> list[Route]:
+    return [cluster.route(node) for node in cluster.living if node is not without]
 
-            def has_ended() -> bool:
-                meanwhile()
-                return running.poll() is not None
 
-            try:
-                wait_until(has_ended, timeout_s=self._timeout_s, what=" ".join(words), poll_s=POLL_S)
-            finally:
-                running.kill()
-            if running.returncode:
-                output.seek(0)
-                raise click.ClickException(f"redraft {' '.join(words)}: {output.read()}")
+def has_elder(cluster: ZonedCluster, node: Node) -> bool:
+    """Return whether an earlier node of the same zone is running."""
+    return node.number >= ZONES and cluster.nodes[node.number - ZONES].living
+
+
+def drawn_rates(cluster: ZonedCluster, plan: Plan, problems: list[str]) -> list[float]:
+    seeds = range(plan.seed, plan.seed + plan.drawn_loads)
+    return [drawn_rate(seed, drawn.draw(seed), routes_of(cluster), DRAWN_S, problems) for seed in seeds]
 
 
 def is_sending(status: Any) -> bool:
@@ -358,123 +401,135 @@ def is_sending(status: Any) -> bool:
     )
 
 
-def ask(node: Node, subcommand: str) -> Any:
-    """Return the JSON with which a node answers a subcommand of REDRAFT."""
-    with connect(node.port, host=node.host) as client:
-        return json.loads(client.execute_command("REDRAFT", subcommand))
-
-
 def table_of(rows: list[dict[str, Any]]) -> Table:
-    """Return the steps as a table; there are no latencies if the drill did not reach its end."""
-    headings = (
-        "s",
-        "p50 ms",
-        "p99 ms",
-        "p99 / before",
-        "longest ms",
-        "CPU stolen, %",
-        "groups",
-        "GB on each disk",
-        "peak MB",
-        "kills",
-        "failed requests",
-        "MB sent",
-        "MB of new replicas",
-        "restarts",
-    )
-    table = Table("step", *headings)
+    """Return the steps as a table, without the columns that have only zeros."""
+
+    def cell(value: float | list[float] | None, unit: float) -> str:
+        values = [] if value is None else value if isinstance(value, list) else [value]
+        return " ".join(f"{each / unit:.0f}" for each in values)
+
+    shown = {name: column for name, column in COLUMNS.items() if any(row.get(name) for row in rows)}
+    table = Table(Column("step", no_wrap=True), *(heading for heading, _ in shown.values()))
     for row in rows:
-        table.add_row(
-            row["step"],
-            f"{row['ended'] - row['began']:.0f}",
-            *(
-                f"{row[name]:.1f}" if name in row else ""
-                for name in ("p50_ms", "p99_ms", "p99_ratio", "longest_ms", "stolen_percent")
-            ),
-            str(row["groups"]),
-            " ".join(f"{size / 1e9:.1f}" for size in row["disk_bytes"]),
-            f"{row['peak_bytes'] / 1e6:.0f}",
-            str(row["kills"]),
-            str(row.get("failed", "")),
-            f"{row['sent_bytes'] / 1e6:.0f}",
-            f"{row['created_bytes'] / 1e6:.0f}",
-            str(row["restarts"]),
-        )
+        table.add_row(row["step"], *(cell(row.get(name), unit) for name, (_, unit) in shown.items()))
     return table
 
 
-@click.command()
-@click.option("--engine", type=click.Choice(list(STORES)), default="rocksdb", show_default=True)
-@click.option("--megabytes", default=8000, show_default=True, help="Of values on each of the first nodes.")
-@click.option("--size", default=1900, show_default=True, help="Bytes of a value.")
+def steps_in(text: str) -> tuple[str, ...]:
+    """Return the steps of a list such as `grow,shrink`, in the order in which they are taken."""
+    names = set(filter(None, text.split(",")))
+    if unknown := names - set(STEPS):
+        raise ValueError(f"there is no step {unknown.pop()!r}")
+    if names & {"lose", "shrink"} and "grow" not in names:
+        raise ValueError("'lose' and 'shrink' need 'grow'")
+    return tuple(name for name in STEPS if name in names)
+
+
+def settings_of(checkout: Path | None, *changes: str) -> dict[str, str]:
+    """Return the environment of nodes that run a checkout's code, with settings such as `engine=hash`."""
+    pairs = (change.partition("=") for change in ("controller=yes", *changes))
+    settings = {f"REDRAFT_{name.upper().replace('-', '_')}": value for name, _, value in pairs}
+    return settings | (settings_of_checkout(checkout) if checkout else {})
+
+
+BUILT = click.Path(exists=True, file_okay=False, path_type=Path)
+
+
+@click.command(context_settings={"show_default": True})
 @click.option(
-    "--memory", default=2000, show_default=True, help="MB for each node, page cache included; 0: any."
+    "--steps", type=steps_in, default=",".join(STEPS), metavar="NAMES", help="These follow the fill."
 )
-@click.option("--cgroup", type=click.Path(path_type=Path), help="The parent of the nodes' cgroups.")
-@click.option("--rate", default=500.0, show_default=True, help="Requests in a second; half of them are SETs.")
-@click.option("--calm", default=30.0, show_default=True, help="Seconds of load before the first change.")
-@click.option("--calm-ms", default=50.0, show_default=True, help="The highest p99 of a settled cluster.")
+@click.option("--engine", type=click.Choice(list(STORES)), default="rocksdb")
+@click.option("--megabytes", default=8000, help="Of values on each of the first nodes.")
+@click.option("--size", default=1900, help="Bytes of a value.")
+@click.option("--memory", default=2000, help="MB for each node, page cache included; 0: any.")
+@click.option("--cgroup", type=Path, help="The parent of the nodes' cgroups.")
+@click.option("--rate", default=500.0, help="Paced requests in a second; half of them are SETs.")
+@click.option("--burst-every", "burst_every_s", default=15.0, help="Seconds between bursts; 0: none.")
+@click.option("--drawn", "drawn_loads", default=0, help="Compare so many drawn loads with an empty cluster.")
+@click.option("--seed", default=1, help="That of the first drawn load.")
+@click.option("--calm", "calm_s", default=30.0, help="Seconds of load before the first change.")
+@click.option("--calm-ms", default=50.0, help="The highest p99 of a settled cluster.")
 @zone_options
-@click.option("--rest", default=REST_S, show_default=True, help="Idle seconds that end a step.")
+@click.option("--rest", "rest_s", default=REST_S, help="Idle seconds that end a step.")
 @click.option(
-    "--kill-leaders", default=0.0, metavar="SECONDS", help="Kill a sending leader at most this often."
+    "--kill-leaders",
+    "kill_s",
+    default=0.0,
+    metavar="SECONDS",
+    help="Kill a sending leader at most this often.",
 )
+@click.option("--checkout", type=BUILT, help="Run the server of another checkout, built in place.")
+@click.option("--upgrade-from", type=BUILT, help="Start with the server of this checkout, and upgrade.")
 @click.option("--set", "changes", multiple=True, metavar="NAME=VALUE", help="A setting of the nodes.")
-@click.option("--logs", type=click.Path(path_type=Path), help="Keep the nodes' logs in this directory.")
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
+@click.option("--set-old", "old_changes", multiple=True, metavar="NAME=VALUE", help="One until the upgrade.")
+@click.option("--logs", type=Path, help="Keep the nodes' logs in this directory.")
+@click.option("--json", "json_path", type=Path, help="Write everything measured there, after each step.")
+@click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="For the data.")
 def main(
+    *,
     engine: str,
-    megabytes: int,
-    size: int,
     memory: int,
     cgroup: Path | None,
-    rate: float,
-    calm: float,
-    calm_ms: float,
     loopback: bool,
     rtt_ms: float,
     sync_ms: float,
-    rest: float,
-    kill_leaders: float,
+    checkout: Path | None,
+    upgrade_from: Path | None,
     changes: tuple[str, ...],
+    old_changes: tuple[str, ...],
     logs: Path | None,
     json_path: Path | None,
-    parent: Path | None,
+    parent: Path,
+    **options: Any,
 ) -> None:
-    """Time to grow, repair and shrink a cluster under load; needs six times the data in free disk space."""
-    console = machine.console()
-    parent = parent or Path(tempfile.gettempdir())
-    facts = machine.facts(parent)
+    """Time to repair, grow and shrink a cluster under load; needs six times the data in free disk space."""
+    plan, console, facts = Plan(**options), machine.console(), machine.facts(parent)
     machine.show(console, facts)
-    pairs = (change.partition("=") for change in (f"engine={engine}", *changes))
-    settings = {f"REDRAFT_{name.upper().replace('-', '_')}": value for name, _, value in pairs}
-    with (
-        tempfile.TemporaryDirectory(dir=parent) as directory,
-        MemoryLimits(memory * 1_000_000, cgroup) as limits,
-        open_zones(loopback, rtt_ms, sync_ms) as zones,
-        ExitStack() as stack,
-    ):
-        console.print(zones.name, highlight=False)
-        cluster = ZonedCluster(Path(directory), zones, limits, settings, stack)
-        drill = Drill(cluster, megabytes * 1_000_000 // size, size, rest, console, kill_s=kill_leaders)
-        try:
-            drill.run(rate, calm, calm_ms)
-        finally:
-            console.print(table_of(drill.rows))
+    resources.raise_open_files()
+    changes = (f"engine={engine}", *changes)
+    settings = settings_of(checkout, *changes)
+    first_settings = settings_of(upgrade_from, *changes, *old_changes) if upgrade_from else settings
+    parameters = asdict(plan) | {"memory": memory, "first_settings": first_settings, "settings": settings}
+    problems: list[str] = []
+
+    def publish(drill: Drill) -> None:
+        rates = {"empty": empty_rates, **drill.rates} if empty_rates else {}
+        means = {state: statistics.geometric_mean(each) for state, each in rates.items()}
+        console.print(table_of(drill.rows))
+        for state, mean in means.items():
+            click.echo(
+                f"Drawn loads, {state}: {mean:.0f}/s, {mean / means['empty']:.2f} of the empty cluster's"
+            )
+        for problem in problems:
+            click.echo(problem)
+        results = {"results": drill.rows, "drawn_rates": rates, "drawn_means": means, "problems": problems}
+        write_json(json_path, {"machine": facts, "parameters": parameters, **results})
+
+    @contextmanager
+    def new_cluster(settings: dict[str, str]) -> Iterator[ZonedCluster]:
+        timeout_s = GRACE_S + plan.keys * plan.size / SLOWEST_BYTES_PER_S
+        with ExitStack() as stack:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
             if logs is not None:
-                logs.mkdir(parents=True, exist_ok=True)
-                for log in cluster.directory.glob("*.log"):
-                    (logs / log.name).write_bytes(log.read_bytes())
-    parameters = {
-        "megabytes": megabytes,
-        "size": size,
-        "memory": memory,
-        "rate": rate,
-        "kill_leaders": kill_leaders,
-        "settings": settings,
-    }
-    write_json(json_path, {"machine": facts, "parameters": parameters, "results": drill.rows})
+                only_logs = shutil.ignore_patterns("machine-?")
+                stack.callback(shutil.copytree, directory, logs, ignore=only_logs, dirs_exist_ok=True)
+            limits = stack.enter_context(MemoryLimits(memory * 1_000_000, cgroup))
+            yield ZonedCluster(directory, zones, limits, settings, stack, timeout_s=timeout_s)
+
+    with open_zones(loopback, rtt_ms, sync_ms) as zones:
+        console.print(zones.name, highlight=False)
+        parameters["network"] = zones.name
+        empty_rates = []
+        if plan.drawn_loads:
+            with new_cluster(settings) as empty:
+                empty_rates = drawn_rates(empty, plan, problems)
+        with new_cluster(first_settings) as cluster:
+            drill = Drill(cluster, plan, publish, problems)
+            drill.run(settings if upgrade_from else None)
+    if problems:
+        publish(drill)
+        raise click.ClickException("The run has failed, for the reasons above.")
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ import click
 import pytest
 import redis
 
-from benchmarks import commands, machine, page, page_tables
+from benchmarks import commands, drawn, machine, page, page_tables, resize_clients
 from benchmarks.command_calls import LEFT_OUT, ROWS, Row, Sample
 from benchmarks.load import WRITTEN_BYTES_MAX, Case, LoadError, Rate, Route, divided_load, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
@@ -284,17 +284,58 @@ def test_benchmarks_compare_measures_another_checkout(directory: Path) -> None:
 
 
 @pytest.mark.campaign
+@pytest.mark.timeout(900)
 def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
-    """`python -m benchmarks.resize`, with little data and no limit on memory."""
+    """`python -m benchmarks.resize`, with little data, which `maxmemory` makes worth spreading."""
     out = directory / "resize.json"
-    flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--calm-ms", "inf"]
-    flags += ["--json", out, "--dir", directory]
-    command = [sys.executable, "-m", "benchmarks.resize", *flags]
+    flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--calm-ms", "inf", "--rest", "3"]
+    flags += ["--rate", "100", "--drawn", "1", "--upgrade-from", ROOT, "--set", "maxmemory=300mb"]
+    flags += ["--set", "snapshot_log_bytes=2mb", "--set", "log_tail_bytes=256kb"]
+    command = [sys.executable, "-m", "benchmarks.resize", *flags, "--json", out, "--dir", directory]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=880, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    found = json.loads(out.read_text())
+    rows = found["results"]
+    assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 3, 3, 3, 3, 2, 3, 6, 5, 3, 3]
+    assert all(row.get("requests") or row["burst_requests"] for row in rows[:-1])
+    assert any("burst_p99_ms" in row for row in rows)
+    assert list(found["drawn_means"]) == ["empty", "settled", "upgraded"]
+
+
+def test_benchmarks_resize_separates_latencies_in_bursts_and_notes_every_failure(monkeypatch) -> None:
+    """Requests outside the step have no part in its latencies, but only a kill excuses their failure."""
+    rows = [(0, 900), (10, 1), (21, 70), (30, 2), (99, 900)]
+    seen = {"rows": rows, "errors": {"lost": 2}, "failures": [0, 99], "wrong": ["key:1"]}
+    monkeypatch.setattr(resize_clients, "tell", lambda *_: json.dumps(seen))
+    problems: list[str] = []
+    clients = resize_clients.Clients(None, problems)
+    clients._burst_edges += [20, 22]
+    clients.kills.append((100, 110))
+    row = clients.latencies(5, 50)
+    assert (row["requests"], row["longest_ms"], row["burst_requests"], row["burst_p99_ms"]) == (2, 2, 1, 70)
+    assert [problem.split()[:3] for problem in problems] == [
+        ["1", "requests", "failed,"],
+        ["1", "values", "are"],
+    ]
+
+
+def test_benchmarks_draw_every_kind_and_the_same_load_for_a_seed() -> None:
+    assert drawn.draw(1) == drawn.Case("two counters", 15, 1, 1000, 256, beside="job by script")
+    cases = list(map(drawn.draw, drawn.seeds_in("1-300,999")))
+    assert {case.kind for case in cases} == set(drawn.KINDS)
+    assert max(case.clients * case.depth for case in cases) <= drawn.COMMANDS_MAX
+
+
+@pytest.mark.campaign
+def test_benchmarks_drawn_measures_every_layout(directory: Path) -> None:
+    out = directory / "drawn.json"
+    flags = ["--seeds", "1", "--seconds", "1", "--megabytes", "1", "--json", out, "--dir", directory]
+    command = [sys.executable, "-m", "benchmarks.drawn", *flags]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
-    assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 3, 5, 4, 3, 3]
-    assert all(row["requests"] for row in rows[1:-1])
+    assert [(row["layout"], row["error"]) for row in rows] == [("new", ""), ("full", ""), ("spread", "")]
+    assert all(row["rps"] and row["wait_s"] for row in rows)
 
 
 @pytest.mark.campaign
