@@ -20,6 +20,7 @@ SKIPPED = {
     "needs two releases": r"^redraft upgrade hold ",
     "needs a terminal": r"^redraft top |--duration 0",
     "has a placeholder": r"…|slots cancel 7|group (retry|skip) 1 6|--remove \w{12}|--to 2026-",
+    "waits for an entry after a given time": r"XREAD BLOCK 0 .* \d{13}-",
 }
 """The reasons to skip an example, each with a pattern for its command or its page."""
 BLOCK = re.compile(r"(?ms)^ *```(\w*)\n(.*?)^ *```|^    ((?:redraft|redis-cli) [^\n]*)")

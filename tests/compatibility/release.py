@@ -22,6 +22,7 @@ COMMITS = {
     "0.4": "2ea58711",
     "0.5": "7995e945",
     "0.6": "cdb6ce68",
+    "0.7": "f614b333",
 }
 COMMIT = COMMITS["0.1"]
 ROOT = Path(__file__).resolve().parents[2]

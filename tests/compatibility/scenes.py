@@ -24,6 +24,7 @@ KEEPS_RUNNING = {
     r"redis-benchmark .* -l ": r"SET: ",
     r"redraft import redis://(?!.*--cut-over)": r"In sync",
     r"redraft standby follow": r"has the source's data",
+    r"redraft watch": r"Reading the stream",
     r"PSUBSCRIBE": r"psubscribe",
 }
 """The commands that get a terminal of their own, and what each prints once it works."""
@@ -32,7 +33,7 @@ TOLD_IN_THE_TEXT = {
     r"tutorial: redraft digest": "kill $(cat /tmp/benchmark)",
 }
 """What a page tells the reader to do after an example, such as to wait or to press Ctrl-C."""
-SAME_OUTPUT = re.compile(r"redis-cli (?!.*(INFO|SLOWLOG|SLOT-STATS))")
+SAME_OUTPUT = re.compile(r"redis-cli (?!.*(INFO|SLOWLOG|SLOT-STATS|CHANGES ADD))")
 """If a page shows the output of such a command, the candidate must print what the release prints."""
 PRELUDE = """
     openssl rand -hex 32 > /etc/redraft/secret
@@ -80,6 +81,11 @@ SCENES = {
         page (bloom|json|scripting|search|diagnostics|controller)
         $ redis-cli .*(notify-keyspace-events|PSUBSCRIBE|leader-locality|SETUSER (monitor|haproxy)) .*
         $ redraft (version|digest|status( --at 127.*)?|.* --help)
+        """,
+    "changes": r"""
+        node 127.0.0.1
+        $ redis-cli (CHANGES ADD|HSET user:7) .*
+        $ redraft watch .*
         """,
     "groups": r"""
         three 127.0.0; redis-cli CONFIG SET controller no; grow  # The controller would change the groups too.

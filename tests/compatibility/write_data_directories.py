@@ -59,6 +59,11 @@ WAYS_TO_END = {
     "0.6-btree-stopped": ("0.6", "btree", "stop"),
     "0.6-rocksdb-stopped": ("0.6", "rocksdb", "stop"),
     "0.6-rocksdb-killed": ("0.6", "rocksdb", "kill"),
+    "0.7-hash-killed": ("0.7", "hash", "kill"),
+    "0.7-hash-stopped": ("0.7", "hash", "stop"),
+    "0.7-btree-stopped": ("0.7", "btree", "stop"),
+    "0.7-rocksdb-stopped": ("0.7", "rocksdb", "stop"),
+    "0.7-rocksdb-killed": ("0.7", "rocksdb", "kill"),
 }
 WITH_BACKUP = (
     "0.2-hash-stopped",
@@ -66,6 +71,7 @@ WITH_BACKUP = (
     "0.4-hash-stopped",
     "0.5-hash-stopped",
     "0.6-hash-stopped",
+    "0.7-hash-stopped",
 )
 """These also have a backup that lacks the last write, and the log archive that has it."""
 ARCHIVED_S = 3
