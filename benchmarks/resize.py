@@ -439,7 +439,7 @@ BUILT = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.option(
     "--steps", type=steps_in, default=",".join(STEPS), metavar="NAMES", help="These follow the fill."
 )
-@click.option("--engine", type=click.Choice(list(STORES)), default="rocksdb")
+@click.option("--engine", type=click.Choice(["hash", *STORES]), default="rocksdb")
 @click.option("--megabytes", default=8000, help="Of values on each of the first nodes.")
 @click.option("--size", default=1900, help="Bytes of a value.")
 @click.option("--memory", default=2000, help="MB for each node, page cache included; 0: any.")

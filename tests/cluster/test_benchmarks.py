@@ -289,7 +289,8 @@ def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     """`python -m benchmarks.resize`, with little data, which `maxmemory` makes worth spreading."""
     out = directory / "resize.json"
     flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--calm-ms", "inf", "--rest", "3"]
-    flags += ["--rate", "100", "--drawn", "1", "--upgrade-from", ROOT, "--set", "maxmemory=300mb"]
+    flags += ["--rate", "100", "--drawn", "1", "--upgrade-from", ROOT]
+    flags += ["--engine", "hash", "--set", "maxmemory=400mb"]
     flags += ["--set", "snapshot_log_bytes=2mb", "--set", "log_tail_bytes=256kb"]
     command = [sys.executable, "-m", "benchmarks.resize", *flags, "--json", out, "--dir", directory]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=880, check=False)

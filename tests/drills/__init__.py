@@ -7,7 +7,7 @@ SHORT_FORMS = {
     "tests.drills.elastic": "grow --keys 5000 --quiet 4",
     "benchmarks.resize": (
         "--megabytes 20 --memory 0 --rate 100 --calm 1 --calm-ms inf --rest 2 "
-        "--set maxmemory=300mb --set snapshot_log_bytes=2mb --set log_tail_bytes=256kb"
+        "--engine hash --set maxmemory=400mb --set snapshot_log_bytes=2mb --set log_tail_bytes=256kb"
     ),
     "tests.drills.overload": "--scale 0.05 --memory-gb 1",
     "tests.drills.load_balancer": "--members 30000 --impatient 60 --backoff 1.5 --outdated-s 2",

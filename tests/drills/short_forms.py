@@ -4,9 +4,9 @@ A drill judges itself and reports by its exit code.  Some drills count elections
 tests run only when this file is named, one after another.
 
 The short forms take the same steps with less data and shorter waits.  Some also differ in other ways:
-`standby_drill` has one standby node and a round trip of 10 ms, `resize` sets no memory limit, `restore_drill`
-allows the clocks an error of 0.5 seconds instead of 10 ms, and `celery_restarts` leaves out redis-server.  In
-`load_balancer`, the clients of the overload wait longer after each timeout.
+`standby_drill` has one standby node and a round trip of 10 ms, `resize` uses the `hash` engine and no cgroup,
+`restore_drill` allows the clocks an error of 0.5 seconds instead of 10 ms, and `celery_restarts` leaves out
+redis-server.  In `load_balancer`, the clients of the overload wait longer after each timeout.
 """
 
 from __future__ import annotations
