@@ -380,6 +380,17 @@ def test_saturated_leader_is_split_for_cluster_clients_and_merged_when_they_have
     assert main_groups(cluster) == 1
 
 
+@pytest.mark.parametrize(("cpu", "count"), [(0.2, 0), (0.9, 1)])
+def test_plain_clients_get_a_split_only_from_a_leader_that_uses_its_core(cpu: float, count: int) -> None:
+    """The leader's event loop is busy in both cases, but in the first it mostly waits for a core."""
+    cluster = grown("abcabc")
+    cluster.topology, cluster.traffic = replace(cluster.topology, stored_gathering=UNSET), Traffic(9000)
+    facts, leader = cluster.facts(), state(cluster).main_groups[0].voters[0]
+    nodes = {**facts.nodes, leader: replace(facts.nodes[leader], cpu=cpu, recent_cpu=0.9)}
+    plan = make_plan(replace(facts, nodes=nodes), cluster.thresholds)
+    assert sum(isinstance(each.action, SplitGroup) for each in plan.decisions) == count
+
+
 @checks(cluster_rules.SPLITS_AND_MERGES_CONVERGE)
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_changing_cluster_comes_to_rest_with_about_a_group_per_machine(seed: int) -> None:
