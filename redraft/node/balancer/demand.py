@@ -145,6 +145,7 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
     works_for_idle_nodes = (
         cluster.has_spare_nodes
         and busy[node] >= limits.busy_cpu
+        and _is_busy_beyond_doubt(cluster, node)
         and demand.shares[demand.top_node] <= limits.spread_node_share
         and (works_for_others or (len(cluster.main_groups) > 1 and cluster.layout.leader))
     )
@@ -152,3 +153,12 @@ def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:
         demand.cluster_share >= limits.spread_cluster_share and busy[node] >= limits.spread_cpu
     )
     return node if delays_cluster_clients or works_for_idle_nodes else 0
+
+
+def _is_busy_beyond_doubt(cluster: ClusterState, node: int) -> bool:
+    """Return False if a node may only be waiting for a core or compacting, and an error would be costly."""
+    if not (cluster.follows_machines and cluster.is_large):
+        return True
+    limits, known = cluster.thresholds, cluster.facts.groups.values()
+    is_steady = all(each.steady_ms >= limits.steady_after_ms for each in known if each.leader == node)
+    return is_steady and cluster.facts.nodes[node].cpu >= limits.busy_cpu

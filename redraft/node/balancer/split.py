@@ -198,22 +198,11 @@ def split_for_leader(cluster: ClusterState) -> RuleResult:
     if not led or len(cluster.main_groups) >= len(cluster.may_lead):
         return RuleResult()
     record = max(led, key=lambda each: cluster.weights[each.group_id])
-    if not (is_sized(cluster, record) and _is_load_the_cause(cluster, node, record)):
+    if not is_sized(cluster, record):
         return RuleResult()
     shares = round(len(cluster.may_lead) * cluster.weights[record.group_id] / cluster.total_weight)
     why = f"and node {node} is busy {cluster.busy[node]:.0%} of the time"
     return RuleResult(_split(cluster, record, why, 1 / max(2, shares)))
-
-
-def _is_load_the_cause(cluster: ClusterState, node: int, record: GroupRecord) -> bool:
-    """Return whether a leader's saturation justifies a split that would be expensive to undo.
-
-    Plain clients gain little, and a node also seems busy while it waits for a core or compacts after a move.
-    """
-    demand, limits = demand_of(cluster, lasting=True), cluster.thresholds
-    if demand is not None and demand.cluster_share >= limits.spread_cluster_share:
-        return True
-    return is_steady(cluster, record) and cluster.facts.nodes[node].cpu >= limits.busy_cpu
 
 
 def _saturated_leader(cluster: ClusterState) -> tuple[int, list[GroupRecord]]:
