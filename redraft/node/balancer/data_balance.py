@@ -12,6 +12,7 @@ full disk until it has twice the free space, and room that is made for a repair 
 from __future__ import annotations
 
 import math
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from redraft.base.units import format_size
@@ -57,38 +58,45 @@ def share_data(cluster: ClusterState) -> RuleResult:
         return RuleResult([step])
     if unmeasured:  # A move that rests on a guessed size might have to be undone.
         return RuleResult(decisions, [f"balancing waits for group {min(unmeasured)} to report its size."])
-    sources = [node for node in alive if node not in unsure and cluster.hosted.get(node)]
-    may_split = (
-        cluster.follows_machines and cluster.may_split and len(cluster.main_groups) < cluster.groups_needed
+    decisions += _even_out(cluster, [node for node in alive if node not in unsure], unsure)
+    is_early = cluster.facts.members_ms < cluster.thresholds.settle_ms
+    waits = is_early and _lacks_groups(cluster) and is_uneven(cluster)
+    return RuleResult(decisions, ["splits wait a moment, in case more nodes join."] if waits else [])
+
+
+def _even_out(cluster: ClusterState, sources: list[int], unsure: set[int]) -> list[Decision]:
+    """Take data from the fullest machine, again and again.  A node drops out when it has nothing to give."""
+
+    def rank(node: int) -> tuple[float, int]:
+        return cluster.excess(node), -node
+
+    decisions: list[Decision] = []
+    is_time = cluster.facts.members_ms >= cluster.thresholds.settle_ms and not any(
+        each.in_place for each in cluster.facts.topology.migrations
     )
+    targets = _targets(cluster, unsure)
+    sources.sort(key=rank)
     while sources and cluster.may_change:
-        source = max(sources, key=cluster.excess)
-        needs = {
-            target: need
-            for target in _targets(cluster, unsure)
-            if (need := _need(cluster, source, target)).wanted > 0
-        }
-        is_time = _is_time_to_split(cluster, decisions)
-        step = _next_step(cluster, source, needs, may_split=may_split, is_time=is_time)
+        needs = _needs(cluster, sources[-1], targets)
+        step = _next_step(cluster, sources[-1], needs, may_split=_lacks_groups(cluster), is_time=is_time)
         decisions += [step] if step else []
-        if step is None or step.kind is DecisionKind.SPLIT:
-            sources.remove(source)
-    is_early = may_split and cluster.facts.members_ms < cluster.thresholds.settle_ms and is_uneven(cluster)
-    return RuleResult(decisions, ["splits wait a moment, in case more nodes join."] if is_early else [])
+        if step is not None and step.kind is DecisionKind.REPLICAS:
+            targets = _targets(cluster, unsure)
+            sources.sort(key=rank)
+        else:
+            is_time &= step is None  # The part that was just split off may serve the other nodes too.
+            sources.pop()
+    return decisions
+
+
+def _lacks_groups(cluster: ClusterState) -> bool:
+    return cluster.follows_machines and cluster.may_split and len(cluster.main_groups) < cluster.groups_needed
 
 
 def is_uneven(cluster: ClusterState) -> bool:
     """Return whether some machine holds clearly more than its share."""
     part = cluster.thresholds.shares_apart / 2
     return any(cluster.excess(node) > part * cluster.share(node) for node in cluster.regular)
-
-
-def _is_time_to_split(cluster: ClusterState, decisions: list[Decision]) -> bool:
-    """Return whether the members are settled, and no other split may already provide the part."""
-    is_splitting = any(each.kind is DecisionKind.SPLIT for each in decisions) or any(
-        each.in_place for each in cluster.facts.topology.migrations
-    )
-    return not is_splitting and cluster.facts.members_ms >= cluster.thresholds.settle_ms
 
 
 def _targets(cluster: ClusterState, unsure: set[int]) -> list[int]:
@@ -101,17 +109,23 @@ def _least_weight(cluster: ClusterState, node: int) -> float:
     return MOVED_PART_MIN * min(1.0, cluster.share(node))
 
 
-def _need(cluster: ClusterState, source: int, target: int) -> _Need:
-    """Compare two nodes.  Moves that bring both closer to their shares come before all others."""
-    if target in cluster.domains.processes[source]:
-        gap = cluster.load[source] - cluster.load[target]
-        return _Need(gap, gap / 2)
-    over, under = cluster.excess(source), -cluster.excess(target)
-    if over + under < cluster.thresholds.shares_apart / 2 * cluster.share(source):
-        return _Need(over + under, 0.0)
-    if min(over, under) >= _least_weight(cluster, source):
-        return _Need(over + under, min(over, under))
-    return _Need(over + under, 0.0 if cluster.is_changing else (over + under) / 2)
+def _needs(cluster: ClusterState, source: int, targets: list[int]) -> dict[int, _Need]:
+    """Compare a node with each target that has clearly less, and with the other processes of its machine.
+
+    Moves that bring both machines closer to their shares come before all others.
+    """
+    over, machine, needs = cluster.excess(source), cluster.domains.processes[source], dict[int, _Need]()
+    most = over - cluster.thresholds.shares_apart / 2 * cluster.share(source)
+    for target in takewhile(lambda node: cluster.excess(node) <= most, targets):
+        under = -cluster.excess(target)
+        if min(over, under) >= _least_weight(cluster, source):
+            needs[target] = _Need(over + under, min(over, under))
+        elif not cluster.is_changing:
+            needs[target] = _Need(over + under, (over + under) / 2)
+    for target in filter(machine.__contains__, targets) if len(machine) > 1 else ():
+        if (gap := cluster.load[source] - cluster.load[target]) > 0:
+            needs[target] = _Need(gap, gap / 2)
+    return needs
 
 
 def _relieve_disk(cluster: ClusterState, node: int) -> Decision | None:
@@ -202,10 +216,8 @@ def _best_split(
     cluster: ClusterState, source: int, needs: dict[int, _Need]
 ) -> tuple[GroupRecord, int, float] | None:
     """Return a group of which another machine needs a part, that machine's node, and the part's fraction."""
-    apart, machine = (
-        cluster.thresholds.shares_apart * cluster.share(source),
-        cluster.domains.processes[source],
-    )
+    apart = cluster.thresholds.shares_apart * cluster.share(source)
+    machine = cluster.domains.processes[source]
     targets = [node for node, need in needs.items() if need.gap > apart and node not in machine]
     records = _staying(cluster, source) if targets else []
     for record in sorted(records, key=lambda each: -cluster.weights[each.group_id]):

@@ -391,6 +391,17 @@ def test_plain_clients_get_a_split_only_from_a_leader_that_uses_its_core(cpu: fl
     assert sum(isinstance(each.action, SplitGroup) for each in plan.decisions) == count
 
 
+def test_machines_with_several_processes_get_equal_shares() -> None:
+    """A machine counts once, and its groups go to different processes."""
+    cluster = new_cluster("---")
+    join(cluster, "-")
+    for machine in (1, 1, 2, 4):
+        join(cluster, "-", beside=machine)
+    settle(cluster)
+    assert fullest(cluster) < 1.1
+    assert all(cluster.stored()[node] for node in range(1, 9))
+
+
 @checks(cluster_rules.SPLITS_AND_MERGES_CONVERGE)
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_changing_cluster_comes_to_rest_with_about_a_group_per_machine(seed: int) -> None:
