@@ -153,7 +153,7 @@ def pending_removal(report: Report, nodes: Collection[int]) -> str:
     """Describe what a node removal is waiting for, or return "" if the removal is complete."""
     if not any(row.id in nodes for row in report.nodes):
         return ""
-    if any(row.id in nodes and not row.leaving for row in report.nodes) and (
+    if any(row.id in nodes and row.draining and not row.leaving for row in report.nodes) and (
         drain := pending_drain(report, nodes)
     ):
         return drain
