@@ -95,6 +95,14 @@ def test_groups_of_the_large_run_follow_its_machines() -> None:
 
 
 @pytest.mark.slow
+def test_large_run_waits_until_a_merged_group_is_forgotten() -> None:
+    """With twelve nodes, the last merge leaves a dropped group, which outlasts the time of rest."""
+    phases: list[Phase] = []
+    GrowingRun(1, nodes=12).execute(phases.append)
+    assert [(each.nodes, each.groups) for each in phases] == [(3, 1), (12, 4), (11, 6), (3, 1)]
+
+
+@pytest.mark.slow
 def test_simulation_of_busy_nodes_holds_for_fixed_seeds() -> None:
     """They keep their groups; those that hang, are stopped or cut off lose them."""
     totals = check(range(1, 4), RunOptions(kind=Kind.BUSY))

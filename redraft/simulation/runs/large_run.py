@@ -265,7 +265,8 @@ class LargeRun:
             self._led_us = now_us
         phase.leaderless_s = max(phase.leaderless_s, (now_us - self._led_us) / MS / 1000)
         if topology.migrations or any(
-            each.reconfiguring or leaders.get(each.group_id) != each.voters[0] for each in topology.groups
+            each.reconfiguring or each.dropping or leaders.get(each.group_id) != each.voters[0]
+            for each in topology.groups
         ):
             self._unrest_us = now_us
 
