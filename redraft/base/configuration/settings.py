@@ -879,8 +879,7 @@ class Settings(SecuritySettings):
         SIZE,
         LOG,
         """The limit on the log entries of all of a node's groups together. Above the limit, the node takes a
-        snapshot of the group with the largest log. With the `hash` engine, a log may always grow to a quarter
-        of the size of its group's last snapshot.""",
+        snapshot of the group with the largest log.""",
         low=1 * MIB,
     )
     archive_dir: Path | str | None = setting(

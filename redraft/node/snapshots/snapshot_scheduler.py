@@ -5,8 +5,7 @@ A node writes one snapshot at a time, a little in each tick.  A snapshot is due 
 - a group whose log has grown by `snapshot_log_bytes`, or by the size of its last snapshot if that is larger,
   so that each byte is written at most twice on average.  The threshold is staggered so that a group's
   replicas are rarely busy at the same time;
-- the group with the largest log, when all logs together exceed `log_bytes_max`, unless that log is still
-  small beside the group's last snapshot;
+- the group with the largest log, when all logs together exceed `log_bytes_max`;
 - a modified group whose last snapshot is older than `snapshot_interval`;
 - every group, when a client requests it (`saves`).
 
@@ -51,11 +50,6 @@ STAGGER: Final = 0.75
 """The fraction of the log threshold over which the snapshots of a group's replicas are spread.
 
 With three replicas, the second is due at 1.25 times the threshold and the third at 1.5 times.
-"""
-FORCED_SHARE: Final = 4
-"""`log_bytes_max` forces a snapshot only for a log of 1/FORCED_SHARE of the last one's size.
-
-A large group would otherwise write all its data over and over.
 """
 SNAPSHOT_PAUSE_MS: Final = 500.0
 CHECKPOINT_PAUSE_MS: Final = 50.0
@@ -230,7 +224,7 @@ class SnapshotScheduler:
 
     def _snapshot_bytes(self, replica: Replica) -> int:
         newest = self._store.newest.get(replica.group.group_id)
-        return newest.size if newest is not None and replica.disk is None else 0
+        return newest.size if newest is not None else 0
 
     def _interval_due_ms(self, replica: Replica) -> float:
         """Return the time at which `snapshot_interval` or a miscount makes a replica's next snapshot due."""
@@ -251,11 +245,7 @@ class SnapshotScheduler:
             return None
         least = max(self._compactor.tail_bytes, bytes_max // (4 * len(replicas)))
         useful = [
-            each
-            for each in filter(self._has_changes_to_save, replicas)
-            if self._would_free(
-                each, max(least, _staggered(each, self._snapshot_bytes(each) // FORCED_SHARE))
-            )
+            each for each in replicas if self._has_changes_to_save(each) and self._would_free(each, least)
         ]
         return max(useful, key=lambda replica: replica.raft.log.bytes, default=None)
 

@@ -363,8 +363,8 @@ def test_node_continues_without_space_for_snapshots() -> None:
     assert all(first_index(cluster, number) > 1 for number in cluster.nodes)
 
 
-def test_log_limit_does_not_make_a_large_group_write_its_data_over_and_over() -> None:
-    """The log grows to a quarter of the snapshot instead."""
+def test_log_limit_holds_for_a_group_that_is_much_larger() -> None:
+    """Operators rely on it to bound the disk space and the replay at startup."""
     cluster = Cluster(size=1, settings={"log_bytes_max": 1 << 20, "log_tail_bytes": 0})
     cluster.elect()
     node = cluster.nodes[1]
@@ -373,7 +373,7 @@ def test_log_limit_does_not_make_a_large_group_write_its_data_over_and_over() ->
     node.snapshots.make(node.replicas[1])
     cluster.run(2000)
     index = node.snapshots.status(1)["snapshot_index"]
-    for count, is_due in ((6, False), (4, True)):
+    for count, is_due in ((3, False), (2, True)):
         fill(cluster, 1, count, size=1 << 18)
         cluster.run(2000)
         assert (node.snapshots.status(1)["snapshot_index"] != index) == is_due
