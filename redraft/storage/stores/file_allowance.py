@@ -2,8 +2,11 @@
 
 The stores opened at startup get equal shares, and some shares are held back for stores that splits and moves
 add later.  Each later store gets a fraction of what is left, so the total stays within the limit until shares
-reach RocksDB's minimum.  A single store may have all of a node's data, so the first ones also get large
-parts of a third of the descriptors.  A store with more files than its share reopens them, which is slower.
+reach RocksDB's minimum.  A store with more files than its share reopens them, which is slower.
+
+A single store may have all of a node's data, so two thirds of the descriptors are available for larger
+shares.  The first store gets half of those, because its group is the one that usually grows or absorbs the
+others.  Any other store gets enough for the files that it has, and room to grow if stores are few.
 
 An idle store needs 6 descriptors, 0.4 MiB of memory and no thread of its own.
 """
@@ -17,7 +20,6 @@ from typing import Final
 from redraft.base.limits import FILES_MAX, FILES_RESERVED
 
 SPARE_PARTS: Final = 64
-LARGE_SPARE_PARTS: Final = 2
 STORE_FILES_MIN: Final = 20
 """The smallest open file limit that RocksDB accepts for a store."""
 STORE_FILES_MAX: Final = 65_536
@@ -38,13 +40,15 @@ class FileAllowance:
         """Set the expected numbers of stores and of clients, who get at most half of the descriptors."""
         self._clients, self._expected = clients, stores
 
-    def take(self, store: object) -> int:
-        """Return how many files a store may keep open until `release`."""
+    def take(self, store: object, files: int = 0) -> int:
+        """Return how many files a store may keep open until `release`.  It has `files` files now."""
         limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         limit = FILES_MAX if limit == resource.RLIM_INFINITY else limit
         total = limit - min(self._clients + FILES_RESERVED, limit // 2)
         free, others = total - sum(self._granted.values()), abs(self._expected - len(self._granted))
-        part = max(free // (others + SPARE_PARTS), (free - total * 2 // 3) // (others + LARGE_SPARE_PARTS))
+        for_large = free - total // 3
+        grown = files * SPARE_PARTS // max(self._expected, len(self._granted)) if self._granted else total
+        part = max(free // (others + SPARE_PARTS), min(files, for_large), min(grown, for_large // 2))
         granted = self._granted[store] = min(max(part, STORE_FILES_MIN), STORE_FILES_MAX)
         if granted > free and not self._has_warned:
             self._has_warned = True

@@ -8,6 +8,9 @@ import pytest
 
 from redraft.storage.stores.file_allowance import STORE_FILES_MIN, FileAllowance
 
+TERABYTE_FILES, TERABYTE_LIMIT = 36_000, 131_072
+"""The figures of docs/operating/sizing.md."""
+
 
 def allowance(monkeypatch: pytest.MonkeyPatch, limit: int, stores: int) -> FileAllowance:
     """Return that of a node that starts with so many stores."""
@@ -19,12 +22,12 @@ def allowance(monkeypatch: pytest.MonkeyPatch, limit: int, stores: int) -> FileA
 
 @pytest.mark.parametrize("at_start", [0, 3, 128])
 def test_stores_leave_the_files_of_clients_alone(monkeypatch: pytest.MonkeyPatch, at_start: int) -> None:
-    """Also those that come later; those of the start get alike, and a closed one's files are used again."""
+    """Later stores do so too.  After the first, those of the start get alike, and files are used again."""
     files = allowance(monkeypatch, 65_536, at_start)
     granted = [files.take(store) for store in range(256)]
     assert sum(granted) <= 65_536 - 10_000
     assert min(granted) > STORE_FILES_MIN
-    assert all(abs(each - granted[0]) <= 1 for each in granted[:at_start])
+    assert all(abs(each - granted[1]) <= 1 for each in granted[1:at_start])
     for store in range(256):
         files.release(store)
     assert files.take(0) == granted[0]
@@ -33,10 +36,33 @@ def test_stores_leave_the_files_of_clients_alone(monkeypatch: pytest.MonkeyPatch
 def test_low_limit_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     """RocksDB needs some files in any case."""
     files = allowance(monkeypatch, 1024, 128)
-    assert {files.take(store) for store in range(128)} == {STORE_FILES_MIN}
+    files.take("first")
+    assert {files.take(store) for store in range(127)} == {STORE_FILES_MIN}
     assert caplog.text.count("ulimit -n") == 1
 
 
-@pytest.mark.parametrize("at_start", [0, 1])
-def test_first_store_may_have_all_the_data(monkeypatch: pytest.MonkeyPatch, at_start: int) -> None:
-    assert allowance(monkeypatch, 65_536, at_start).take(0) > 6000
+@pytest.mark.parametrize("at_start", [0, 3, 125])
+def test_first_store_may_grow_to_a_terabyte(monkeypatch: pytest.MonkeyPatch, at_start: int) -> None:
+    """The stores that it will absorb keep all their files open meanwhile."""
+    files, each = allowance(monkeypatch, TERABYTE_LIMIT, at_start), TERABYTE_FILES // 125
+    assert files.take(0, each) >= TERABYTE_FILES
+    assert all(files.take(store, each) >= each for store in range(1, at_start))
+
+
+def test_later_store_may_have_a_terabyte(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = allowance(monkeypatch, TERABYTE_LIMIT, 2)
+    files.take(0)
+    assert files.take(1, TERABYTE_FILES) >= TERABYTE_FILES
+
+
+def test_received_store_has_room_to_grow(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The empty stores of a new node are opened before it."""
+    files = allowance(monkeypatch, 65_536, 0)
+    for store in range(3):
+        files.take(store)
+    assert files.take("received", 350) > 7000
+
+
+def test_large_stores_leave_the_files_of_clients_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = allowance(monkeypatch, 65_536, 10)
+    assert sum(files.take(store, TERABYTE_FILES) for store in range(100)) <= 65_536 - 10_000
