@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from redraft.base.errors import CorruptionError
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S
 from redraft.node.snapshots import snapshot_sender
 from redraft.raft.messages import InstallSnapshot
 from tests.rules import checks, raft_rules, request_rules, storage_rules
@@ -377,6 +378,21 @@ def test_log_limit_holds_for_a_group_that_is_much_larger() -> None:
         fill(cluster, 1, count, size=1 << 18)
         cluster.run(2000)
         assert (node.snapshots.status(1)["snapshot_index"] != index) == is_due
+
+
+@pytest.mark.parametrize(("size", "rate"), [(1 << 28, FLOOR_BYTES_PER_S), (1 << 34, REPAIR_BYTES_PER_S)])
+def test_backup_of_a_large_group_has_a_higher_minimum_rate(size: int, rate: int) -> None:
+    """No other node can take a part of the work."""
+    cluster = Cluster(size=1)
+    cluster.elect()
+    fill(cluster, 1, 10)
+    backups, pacer = cluster.nodes[1].snapshots.backups, cluster.nodes[1].context.pacer
+    backups.open_stream(b"name", 1, 1)
+    assert cluster.run(5000, until=lambda: backups.stream_index(b"name", 1))
+    backups._pins[b"name"][1].stream.size = size
+    pacer.has_clients, pacer.is_paused, pacer._rate = True, False, FLOOR_BYTES_PER_S
+    backups.read_snapshot(b"name", 1, backups.stream_index(b"name", 1), 0)
+    assert pacer.bytes_per_s == rate
 
 
 @pytest.mark.parametrize("reader", ["backup", "digest"])
