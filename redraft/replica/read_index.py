@@ -79,12 +79,12 @@ class ReadIndexQueue:
                 self.ready.append(batch)
         return with_followers
 
-    def set_read_index(self, batch_id: int, read_index: int, clock_ms: int) -> None:
+    def set_read_index(self, batch_id: int, read_index: int, clock_ms: int, now_ms: float) -> None:
         """Mark a follower's read batch as ready, with the leader's read index.  Stale answers are ignored."""
         for batch in self.unconfirmed:
             if batch.batch_id == batch_id:
                 self.unconfirmed.remove(batch)
-                batch.read_index, batch.clock_ms = read_index, clock_ms
+                batch.read_index, batch.clock_ms, batch.since_ms = read_index, clock_ms, now_ms
                 if batch.requests:
                     self.ready.append(batch)
                 return
@@ -99,6 +99,11 @@ class ReadIndexQueue:
         self.forwarded.clear()
         self.unconfirmed.clear()
         self.followers = []
+
+    def reset_ready(self) -> None:
+        """Make the ready reads pending again, because this replica won't answer them soon."""
+        self.pending[:0] = [request for batch in self.ready for request in batch.requests]
+        self.ready.clear()
 
     def take_ready(self, applied_index: int) -> ReadBatch | None:
         """Remove and return the oldest ready batch if its read index has been applied, or return None."""

@@ -66,7 +66,7 @@ def test_reads_are_pending_again_after_a_change_of_leader() -> None:
     queue.pending.append(new)
     queue.reset()
     assert queue.pending == [old, new]
-    queue.set_read_index(1, 7, 0)
+    queue.set_read_index(1, 7, 0, 0)
     assert queue.take_ready(100) is None
 
 
@@ -98,9 +98,9 @@ def test_batch_is_forgotten_when_all_its_reads_have_timed_out() -> None:
     queue = ReadIndexQueue(unconfirmed_max=2)
     queue.pending.append(RecordedRead())
     queue.begin(1, 0, 0, 0.0)
-    queue.set_read_index(1, 50, 0)
+    queue.set_read_index(1, 50, 0, 0)
     queue.pending.append(RecordedRead())
     queue.begin(2, 0, 0, 0.0)
     queue.time_out(5000, 4000)
-    queue.set_read_index(2, 50, 0)
+    queue.set_read_index(2, 50, 0, 0)
     assert queue.take_ready(100) is None

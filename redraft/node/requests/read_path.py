@@ -11,6 +11,8 @@
   at followers, another node of the same zone.  The receiver treats the reads like its own, so the choice
   can't make one stale.  If a sibling rejects a read or takes half an election timeout, the node uses the
   leader for BYPASS_MS.
+- A replica lags if it has a backlog of entries, or has kept a read waiting for a heartbeat interval, as a few
+  large entries or a stalled engine can.  The waiting reads are then forwarded too.
 - Search queries go to another voter while the local indexes are not ready (`node.control.index_health`).
 
 Without a lease, a read is executed only at an index that a current leader confirmed after the read was
@@ -129,6 +131,8 @@ class ReadPath:
         )
         self._confirmed_round = 0
         self._bypass_until_ms = -inf
+        self._overdue_index = 0
+        """Reads are forwarded until the replica has applied this index, for which some waited in vain."""
         self.leases = leased_reads_for(gateway, node)
 
     # ---- at the leader ----
@@ -254,7 +258,7 @@ class ReadPath:
             return
         self._request_id += 1
         replica = gateway.replica
-        if replica is not None and keeps_up(replica, self._node):
+        if replica is not None and keeps_up(replica, self._node) and not self._is_overdue(replica):
             if self.delay.is_over(count_connections(queue.pending), alone=queue.from_peers > 0):
                 queue.begin(self._request_id, 0, 0, now_ms())
                 self._node.links.send(route.leader, gateway.group_id, ReadIndexRequest(self._request_id))
@@ -263,6 +267,20 @@ class ReadPath:
             _restart_wait(queue.pending, now_ms())
         elif queue.pending and self.delay.is_over(count_connections(queue.pending)):
             self._forward(route.leader)  # There is no voting replica here that keeps up with the log.
+
+    def _is_overdue(self, replica: Replica) -> bool:
+        is_behind = replica.applier.applied_index < self._overdue_index
+        return is_behind and not any(map(_is_relayed_query, self.queue.pending))
+
+    def _stop_waiting_for_apply(self, now_ms: float) -> None:
+        """Requeue the ready reads if this follower has kept them waiting, so that they are forwarded."""
+        ready, route, context = self.queue.ready, self._gateway.route, self._node.context
+        if route is None or route.leader == context.node_id:
+            return
+        if now_ms - ready[0].since_ms > context.config.heartbeat_ms:
+            self._overdue_index = ready[-1].read_index
+            if not any(_is_relayed_query(request) for batch in ready for request in batch.requests):
+                self.queue.reset_ready()
 
     def _forward(self, leader: int) -> None:
         """Forward the pending reads to a sibling, or else to the leader.
@@ -332,7 +350,8 @@ class ReadPath:
         if self._gateway.replica is None:
             return  # The replica was removed in the meantime, and its reads will be forwarded.
         if message.ok:
-            self.queue.set_read_index(message.request_id, message.read_index, message.clock_ms)
+            now_ms = self._node.context.request_clock.now_ms()
+            self.queue.set_read_index(message.request_id, message.read_index, message.clock_ms, now_ms)
             self._rounds.confirmed[self] = None
             if self.queue.pending:
                 self._node.work.touch(self._gateway)
@@ -375,10 +394,8 @@ class ReadPath:
 
     def replica_removed(self) -> None:
         """Requeue all reads, because the local replica was removed or has stopped applying entries."""
-        queue = self.queue
-        queue.reset()
-        queue.pending += [request for batch in queue.ready for request in batch.requests]
-        queue.ready.clear()
+        self.queue.reset()
+        self.queue.reset_ready()
         self.restart_slow()
 
     def time_out(self, now_ms: float, unserved: bytes) -> None:
@@ -393,6 +410,8 @@ class ReadPath:
             queue.reset()
         queue.time_out(now_ms, config.capped_leader_wait_ms, unserved)
         self.execute()  # A ready batch may have been queued behind a batch that timed out.
+        if queue.ready:
+            self._stop_waiting_for_apply(now_ms)
         if queue.unconfirmed and now_ms - queue.unconfirmed[0].since_ms > config.election_timeout_ms:
             self._ask_again()  # A leader drops read index requests when it transfers leadership.
         # Poll, because no event signals that clients have freed memory by reading their replies.
@@ -420,6 +439,11 @@ class ReadPath:
         config = self._node.context.config
         is_late = now_ms - batch.since_ms > min(config.election_timeout_ms, config.capped_leader_wait_ms) / 2
         return bool(batch.sibling) and (is_late or not self._node.links.link_id(batch.sibling))
+
+
+def _is_relayed_query(request: Request) -> bool:
+    """Return whether the leader may have sent a request here, and would only send it back again."""
+    return request.is_search and isinstance(request, ForwardedRead)
 
 
 def _travels_alone(request: Request) -> bool:

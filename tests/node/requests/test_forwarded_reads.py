@@ -93,3 +93,27 @@ def test_voter_with_a_backlog_forwards_reads_and_says_that_it_lags() -> None:
         cluster.run(200)
         assert node.health.flags & LAGGING
         assert cluster.call(follower, [b"EXISTS", b"n"], write=False) == [b":1\r\n"]
+
+
+def test_voter_that_is_slow_to_apply_a_few_entries_forwards_reads_until_it_has() -> None:
+    """During a bulk load, a few large entries can take seconds."""
+    cluster = elected_cluster()
+    cluster.run(2000)
+    follower = next(each for each in cluster.nodes if each != cluster.leader(1))
+    node = cluster.nodes[follower]
+    own, heartbeat_ms = node.replicas[1], node.context.config.heartbeat_ms
+
+    def read_ms() -> float:
+        began_ms = node.context.now_ms()
+        assert cluster.call(follower, [b"EXISTS", b"n"], write=False) == [b":1\r\n"]
+        return node.context.now_ms() - began_ms
+
+    with patch.object(Replica, "is_stalled", property(lambda replica: replica is own)):
+        cluster.call(cluster.leader(1), [b"INCR", b"n"], write=True)
+        assert read_ms() < 2 * heartbeat_ms
+        assert read_ms() < heartbeat_ms / 2
+    cluster.call(follower, [b"INCR", b"n"], write=True)
+    cluster.run(200)
+    reads = own.applier.reads
+    read_ms()
+    assert own.applier.reads == reads + 1
