@@ -386,8 +386,11 @@ def has_elder(cluster: ZonedCluster, node: Node) -> bool:
 
 
 def drawn_rates(cluster: ZonedCluster, plan: Plan, problems: list[str]) -> list[float]:
-    seeds = range(plan.seed, plan.seed + plan.drawn_loads)
-    return [drawn_rate(seed, drawn.draw(seed), routes_of(cluster), DRAWN_S, problems) for seed in seeds]
+    rates = []
+    for seed in range(plan.seed, plan.seed + plan.drawn_loads):
+        rates.append(drawn_rate(seed, drawn.draw(seed), routes_of(cluster), DRAWN_S, problems))
+        cluster.wait_until_applied()  # A load leaves pipelines behind, which would slow the next ones down.
+    return rates
 
 
 def is_sending(status: Any) -> bool:

@@ -124,6 +124,16 @@ class ZonedCluster:
 
         self.wait_until(are_ready, "all nodes are ready", redis.RedisError)
 
+    def wait_until_applied(self) -> None:
+        """Wait until every node has applied the first node's logs.  Each must have all groups."""
+        ends = {each["id"]: each["last_index"] for each in ask(self.nodes[0], "STATUS")["groups"]}
+
+        def have_applied() -> bool:
+            groups = (each for node in self.living for each in ask(node, "STATUS")["groups"])
+            return all(each["applied_index"] >= ends.get(each["id"], 0) for each in groups)
+
+        self.wait_until(have_applied, "the logs are applied")
+
     def wait_until(self, condition: Callable[[], bool], what: str, *expected: type[Exception]) -> None:
         wait_until(condition, timeout_s=self.timeout_s, what=what, poll_s=POLL_S, expected=expected)
 
