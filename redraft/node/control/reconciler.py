@@ -29,7 +29,7 @@ from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext
-from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, floor_of_copy
 from redraft.node.startup.startup_state import StartupState
 from redraft.raft.core import Raft
 from redraft.raft.messages import DISK_FULL, SICK, STOPPING
@@ -218,6 +218,8 @@ class Reconciler:
         if not stays and led_ms < HAND_OVER_MS:
             return False
         if led_ms < replica.stored_bytes / RECLAIM_BYTES_PER_MS and self._may_await_shrinking(replica):
+            if self._context.pacer.has_clients:
+                self._context.pacer.raise_floor(floor_of_copy(replica.stored_bytes, as_files=True))
             return False
         permits = max(config.controller_sends_per_node, config.controller_restores_at_once)
         return self._fills.take_permit(replica, new, permits)

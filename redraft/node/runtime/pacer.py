@@ -44,6 +44,10 @@ delays caused by the others for its baseline.
 FLOOR_BYTES_PER_S: Final = 8 * MIB
 REPAIR_BYTES_PER_S: Final = 16 * MIB
 """The minimum rate of a node that sends or receives a snapshot for a group that is short of a voter."""
+LONG_COPY_S: Final = 64
+"""A copy that would take longer than this gets a higher minimum rate."""
+FILES_BYTES_PER_S: Final = 32 * MIB
+"""The highest minimum rate that its size earns a copy of files, whose keys no main thread has to handle."""
 QUIET_BYTES_PER_S: Final = 2 * MIB
 """Background work below this rate is treated as no work when measuring baseline latencies."""
 LOG_FACTOR: Final = 2
@@ -67,6 +71,14 @@ BURST_MS: Final = 50.0
 """The capacity of a token bucket, expressed as time at the current rate."""
 PEER_FLOOR_MS: Final = 3000.0
 """How long a snapshot's minimum rate stays in force.  A lower minimum can replace it after half this time."""
+
+
+def floor_of_copy(size: int, *, as_files: bool) -> int:
+    """Return the minimum rate for copying a group, which grows with the group's size up to a limit.
+
+    Several nodes share the copying of many small groups, but one node supplies all of a large one.
+    """
+    return min(size // LONG_COPY_S, FILES_BYTES_PER_S if as_files else REPAIR_BYTES_PER_S)
 
 
 class TokenBucket:
@@ -181,7 +193,7 @@ class Pacer:
         return min(rate, self._cap() or rate) if is_capped else rate
 
     def raise_floor(self, bytes_per_s: int) -> None:
-        """Record that a node with clients is transferring a snapshot, which needs at least this rate."""
+        """Record that a node with clients is copying a group, which needs at least this rate."""
         if bytes_per_s >= self._peer_floor or self.now_ms() - self._peer_floor_ms > PEER_FLOOR_MS / 2:
             self._peer_floor, self._peer_floor_ms = bytes_per_s, self.now_ms()
 
@@ -193,7 +205,7 @@ class Pacer:
             self._judge_signals(is_baseline=False)  # The baselines must cover only the pause.
         elif now_ms - self._began_ms >= period_ms:
             self.end_period(*self._count(replicas))
-        rate = QUIET_BYTES_PER_S if self.is_paused else self._rate
+        rate = QUIET_BYTES_PER_S if self.is_paused else max(self._rate, self._peer_floor)
         self.spent_bytes += self.pace_compactions(max(rate, COMPACTION_FACTOR * self._log_bytes_per_s))
 
     def _is_new_round(self) -> bool:

@@ -15,7 +15,7 @@ from msgspec import Struct
 from redraft.base.limits import KIB, TICK_MS
 from redraft.base.resp import CommandError
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.runtime.pacer import REPAIR_BYTES_PER_S
+from redraft.node.runtime.pacer import floor_of_copy
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
@@ -30,11 +30,6 @@ BACKUPS_MAX: Final = 16
 READ_BYTES: Final = 512 * KIB
 """The most snapshot or log data that one request of a backup returns."""
 PACED_BYTES_MIN: Final = KIB
-LONG_COPY_S: Final = 64
-"""The minimum rate of a group's copy rises to finish within this time, but not beyond that of a repair.
-
-Several nodes share the copying of many small groups, while one node supplies all of a large group.
-"""
 
 
 def check_position(group: int, history: History, position: Position) -> None:
@@ -109,7 +104,7 @@ class BackupPins:
         self._check_log(name, group, replica, index)
         stream.release(offset)
         if self._context.pacer.has_clients:
-            self._context.pacer.raise_floor(min(stream.size // LONG_COPY_S, REPAIR_BYTES_PER_S))
+            self._context.pacer.raise_floor(floor_of_copy(stream.size, as_files=False))
         if self._budget.available <= 0:
             return None
         paced = max(self._budget.bytes_per_s * TICK_MS / 1000, PACED_BYTES_MIN)

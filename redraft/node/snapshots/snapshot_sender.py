@@ -39,7 +39,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.measurements import LongOperation
-from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S
+from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S, floor_of_copy
 from redraft.node.runtime.scheduler import defer
 from redraft.node.snapshots.log_compactor import tail_bytes
 from redraft.node.snapshots.outgoing_snapshot import (
@@ -94,8 +94,8 @@ class _Follower(Struct):
 
 
 def _lacks_a_voter(replica: Replica) -> bool:
-    """Return whether a voter is unreachable or needs a snapshot, which makes transfers urgent repairs."""
-    return any(
+    """Return whether a voter is missing, unreachable or in need of a snapshot, so transfers are repairs."""
+    return len(replica.raft.configuration.voters) < len(replica.group.voters) or any(
         not progress.reachable or progress.state is ProgressState.SNAPSHOT
         for peer, progress in replica.raft.progress.items()
         if replica.raft.configuration.is_voter(peer)
@@ -359,8 +359,12 @@ class SnapshotSender:
         """While this node has clients, tell snapshot receivers to pace themselves, and the minimum rate."""
         pacer = self._context.pacer
         for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
-            floor = int(pacer.log_floor * transfer.log_factor)
-            floor = max(floor, REPAIR_BYTES_PER_S if _lacks_a_voter(transfer.source.replica) else 0)
+            source = transfer.source
+            floor = max(
+                int(pacer.log_floor * transfer.log_factor),
+                REPAIR_BYTES_PER_S if _lacks_a_voter(source.replica) else 0,
+                floor_of_copy(source.size, as_files=source.store is not None),
+            )
             pacer.raise_floor(floor)
             if self._links.semantics(peer) >= SNAPSHOT_OFFERS:
                 self._links.send(peer, group, SnapshotFloor(floor))

@@ -7,12 +7,14 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.control import reconciler
+from redraft.node.runtime import pacer
 from redraft.node.snapshots import outgoing_snapshot, snapshot_sender
 from redraft.storage.engine import shrinkage
 from redraft.storage.stores import rocksdb_compaction
@@ -238,3 +240,18 @@ def test_halves_of_a_split_carry_only_their_own_data(tmp_path: Path, monkeypatch
 
         assert cluster.run(30_000, until=compact_until_promoted)
         assert received_bytes(cluster, new) < 1.3 * DATA_BYTES
+
+
+def test_store_that_a_move_waits_for_is_compacted_at_the_rate_of_the_move(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconciler, "RECLAIM_BYTES_PER_MS", 1e-3)
+    monkeypatch.setattr(reconciler, "_is_shrinking", lambda _replica: True)
+    monkeypatch.setattr(pacer, "LONG_COPY_S", 1e-3)
+    with closing(Mixed(size=1, path=tmp_path, engines=("rocksdb",), settings=SETTINGS)) as cluster:
+        fill(cluster)
+        new = cluster.join(1)
+        cluster.nodes[1].context.pacer.pace_compactions = pace = Mock(return_value=0)
+        cluster.run(4000, until=lambda: not cluster.ask(1, [b"INCR", b"n"], write=True))
+        assert new not in cluster.nodes[1].replicas[1].raft.configuration.nodes
+        pace.assert_called_with(pacer.FILES_BYTES_PER_S)

@@ -8,6 +8,7 @@ import random
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from redraft.base.limits import KIB
 from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.hosting import transfer_directories
 from redraft.node.hosting.engine_conversion import find_checkpoints
-from redraft.node.runtime.pacer import REPAIR_BYTES_PER_S
+from redraft.node.runtime.pacer import FILES_BYTES_PER_S, FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S
 from redraft.node.snapshots import (
     outgoing_snapshot,
     received_files,
@@ -492,8 +493,10 @@ def test_uncached_reads_return_any_range(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_repair", [False, True])
-def test_only_a_repair_has_the_higher_floor(tmp_path: Path, is_repair: bool) -> None:
+@pytest.mark.parametrize("case", ["move", "dead voter", "missing voter", "large group"])
+def test_repairs_and_large_groups_have_a_higher_floor(
+    tmp_path: Path, case: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The receiver has no clients, but is paced because the sender has."""
     settings = SETTINGS | {"snapshot_bytes_per_s": 64 * KIB}
     with closing(Mixed(path=tmp_path, engines=("rocksdb",), settings=settings)) as cluster:
@@ -501,10 +504,16 @@ def test_only_a_repair_has_the_higher_floor(tmp_path: Path, is_repair: bool) -> 
         cluster.call(1, [b"SET", b"large", random.Random(1).randbytes(600 * KIB)], write=True)
         cluster.run(500)
         cluster.join(1)
-        if is_repair:
+        if case == "dead voter":
             cluster.crash(3)
+        elif case == "missing voter":
+            cluster.change(1, Place(1, (1, 2)))
+            cluster.run(2000)
+        elif case == "large group":
+            monkeypatch.setattr("redraft.node.runtime.pacer.LONG_COPY_S", Fraction(1, 1000))
         cluster.change(1, Place(1, (1, 2, 4)))
         cluster.run(5000, until=lambda: not cluster.ask(1, [b"INCR", b"n"], write=True))
         pacer = cluster.nodes[4].context.pacer
         assert pacer._rate < math.inf
-        assert (pacer._peer_floor == REPAIR_BYTES_PER_S) == is_repair
+        expected = {"move": FLOOR_BYTES_PER_S, "large group": FILES_BYTES_PER_S}.get(case, REPAIR_BYTES_PER_S)
+        assert max(pacer._peer_floor, FLOOR_BYTES_PER_S) == expected
