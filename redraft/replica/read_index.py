@@ -15,6 +15,7 @@ This module knows nothing of Raft or the network.  The caller drives the state c
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 import msgspec
 
@@ -100,10 +101,12 @@ class ReadIndexQueue:
         self.unconfirmed.clear()
         self.followers = []
 
-    def reset_ready(self) -> None:
-        """Make the ready reads pending again, because this replica won't answer them soon."""
-        self.pending[:0] = [request for batch in self.ready for request in batch.requests]
-        self.ready.clear()
+    def reset_ready(self, stays: Callable[[Request], bool] = lambda _request: False) -> None:
+        """Make the ready reads pending again, except for those that must stay with this replica."""
+        self.pending[:0] = [each for batch in self.ready for each in batch.requests if not stays(each)]
+        for batch in self.ready:
+            batch.requests = list(filter(stays, batch.requests))
+        self.ready = deque(batch for batch in self.ready if batch.requests)
 
     def take_ready(self, applied_index: int) -> ReadBatch | None:
         """Remove and return the oldest ready batch if its read index has been applied, or return None."""

@@ -104,3 +104,15 @@ def test_batch_is_forgotten_when_all_its_reads_have_timed_out() -> None:
     queue.time_out(5000, 4000)
     queue.set_read_index(2, 50, 0, 0)
     assert queue.take_ready(100) is None
+
+
+def test_ready_reads_become_pending_again_unless_they_must_stay() -> None:
+    queue = ReadIndexQueue(unconfirmed_max=2)
+    leaves, stays, later = RecordedRead(), RecordedRead(), RecordedRead()
+    queue.pending += [leaves, stays]
+    queue.begin(1, 0, 0, 0.0)
+    queue.set_read_index(1, 50, 0, 0)
+    queue.pending.append(later)
+    queue.reset_ready(lambda read: read is stays)
+    assert queue.pending == [leaves, later]
+    assert queue.take_ready(50).requests == [stays]

@@ -55,6 +55,7 @@ from redraft.replica.read_index import ReadBatch
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, count_connections, deliver_any
 from redraft.replica.request_batch import mark
+from redraft.topology.state import TOPOLOGY_GROUP
 
 INCARNATION_SHIFT: Final = 32
 """A request ID's upper 32 bits are the node's incarnation, so replies from before a restart never match."""
@@ -273,14 +274,16 @@ class ReadPath:
         return is_behind and not any(map(_is_relayed_query, self.queue.pending))
 
     def _stop_waiting_for_apply(self, now_ms: float) -> None:
-        """Requeue the ready reads if this follower has kept them waiting, so that they are forwarded."""
+        """Requeue the ready reads if this follower has kept them waiting, so that they are forwarded.
+
+        Reads of the topology stay, because they also serve to bring the node's own copy up to date.
+        """
         ready, route, context = self.queue.ready, self._gateway.route, self._node.context
-        if route is None or route.leader == context.node_id:
+        if route is None or route.leader == context.node_id or self._gateway.group_id == TOPOLOGY_GROUP:
             return
         if now_ms - ready[0].since_ms > context.config.heartbeat_ms:
             self._overdue_index = ready[-1].read_index
-            if not any(_is_relayed_query(request) for batch in ready for request in batch.requests):
-                self.queue.reset_ready()
+            self.queue.reset_ready(stays=_is_relayed_query)
 
     def _forward(self, leader: int) -> None:
         """Forward the pending reads to a sibling, or else to the leader.

@@ -153,8 +153,8 @@ def test_redisraft_empty_reads_after_restart(variant: Variant) -> None:
                 "an empty read"
             )
             cluster.run(200)
-            assert reads[slow].replies is None, "an empty read"
-        assert replies_of(cluster, reads[slow]) == [bulk_reply(b"value")]
+            # The node can't answer from its own state, so it has forwarded the read.
+            assert reads[slow].replies == bulk_reply(b"value"), "an empty read"
 
 
 @checks(raft_rules.NO_READ_BEFORE_OWN_COMMIT)
