@@ -1,12 +1,13 @@
 """Divides the process's file descriptors among its RocksDB stores, whose limits are fixed when they open.
 
-The stores opened at startup get equal shares, and some shares are held back for stores that splits and moves
+Most stores opened at startup get equal shares, and some shares are held back for stores that splits and moves
 add later.  Each later store gets a fraction of what is left, so the total stays within the limit until shares
 reach RocksDB's minimum.  A store with more files than its share reopens them, which is slower.
 
 A single store may have all of a node's data, so two thirds of the descriptors are available for larger
 shares.  The first store gets half of those, because its group is the one that usually grows or absorbs the
-others.  Any other store gets enough for the files that it has, and room to grow if stores are few.
+others.  Any other store gets enough for the files that it has, and room to grow if stores are few.  A store
+that is to replace another gets as many as that one.
 
 An idle store needs 6 descriptors, 0.4 MiB of memory and no thread of its own.
 """
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import logging
 import resource
+from collections.abc import Iterable
 from typing import Final
 
 from redraft.base.limits import FILES_MAX, FILES_RESERVED
@@ -40,7 +42,7 @@ class FileAllowance:
         """Set the expected numbers of stores and of clients, who get at most half of the descriptors."""
         self._clients, self._expected = clients, stores
 
-    def take(self, store: object, files: int = 0) -> int:
+    def take(self, store: object, files: int = 0, replaced: Iterable[object] = ()) -> int:
         """Return how many files a store may keep open until `release`.  It has `files` files now."""
         limit, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         limit = FILES_MAX if limit == resource.RLIM_INFINITY else limit
@@ -48,6 +50,7 @@ class FileAllowance:
         free, others = total - sum(self._granted.values()), abs(self._expected - len(self._granted))
         for_large = free - total // 3
         grown = files * SPARE_PARTS // max(self._expected, len(self._granted)) if self._granted else total
+        grown = max([grown, *(self._granted.get(each, 0) for each in replaced)])
         part = max(free // (others + SPARE_PARTS), min(files, for_large), min(grown, for_large // 2))
         granted = self._granted[store] = min(max(part, STORE_FILES_MIN), STORE_FILES_MAX)
         if granted > free and not self._has_warned:

@@ -236,7 +236,8 @@ class RocksDBStore:
         with _errors(path), unlocked_syncs(reads_too=True):
             # Without options for the column family rocksdict reads them from the store, but loses some.
             try:
-                files_max = OPEN_FILES.take(path, sum(1 for _ in path.iterdir()))
+                generations = path.parent.iterdir()  # These are the stores of the same group.
+                files_max = OPEN_FILES.take(path, sum(1 for _ in path.iterdir()), generations)
                 options, family = _options(files_max), _options()
                 family.set_disable_auto_compactions(is_new_copy)
                 self._db = Rdict(str(path), options, column_families={"default": family})

@@ -63,6 +63,12 @@ def test_received_store_has_room_to_grow(monkeypatch: pytest.MonkeyPatch) -> Non
     assert files.take("received", 350) > 7000
 
 
+def test_empty_successor_of_the_first_store_has_room_to_grow(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = allowance(monkeypatch, 65_536, 0)
+    files.take("blank")
+    assert files.take("staged", 0, ["blank", "staged"]) > 7000
+
+
 def test_large_stores_leave_the_files_of_clients_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     files = allowance(monkeypatch, 65_536, 10)
     assert sum(files.take(store, TERABYTE_FILES) for store in range(100)) <= 65_536 - 10_000
