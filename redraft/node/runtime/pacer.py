@@ -205,7 +205,9 @@ class Pacer:
             self._judge_signals(is_baseline=False)  # The baselines must cover only the pause.
         elif now_ms - self._began_ms >= period_ms:
             self.end_period(*self._count(replicas))
-        rate = QUIET_BYTES_PER_S if self.is_paused else max(self._rate, self._peer_floor)
+        # A copy may be waiting for the compactions that follow a split.
+        of_copy = min(self._peer_floor, FILES_BYTES_PER_S, self._cap() or math.inf)
+        rate = QUIET_BYTES_PER_S if self.is_paused else max(self._rate, of_copy)
         self.spent_bytes += self.pace_compactions(max(rate, COMPACTION_FACTOR * self._log_bytes_per_s))
 
     def _is_new_round(self) -> bool:

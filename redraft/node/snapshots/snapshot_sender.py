@@ -94,8 +94,8 @@ class _Follower(Struct):
 
 
 def _lacks_a_voter(replica: Replica) -> bool:
-    """Return whether a voter is missing, unreachable or in need of a snapshot, so transfers are repairs."""
-    return len(replica.raft.configuration.voters) < len(replica.group.voters) or any(
+    """Return whether a voter is unreachable or needs a snapshot, which makes transfers urgent repairs."""
+    return any(
         not progress.reachable or progress.state is ProgressState.SNAPSHOT
         for peer, progress in replica.raft.progress.items()
         if replica.raft.configuration.is_voter(peer)
@@ -359,10 +359,11 @@ class SnapshotSender:
         """While this node has clients, tell snapshot receivers to pace themselves, and the minimum rate."""
         pacer = self._context.pacer
         for (group, peer), transfer in self._transfers.items() if pacer.has_clients else ():
-            source = transfer.source
+            source, replica = transfer.source, transfer.source.replica
+            has_too_few = len(replica.raft.configuration.voters) < len(replica.group.voters)
             floor = max(
                 int(pacer.log_floor * transfer.log_factor),
-                REPAIR_BYTES_PER_S if _lacks_a_voter(source.replica) else 0,
+                REPAIR_BYTES_PER_S if has_too_few or _lacks_a_voter(replica) else 0,
                 floor_of_copy(source.size, as_files=source.store is not None),
             )
             pacer.raise_floor(floor)

@@ -248,7 +248,7 @@ def test_store_that_a_move_waits_for_is_compacted_at_the_rate_of_the_move(
     monkeypatch.setattr(reconciler, "RECLAIM_BYTES_PER_MS", 1e-3)
     monkeypatch.setattr(reconciler, "_is_shrinking", lambda _replica: True)
     monkeypatch.setattr(pacer, "LONG_COPY_S", 1e-3)
-    with closing(Mixed(size=1, path=tmp_path, engines=("rocksdb",), settings=SETTINGS)) as cluster:
+    with closing(Mixed(size=1, path=tmp_path, engines=("rocksdb",))) as cluster:
         fill(cluster)
         new = cluster.join(1)
         cluster.nodes[1].context.pacer.pace_compactions = pace = Mock(return_value=0)
