@@ -64,6 +64,11 @@ HAND_OVER_MS: Final = 1000.0
 
 Such a leader is about to transfer the group, and the controller counts on its successor as the sender.
 """
+UNREST_MS: Final = 5000.0
+"""How long nodes must seem unwell before a move stops waiting for a smaller store.
+
+Busy nodes often miss a few heartbeats, and giving up doubles the bytes that are sent.
+"""
 RECLAIM_BYTES_PER_MS: Final = FLOOR_BYTES_PER_S / 1000 / 8
 """A new replica waits for its leader's store to shrink no longer than a rewrite takes at this rate.
 
@@ -122,6 +127,8 @@ class Reconciler:
         self._round_ms = 0.0
         self._led_since_ms: dict[int, float] = {}
         """Maps each group under reconfiguration to the time when this node was first seen leading it."""
+        self._calm_ms: dict[int, float] = {}
+        """Maps each of those groups to the last time when no repair seemed due."""
         self._leaving: set[int] = set()
         """The groups that have moved away but whose local replicas stay until their logs are archived."""
         context.awake.ask(self._due_ms)
@@ -159,6 +166,7 @@ class Reconciler:
             for each in moving
             if each.leads
         }
+        self._calm_ms = {group: self._calm_ms.get(group, now_ms) for group in self._led_since_ms}
         self._index_waits = {
             place: wait for place, wait in self._index_waits.items() if place[0] in self._led_since_ms
         }
@@ -203,8 +211,10 @@ class Reconciler:
         peers = (
             each.node_id for each in self._topology.current.nodes if each.node_id != replica.raft.node_id
         )
-        is_calm = self._is_sound(replica.raft)
-        return is_calm and _is_shrinking(replica) and not any(map(self._heartbeat.is_silent, peers))
+        group, now_ms = replica.group.group_id, self._context.now_ms()
+        if self._is_sound(replica.raft) and not any(map(self._heartbeat.is_silent, peers)):
+            self._calm_ms[group] = now_ms
+        return now_ms - self._calm_ms[group] < UNREST_MS and _is_shrinking(replica)
 
     def _may_fill(self, record: GroupRecord, replica: Replica) -> bool:
         """Return whether a membership step may proceed, counting any new learners against the send limit."""

@@ -255,3 +255,24 @@ def test_store_that_a_move_waits_for_is_compacted_at_the_rate_of_the_move(
         cluster.run(4000, until=lambda: not cluster.ask(1, [b"INCR", b"n"], write=True))
         assert new not in cluster.nodes[1].replicas[1].raft.configuration.nodes
         pace.assert_called_with(pacer.FILES_BYTES_PER_S)
+
+
+def test_move_waits_for_a_smaller_store_unless_a_voter_stays_away(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconciler, "RECLAIM_BYTES_PER_MS", 1e-3)
+    monkeypatch.setattr(reconciler, "_is_shrinking", lambda _replica: True)
+    with closing(Mixed(path=tmp_path, engines=("rocksdb",))) as cluster:
+        fill(cluster)
+        cluster.join(1)
+        cluster.change(1, Place(1, (1, 2, NEW)))
+
+        def is_added() -> bool:
+            return NEW in cluster.nodes[1].replicas[1].raft.configuration.nodes
+
+        cluster.crash(3)
+        assert not cluster.run(2000, until=is_added)
+        cluster.start(3)
+        assert not cluster.run(2 * reconciler.UNREST_MS, until=is_added)
+        cluster.crash(3)
+        assert cluster.run(2 * reconciler.UNREST_MS, until=is_added)
