@@ -21,6 +21,12 @@ class RaftOptions:
     """The maximum number of unacknowledged AppendEntries per follower."""
     inflight_bytes_max: int = 16 << 20
     """The limit on unacknowledged entry data per follower.  A larger entry is sent alone."""
+    catch_up_bytes_max: int = 4 << 20
+    """The same limit while a follower is sent entries that are already committed.
+
+    Reading a full window of those from disk would stall the leader, and the answers to the follower's own
+    requests would queue behind them.
+    """
     append_bytes_max: int = 1 << 20
     """The limit on the entry data in one AppendEntries.  A larger entry is sent alone."""
     deferred_bytes_max: int = 256 << 10

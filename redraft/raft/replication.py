@@ -94,6 +94,10 @@ def _replicate_to(state: State, peer: int, progress: Progress, shared: _Append |
                 # Commits would wait for a holder's disk, if its syncs had to free the window.
                 and (len(progress.inflight) < options.inflight_appends_max or peer in state.grants)
                 and progress.inflight_bytes < options.inflight_bytes_max
+                and (
+                    progress.next_index > state.commit_index
+                    or progress.inflight_bytes < options.catch_up_bytes_max
+                )
             )
         else:
             may_send = progress.state is PROBE and not progress.probe_sent

@@ -80,6 +80,23 @@ def test_replicate_limits_bytes_in_flight() -> None:
     assert raft.progress[2].inflight_bytes == 120
 
 
+def test_committed_entries_have_a_smaller_window() -> None:
+    """A follower that catches up must not fill its link."""
+    raft = leader_of(options=RaftOptions(catch_up_bytes_max=100, append_bytes_max=60))
+    sent(raft)
+    ack(raft, 1)
+    for _ in range(5):
+        raft.propose(EntryKind.BATCHES, b"x" * 60)
+    assert indexes(to(raft, 2)) == [[2], [3], [4], [5], [6]]
+    raft.durable(6, raft.term, raft.term)
+    ack(raft, 6)
+    assert raft.commit_index == 6
+    ack(raft, 1, peer=3)
+    assert indexes(to(raft, 3)) == [[2], [3]]
+    ack(raft, 2, peer=3)
+    assert indexes(to(raft, 3)) == [[4]]
+
+
 def test_replicate_limits_the_size_of_an_append() -> None:
     """A larger entry is sent alone."""
     raft = replicating()
