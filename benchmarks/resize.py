@@ -60,6 +60,7 @@ FILL_RATE = 50
 SHARE_MIN = 0.2
 """A node has its share once it stores this part of what the average node does."""
 DRAWN_S = 2
+MEASURED_DATABASE = 2
 BASELINE_TRIES = 5
 STOLEN_PERCENT_MAX = 3.0
 KILLED_SHARES = 0.25, 0.9
@@ -186,7 +187,9 @@ class Drill:
     def _measure_drawn_loads(self, state: str) -> None:
         if self._plan.drawn_loads:
             self._clients.aim([])
-            self.rates[state] = drawn_rates(self._cluster, self._plan, self._problems)
+            # Keys of earlier loads would be cold, which none are on the empty cluster.
+            database = MEASURED_DATABASE + len(self.rates)
+            self.rates[state] = drawn_rates(self._cluster, self._plan, database, self._problems)
             self._publish(self)
             self._aim()
             self._wait_for_rest("the drawn loads")
@@ -385,10 +388,10 @@ def has_elder(cluster: ZonedCluster, node: Node) -> bool:
     return node.number >= ZONES and cluster.nodes[node.number - ZONES].living
 
 
-def drawn_rates(cluster: ZonedCluster, plan: Plan, problems: list[str]) -> list[float]:
+def drawn_rates(cluster: ZonedCluster, plan: Plan, database: int, problems: list[str]) -> list[float]:
     rates = []
     for seed in range(plan.seed, plan.seed + plan.drawn_loads):
-        rates.append(drawn_rate(seed, drawn.draw(seed), routes_of(cluster), DRAWN_S, problems))
+        rates.append(drawn_rate(seed, drawn.draw(seed), routes_of(cluster), DRAWN_S, database, problems))
         cluster.wait_until_applied()  # A load leaves pipelines behind, which would slow the next ones down.
     return rates
 
@@ -526,7 +529,7 @@ def main(
         empty_rates = []
         if plan.drawn_loads:
             with new_cluster(settings) as empty:
-                empty_rates = drawn_rates(empty, plan, problems)
+                empty_rates = drawn_rates(empty, plan, MEASURED_DATABASE, problems)
         with new_cluster(first_settings) as cluster:
             drill = Drill(cluster, plan, publish, problems)
             drill.run(settings if upgrade_from else None)

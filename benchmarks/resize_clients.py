@@ -21,7 +21,7 @@ from benchmarks import drawn
 from benchmarks.load import LoadError, Route
 from benchmarks.paced import aim, summary, tell
 
-DRAWN_DATABASE = 1
+BURST_DATABASE = 1
 BURST_S = 1
 BURST_BYTES_MAX = 1_000_000
 """The limit on a burst's number of keys times the size of its values, so that bursts add little data."""
@@ -80,7 +80,7 @@ class Clients:
         case = drawn.draw(seed)
         case = replace(case, keys=min(case.keys, BURST_BYTES_MAX // case.size))
         self._burst_edges.append(time.monotonic())
-        drawn_rate(seed, case, routes, BURST_S, self._problems)
+        drawn_rate(seed, case, routes, BURST_S, BURST_DATABASE, self._problems)
         self._burst_edges.append(time.monotonic())
 
     def latencies(self, began: float, ended: float) -> dict[str, Any]:
@@ -113,11 +113,11 @@ class Clients:
 
 
 def drawn_rate(
-    seed: int, case: drawn.Case, routes: Sequence[Route], seconds: int, problems: list[str]
+    seed: int, case: drawn.Case, routes: Sequence[Route], seconds: int, database: int, problems: list[str]
 ) -> float:
     """Return the rate of a case, which is at least 1.  An error is added to `problems`."""
     try:
-        return max(1, drawn.rate_of(case, routes, seconds, DRAWN_DATABASE))
+        return max(1, drawn.rate_of(case, routes, seconds, database))
     except LoadError as error:
         problems.append(f"The load of seed {seed}, {case}, failed: {str(error).strip()[-200:]}")
         return 1
