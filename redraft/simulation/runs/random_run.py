@@ -38,6 +38,8 @@ START_MS = 2000
 """The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
 CALM_SHARE = 0.3
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
+PIPELINING_CLIENTS = (0, 0, 4, 10)
+"""The possible numbers of clients that send drawn pipelines beside races."""
 SCRIPTS_SHARE = 0.7
 """The fraction of transactions that are sent as Lua scripts in a `Kind.SCRIPTS` run."""
 SPLITS_SHARE = 0.3
@@ -256,7 +258,9 @@ class RandomRun(Run):
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
             return
         if self.kind is Kind.RACES:
-            self.races.start(at_once=rng.choice((2, 4)))
+            clients = 0 if self.shape.all_slots else self.rng_of("pipelining").choice(PIPELINING_CLIENTS)
+            self.pipelines.start(clients)
+            self.races.start(at_once=1 if clients else rng.choice((2, 4)))
             return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE

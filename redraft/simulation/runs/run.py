@@ -52,6 +52,7 @@ from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.digests import Digests
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.overloads import overloaded_nodes
+from redraft.simulation.workloads.pipelines import Pipelines
 from redraft.simulation.workloads.queues import LIST, Queues
 from redraft.simulation.workloads.races import Races
 from redraft.simulation.workloads.searches import Searches, small_slices
@@ -183,6 +184,7 @@ class Run(ABC):
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
         self.races = Races(cluster, self.rng_of("races"))
+        self.pipelines = Pipelines(cluster, self.rng_of("pipelines"))
         self._applies = FirstApplies()
         MovedSlots(self._applies)
         self._commits = AtomicCommit(self._applies)
@@ -209,6 +211,7 @@ class Run(ABC):
             self.queues,
             self.transactions,
             self.races,
+            self.pipelines,
             self.backups,
             self.caches,
             self.fields,
@@ -332,6 +335,7 @@ class Run(ABC):
         self.clients.read_all()
         self.transactions.read_all()
         self.races.read_all()
+        self.pipelines.read_all()
         self.fields.read_all()
         self.values.read_all()
         self._converge()
@@ -342,6 +346,7 @@ class Run(ABC):
             self.queues,
             self.transactions,
             self.races,
+            self.pipelines,
             self.backups,
             self.fields,
             self.users,
