@@ -27,9 +27,9 @@ static bool make_room(Multiplexer *self, int64_t fd) {
 
 static bool set_up(Multiplexer *self, Client *client, PyObject *args, int *fd) {
     PyObject *permits, *stream = Py_None;
-    if (!PyArg_ParseTuple(args, "iL(iy*ppy*O(iiy*)i)|O", fd, &client->number, &client->proto, &client->groups,
+    if (!PyArg_ParseTuple(args, "iL(iy*ppy*O(iiy*)p)|O", fd, &client->number, &client->proto, &client->groups,
                           &client->one_slot, &client->reads_only, &client->prefix, &permits, &client->watch_group,
-                          &client->watch_words, &client->watch, &client->joins_max, &stream))
+                          &client->watch_words, &client->watch, &client->may_join, &stream))
         return false;
     if (*fd < 0 || client_at(self, *fd) != NULL || client->groups.len != SCAN_SLOTS * sizeof(uint16_t) ||
         client->watch_words < 0 || (client->proto != 2 && client->proto != 3) ||

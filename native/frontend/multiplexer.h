@@ -33,7 +33,7 @@ typedef struct {
 
 typedef struct {
     long long number;
-    int proto, one_slot, reads_only, joins_max, watch_group, watch_words;
+    int proto, one_slot, reads_only, may_join, watch_group, watch_words;
     Py_buffer groups;      /* The group that owns each slot. */
     Py_buffer prefix;      /* The key prefix of the selected database. */
     Py_buffer watch;       /* The watched keys, encoded as the last words of the next EXEC. */

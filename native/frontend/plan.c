@@ -310,13 +310,9 @@ static int plan_command(Planner *planner, const Command *command, bool is_slow, 
 static int join_steps(const Planner *planner) {
     Plan *plan = planner->plan;
     if (planner->forbids_joining || (planner->has_reads && planner->has_writes) || planner->client->watch_words) return 0;
-    int count = planner->in_transaction;
-    for (Step *step = plan->steps; step < plan->steps + plan->count; step++) {
-        if (step->group >= LOCAL) continue;
-        step->group = JOINED;
-        count++;
-    }
-    return count <= planner->client->joins_max;
+    for (Step *step = plan->steps; step < plan->steps + plan->count; step++)
+        if (step->group < LOCAL) step->group = JOINED;
+    return planner->client->may_join;
 }
 
 int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_t count) {

@@ -164,8 +164,8 @@ class Profile(NamedTuple):
     permits: Sequence[Permit] | None = None
     """A tuple of ACL rules indexed by command id, or None if everything is allowed."""
     watch: Watch = Watch()
-    joins_max: int = 0
-    """The maximum number of requests in a pipeline that runs as one cross-group transaction."""
+    may_join: bool = False
+    """Whether a pipeline may run as one cross-group transaction."""
 
 
 class NoMultiplexer:

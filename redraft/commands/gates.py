@@ -340,3 +340,5 @@ DATABASE_RULES: Final[Peers] = RELEASE_0_7
 
 GROUPS_FOLLOW_MACHINES: Final[Peers] = RELEASE_0_8
 """No controller splits groups by size alone, leaders report their cuts, and a node can be departing."""
+PIPELINES_AS_JOBS: Final[Peers] = RELEASE_0_8
+"""A delegated job can have PUBLISH among its commands, and one without scripts is declined if it is large."""

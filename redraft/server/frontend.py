@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
+from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import configure
 from redraft.base.address import Audience
 from redraft.base.errors import AddressError
@@ -49,6 +50,7 @@ from redraft.node.transport.tls_socket import AnySocket
 from redraft.replica.request import Request
 from redraft.server.cluster import sentinel
 from redraft.server.cluster.peer_clients import ID_STEP, id_before_first
+from redraft.server.execution import joined_pipeline
 from redraft.server.execution.fast_path import FastPath
 from redraft.server.execution.planner import execute
 from redraft.server.execution.redirects import Redirects
@@ -294,8 +296,11 @@ class FrontEnd(Services):
         return self.memory.held_bytes + self.listeners.room.used_bytes
 
     def refused(self, request: Request, replies: list[bytes]) -> None:
-        """Resend the commands at the end of a request that their group has refused."""
-        self.redirects.refused(request, replies)
+        """Take over the commands that a group has refused, or that can't be divided among groups."""
+        if request.group == JOINED:
+            joined_pipeline.take_over(request)
+        else:
+            self.redirects.refused(request, replies)
 
     def _update_restrictions(self) -> None:
         if self.pause.is_on:

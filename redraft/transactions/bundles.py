@@ -7,8 +7,8 @@ command: one native call divides them by group, and another merges the replies
 
 - A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
   This happens after a group's error, or before it waits for locks.  A conflict only splits it in two.
-- A client's request becomes individual commands, which are sent in order like commands that a group has
-  refused (`redraft.server.execution.redirects`).  This happens only if the request has failed or can't be
+- A client's request goes back to its connection, which executes it in another way
+  (`redraft.server.execution.joined_pipeline`).  This happens only if the request has failed or can't be
   batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
   return stored values (LPOP, GETDEL), or it could take an element from a blocked client.
 """
@@ -115,7 +115,7 @@ class BundleTransaction(Transaction):
         return part
 
     def fall_apart(self) -> None:
-        """Restart a bundle as one transaction per client, or a single client's request command by command."""
+        """Restart a bundle as one transaction per client, or give a single client's request back."""
         if self.clients == 1:
             refuse_all([self._request], self._node.clients.refused)
         else:

@@ -1,7 +1,8 @@
 """Remembers the members of a collection that an attempt has fetched, and decides what to fetch ahead.
 
 Each job of a batch that pops from a collection needs the next member.  A miss therefore also fetches the
-neighboring members, in proportion to the number of jobs that have had it.
+neighboring members, in proportion to the number of jobs that have had it.  A loop in one job misses again
+and again, and gets twice as many members each time.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ class FetchedMembers:
     def __init__(self, record: bytes) -> None:
         self.record, self._type = record, type_of(record)
         self.values: dict[bytes, bytes | None] = {}
+        self._window = 0
         self._spans: list[tuple[bytes, bytes | None, list[Member]]] = []
         """The bounds of the ranges whose members are all known, and those members in ascending order."""
 
@@ -71,11 +73,14 @@ class FetchedMembers:
                     return list(map(members.__getitem__, places))
         return None
 
-    def ahead_of(self, missed: Range, misses: int) -> Iterator[Range]:
+    def ahead_of(self, missed: Range, misses: int, *, is_loop: bool) -> Iterator[Range]:
         """Yield the ranges to fetch together with one that several reads may have missed."""
         (low, high), offset, limit, reverse = missed
         count, size = collection_size(self.record)
-        more = min(AHEAD_PER_MISS * misses, SCRIPT_BATCH_BYTES // 4 * count // (size + 1))
+        wanted = AHEAD_PER_MISS * misses
+        if is_loop:
+            wanted = self._window = min(max(wanted, 2 * self._window), count + 1)
+        more = min(wanted, SCRIPT_BATCH_BYTES // 4 * count // (size + 1))
         if self._type == LIST and more:
             yield (low, None), 0, more, False
             yield (b"", high), 0, more, True

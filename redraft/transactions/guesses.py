@@ -20,11 +20,13 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final
 
 from msgspec import Struct, field
 
+from redraft.accel.scan import key_slot
 from redraft.base.limits import MIB, SCRIPT_CLOCK_LAG_MS_MAX
 from redraft.commands.gates import GATHERED_READS
 from redraft.node.runtime.questions import Answer
@@ -48,6 +50,8 @@ FETCHED_BYTES_MAX: Final = 4 * MIB
 PENDING_BYTES_MAX: Final = MIB
 """A run verifies its guesses when they and its held traces reach this size."""
 PENDING_OVERHEAD_BYTES: Final = 64
+AHEAD_KEYS_MAX: Final = 1024
+"""The most keys that a loop fetches before it needs them.  They take about as long as a round trip."""
 DEBT_MS_MAX: Final = 500.0
 REPAID_SHARE: Final = 0.25
 """The part of each round trip's duration by which a queue's debt shrinks."""
@@ -74,6 +78,25 @@ class _Misses(Struct):
     reads: Counter[Read] = field(default_factory=Counter)
 
 
+class ListedKeys:
+    """The keys of a listing.  They are indexed only if one must be fetched."""
+
+    def __init__(self, keys: Iterable[bytes], window: int = 1) -> None:
+        self._unread, self._keys, self.window = keys, list[bytes](), window
+
+    @cached_property
+    def positions(self) -> dict[bytes, int]:
+        self._keys += self._unread
+        return {key: at for at, key in enumerate(self._keys)}
+
+    def after(self, key: bytes) -> list[bytes]:
+        """Return the keys to fetch with `key`, which are twice as many each time."""
+        if (at := self.positions.get(key)) is None:
+            return []
+        self.window = min(2 * self.window, AHEAD_KEYS_MAX)
+        return self._keys[at + 1 : at + self.window]
+
+
 class GuessingReads(ReadSet):
     """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
 
@@ -91,6 +114,7 @@ class GuessingReads(ReadSet):
         """The groups that have failed to answer for their misses."""
         self._held: list[Callable[[], object]] = []
         self._times_ms: list[float] = []
+        self._listed = ListedKeys(())
 
     # ---- runs ----
 
@@ -166,6 +190,11 @@ class GuessingReads(ReadSet):
             self.settle()
         super().prefetch(keys, needs_all=needs_all)
 
+    def expect(self, keys: Iterable[bytes]) -> None:
+        """Note keys that KEYS or SCAN has found, which a script will probably go through in this order."""
+        assert self.locked is None
+        self._listed = ListedKeys(keys, self._listed.window)
+
     def _is_full(self, more_bytes: int = 0) -> bool:
         return self._pending_bytes + more_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX
 
@@ -188,6 +217,10 @@ class GuessingReads(ReadSet):
             super()._fetch_view(group)
 
     def _fetch_record(self, group: int, key: bytes) -> bytes | None:
+        if key in self._listed.positions:  # A guess would be wrong.
+            query = self._records_query([key])
+            self._keep(group, query, *self.fetch({group: query}))
+            return self.views[group].fetched[key]
         if not self._guesses_in(group):
             return super()._fetch_record(group, key)
         self._miss(group, len(key)).keys[key] = None
@@ -202,12 +235,25 @@ class GuessingReads(ReadSet):
             if key in self.withheld:
                 raise ConflictError
             if not self._guesses_in(group):
-                return super()._fetch_answer(group, kind, key, *arguments)
+                return self._fetch_with_neighbors(group, (kind, key, *arguments))
             if (found := self._guess(group, kind, key, *arguments)) is not None:
                 break
             if not self._is_alone:
                 raise NoGuessError
             self._verify()
+        return found
+
+    def _fetch_with_neighbors(self, group: int, read: Read) -> Any:
+        """Wait for one answer, and keep the members that a loop would want next."""
+        may_gather = self._node.semantics >= GATHERED_READS and self.fetched_bytes <= FETCHED_BYTES_MAX
+        if not (ahead := self._ahead_of(read, 1) if may_gather else []):
+            return super()._fetch_answer(group, *read)
+        query = Gather((), (), [self._query(*each) for each in (read, *ahead)])
+        found, *others = self.fetch({group: query})[0][-1]
+        if found is None:
+            raise ConflictError
+        for each, answer in zip(ahead, others, strict=False):
+            self._keep_answer(each, answer)
         return found
 
     def _known(self, kind: type[Any], key: bytes, *arguments: Any) -> Any:
@@ -255,6 +301,9 @@ class GuessingReads(ReadSet):
         return [key for group in read for key in (answers[group][1] if group in answers else read[group])]
 
     def _records_query(self, keys: list[bytes]) -> Records:
+        if keys and self.locked is None and self.fetched_bytes <= FETCHED_BYTES_MAX + 2 * self.size:
+            group = self.slot_map[key_slot(keys[-1])]
+            keys = keys + self._by_group(self._listed.after(keys[-1])).get(group, [])
         is_gathered = keys and self._node.semantics >= GATHERED_READS
         return (Gather if is_gathered else Records)(keys, self.unlocked(keys))
 
@@ -302,12 +351,16 @@ class GuessingReads(ReadSet):
 
     def _reads_for(self, misses: _Misses) -> list[Read]:
         reads: list[Read] = [(MemberValues, key, tuple(names)) for key, names in misses.names.items()]
-        ahead: list[Read] = []
-        for (kind, key, *rest), count in misses.reads.items():
-            if kind in {MemberValues, MemberRange}:
-                missed: Any = rest if kind is MemberRange else ((min(*rest), max(*rest) + b"\0"), 0, None, 0)
-                ahead += [(MemberRange, key, *each) for each in self._members[key].ahead_of(missed, count)]
+        ahead = [each for read, count in misses.reads.items() for each in self._ahead_of(read, count)]
         return [*reads, *misses.reads, *ahead]
+
+    def _ahead_of(self, read: Read, misses: int) -> list[Read]:
+        kind, key, *rest = read
+        if kind not in {MemberValues, MemberRange}:
+            return []
+        missed: Any = rest if kind is MemberRange else ((min(*rest), max(*rest) + b"\0"), 0, None, 0)
+        ranges = self._members[key].ahead_of(missed, misses, is_loop=self._is_alone or not self.misses)
+        return [(MemberRange, key, *each) for each in ranges]
 
     def _keep_answer(self, read: Read, answer: Any) -> None:
         kind, key = read[:2]

@@ -109,7 +109,8 @@ class JobQueues(Generic[JobT]):
             return _Hot(delegation.session_group, contended.reach(delegation.payload.contended, groups))
         if hot := contended.among(keys):
             return _Hot(contended.link(hot, node.group_of_slot), contended.reach(hot, groups))
-        is_plain = not (delegation or job.has_fallback or job.has_priority or job.is_wanted)
+        is_lone_fallback = job.has_fallback and job.pipeline is None  # A conflict would refuse it.
+        is_plain = not (delegation or is_lone_fallback or job.has_priority or job.is_wanted)
         may_mix = is_plain and job.chance_conflicts < MIXED_TRIES and node.semantics >= MIXED_WRITES
         return _MIXED if may_mix and len(set(slots_of_keys(keys))) > 1 else groups
 

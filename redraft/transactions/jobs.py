@@ -36,7 +36,7 @@ class Job(Protocol):
     delegation: Delegation | None
     """The delegation with which another node has sent the job, or None if the client is local."""
     has_fallback: bool
-    """Whether the job stands for a divided write, which runs instead if the job is refused."""
+    """Whether the job stands for commands that their groups execute instead if the job is refused."""
     writes: bool
     """Whether the job may write."""
     has_priority: bool

@@ -329,7 +329,10 @@ class Batch(Generic[JobT]):
                 read = reads.wanted
                 if has_barrier and self._hot and reads.has_guessed:  # Every fetch ends the barrier.
                     tries.optimistic_tries = 0
+                count = len(self._jobs)
                 self._conflict(tries, conflict, read)
+                if to_lock is not None and len(self._jobs) < count:  # The others may not need the locked key.
+                    to_lock, read = {}, []
                 may_go = tries.conflicts == 1 or self._stays
                 has_ended = not self._jobs or (may_go and self._payload() is not None)
             except AbortError as failure:
@@ -419,7 +422,8 @@ class Batch(Generic[JobT]):
         if is_passing and not (tries.conflicts or tries.waits_for_locks):
             tries.optimistic_tries += EXTRA_TRIES
         is_stuck = self._is_stuck(tries, conflict)
-        unwanted = [job for job in self._jobs if is_unwanted(job) or (is_stuck and job.has_fallback)]
+        leaving = {job.pipeline or job for job in self._jobs if is_stuck and job.has_fallback}
+        unwanted = [job for job in self._jobs if is_unwanted(job) or (job.pipeline or job) in leaving]
         self._hand_back(_delegations_of(self._jobs if is_stuck else unwanted))
         for job in unwanted:
             if job.delegation is None:
@@ -607,7 +611,7 @@ class Batch(Generic[JobT]):
             job.may_mix = may_mix
             job.chance_conflicts += 1
         for own in [list(own) for _, own in groupby(jobs, lambda job: job.pipeline or job)]:
-            if own[0].has_fallback:
+            if len(own) == 1 and own[0].has_fallback:
                 self._kind.deliver(own, [UNWANTED])
             else:
                 self._requeue(own)

@@ -42,9 +42,6 @@ from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.slots import SLOTS, encode_ranges
 from redraft.transactions.split_commands import for_slots, merge_replies
 
-TOGETHER_MAX: Final = 64
-"""The maximum number of scripts or cross-group requests from one pipeline that are executed together."""
-
 _MERGE_CODES: Final = {None: INDIVISIBLE, Merge.ALL_SUCCEEDED: FIRST, Merge.SUM: SUM, Merge.BY_KEY: BY_KEY}
 RULES: Final = {
     row.name: (row.arity, *row.keys, _MERGE_CODES[row.merge])

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Final, NamedTuple, cast
 
 from redraft.accel.by_slot import SlotNumbers
@@ -25,7 +26,7 @@ from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.apply_format import REQUEST_STEPS_MAX
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import name_of, prefix_of, split_database
-from redraft.base.limits import TRANSACTION_BYTES_MAX
+from redraft.base.limits import KIB, TRANSACTION_BYTES_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.blocking.reserved_keys import observed_keys
@@ -34,7 +35,6 @@ from redraft.commands.context import Context
 from redraft.commands.gates import REMOTE_KEY_USAGE
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
-from redraft.commands.generic.keyspace_commands import parse_cursor
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.splitmix import SplitMix64
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
@@ -44,7 +44,7 @@ from redraft.replica.state.change_capture import ChangeCapture
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
 from redraft.replica.state.execute_native import native_limits
-from redraft.replica.state.stored_reads import ALL_KEYS, NOW, KeyUse, WholeKeyspace
+from redraft.replica.state.stored_reads import ALL_KEYS, KeyUse
 from redraft.replica.state.write_sets import KeyWrite
 from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.native_overlay import NativeOverlay
@@ -56,13 +56,15 @@ from redraft.storage.engine.value_record import (
     collection_size,
     payload,
     shifted,
+    type_of,
 )
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
 from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
 from redraft.transactions.guesses import GuessingReads
-from redraft.transactions.plan import WatchedKey
+from redraft.transactions.keyspace_reads import KeyspaceReads
+from redraft.transactions.plan import ClientCommand, WatchedKey
 from redraft.transactions.read_set import ReadSet
 from redraft.transactions.scripting.interpreter import AbortError
 
@@ -70,6 +72,19 @@ DEFERRED_BYTES: Final = 400
 """The estimated memory overhead of an action that is deferred until the commit, such as a PUBLISH."""
 COUNTED_USES_MAX: Final = 256
 """The maximum number of accesses to a key that one commit counts toward the key's LFU frequency."""
+SMALL_BYTES_MAX: Final = 256 * KIB
+SMALL_STEPS_MAX: Final = 20_000
+"""With more bytes or steps than these, a command takes about as long as a round of replication."""
+SMALL_EDIT_BYTES_MAX: Final = 8 * KIB
+"""A write set has the whole of an edited value, where its group would log only the command."""
+_COPYING: Final = frozenset(
+    name for name, row in ROWS.items() if row.group == "generic" and row.keys == (1, 2, 1)
+)
+"""The commands after which a write set has all members of their first key."""
+_SUPPLYING: Final = _COPYING | {
+    name for name, row in ROWS.items() if row.group in {"generic", "stream"} and row.denied_on_oom
+}
+"""Besides pushes, these commands can give a blocked client an element."""
 NEW_IDS: Final = 1 << 62
 """The base of the temporary ids of collections created in a workspace, far above any group's ids."""
 _WEIGHTS: Final = SlotWeights()
@@ -151,6 +166,7 @@ class Workspace:
         """Maps each group to the keyspace events to publish with its writes."""
         self.deferred: list[Callable[[], None]] = []
         self._deferred_bytes = 0
+        self._steps_max: int = REQUEST_STEPS_MAX
 
         settings = node.config.entry_settings
         # On a workspace, the commands in C don't produce keyspace events.
@@ -299,6 +315,29 @@ class Workspace:
             raise AbortError(self.reads.too_large)
         return reply
 
+    def execute_small(self, command: ClientCommand) -> bytes:
+        """Execute a command like `execute`, but raise AbortError if it needs much data or work."""
+        row, words, size_max = command.row, command.words, self.size + SMALL_BYTES_MAX
+        if row.name in _COPYING and self._member_bytes_of(words[1]) > SMALL_BYTES_MAX:
+            raise AbortError(self.reads.too_large)
+        if self.waited_slots and row.name in _SUPPLYING:
+            self._filling.update(key for key in command.keys if key_slot(key) in self.waited_slots)
+        written_max = self.engine.written_bytes + 2 * len(command.request) + SMALL_EDIT_BYTES_MAX
+        self._steps_max = SMALL_STEPS_MAX
+        try:
+            reply = self.execute(row, words, command.proto, in_script=False)
+        finally:
+            self._steps_max = REQUEST_STEPS_MAX
+        is_large_edit = self.engine.written_bytes > written_max and len(command.keys) == 1
+        if is_large_edit or self.size + len(reply) > size_max:
+            raise AbortError(self.reads.too_large)
+        return reply
+
+    def _member_bytes_of(self, key: bytes) -> int:
+        record = self.engine.get(key_slot(key), key)
+        count, size = collection_size(record) if record and collection_id(record) else (0, 0)
+        return count * self.engine.member_bytes + size
+
     def _note_waited_keys(self, command: Command, words: list[bytes]) -> None:
         if self._filled and not self._filled.isdisjoint(observed_keys(command, words)):
             self.has_seen_push = True
@@ -310,7 +349,8 @@ class Workspace:
         """After a script or transaction, note its footprint, and new keys that blocked clients may want."""
         engine = self.engine
         for key in self._filling:
-            if engine.stored.get(key, b"") is None and engine.get(key_slot(key), key):
+            record = engine.get(key_slot(key), key) if key in engine.stored else None
+            if record and (engine.stored[key] is None or type_of(record) == STREAM):
                 self._filled.add(key)
         self._filling.clear()
         if self.footprints is not None:
@@ -325,7 +365,7 @@ class Workspace:
         ctx, keyspace = self._context, self._keyspace
         ctx.proto, ctx.in_script, budget = proto, in_script, keyspace.budget
         # Other clients are served between a workspace's commands, so each command gets a full work budget.
-        budget.steps_left, budget.member_steps = REQUEST_STEPS_MAX, command.cost.member_steps
+        budget.steps_left, budget.member_steps = self._steps_max, command.cost.member_steps
         budget.counts_bytes, budget.is_final = True, False
         assert command.handler is not None
         try:
@@ -424,6 +464,10 @@ class Workspace:
 
     # ---- commands on the whole keyspace: the groups' replies, corrected by what was written ----
 
+    @cached_property
+    def _stored(self) -> KeyspaceReads:
+        return KeyspaceReads(self.reads, self._node.semantics)
+
     def _on_all_keys(self, name: bytes, words: list[bytes]) -> bytes:
         if self.reads.locked is not None:
             raise AllKeysNeededError
@@ -448,7 +492,7 @@ class Workspace:
 
     def _count(self, words: list[bytes], written: Mapping[bytes, bytes | None], keys: Iterable[bytes]) -> int:
         added = sum(bool(written[key]) - bool(self.engine.stored[key]) for key in keys)
-        return added + sum(int(reply[1:]) for reply in self._ask_all(words))
+        return added + (0 if self.engine.is_cleared else self._stored.count(words))
 
     def _flush(self, database: int | None) -> None:
         written = self.engine.written()
@@ -477,21 +521,8 @@ class Workspace:
                 raise AbortError(self.reads.too_large)
             yield key
 
-    def _ask(self, groups: Sequence[int], words: list[bytes]) -> list[bytes]:
-        views = self.reads.views
-        replies: list[bytes] = self.reads.fetch(
-            {
-                group: WholeKeyspace(words, views[group].clock_ms if group in views else NOW)
-                for group in groups
-            }
-        )
-        for reply in replies:
-            if reply.startswith(b"-"):
-                raise CommandError.of(reply)
-        return replies
-
     def _ask_all(self, words: list[bytes]) -> list[bytes]:
-        return [] if self.engine.is_cleared else self._ask(sorted(set(self.reads.slot_map)), words)
+        return [] if self.engine.is_cleared else self._stored.ask_all(words)
 
     def _corrected(self, database: int, stored: list[bytes], pattern: bytes) -> list[bytes]:
         written, prefix = self.engine.written(), prefix_of(database)
@@ -501,15 +532,14 @@ class Workspace:
 
     def _keys(self, database: int, pattern: bytes) -> list[bytes]:
         replies = self._ask_all(_in_database(database, b"KEYS", pattern))
-        return self._corrected(
-            database, [name for reply in replies for name in split_request(reply)], pattern
-        )
+        names = [name for reply in replies for name in split_request(reply)]
+        self.reads.expect(map(prefix_of(database).__add__, names))
+        return self._corrected(database, names, pattern)
 
     def _scan(self, words: list[bytes]) -> bytes:
         """Execute SCAN on the workspace.  Keys that the workspace created are returned with the last page."""
         engine = self.engine
-        group = self.reads.slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
-        _count, _length, cursor, page = self._ask([group], words)[0].split(b"\r\n", 3)
+        cursor, page = self._stored.scan(words)
         database, words = split_database(words)
         prefix = prefix_of(database)
         options = {name.lower(): value for name, value in zip(words[2::2], words[3::2], strict=True)}
@@ -521,9 +551,7 @@ class Workspace:
         def is_hidden(key: bytes) -> bool:
             return key in engine.stored and not is_shown(engine.get(key_slot(key), key))
 
-        keys = (
-            [] if engine.is_cleared else [key for key in split_request(page) if not is_hidden(prefix + key)]
-        )
+        keys = [] if engine.is_cleared else [key for key in page if not is_hidden(prefix + key)]
         if cursor == b"0":
             written = engine.written()
             new = [

@@ -114,8 +114,7 @@ class Planner:
         if self._forbids_joining or len(self._writes) > 1 or self._profile.watch.words:
             return None
         plan.steps = [step._replace(group=max(step.group, JOINED)) for step in plan.steps]
-        count = sum(step.group == JOINED for step in plan.steps) + (self._transaction is not None)
-        return plan if count <= self._profile.joins_max else None
+        return plan if self._profile.may_join else None
 
     def _is_permitted(self, role: int, command: int, request: bytes) -> bool:
         ((_, words, positions),) = words_and_keys(request)

@@ -81,7 +81,7 @@ def random_profile(rng: random.Random) -> Profile:
         prefix_of(rng.choice((0, 7))),
         rng.choice((None, tuple(rng.choices(alternatives, k=len(COMMANDS))))),
         rng.choice((Watch(), Watch(), Watch(1, 2, b"$1\r\n7\r\n$1\r\nw\r\n"), Watch(words=1))),
-        rng.choice((0, 2, 8, 8)),
+        rng.choice((False, True, True, True)),
     )
 
 

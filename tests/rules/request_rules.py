@@ -137,6 +137,11 @@ PIPELINE_BUNDLED_WHOLE = Rule(
     "bundle is taken apart only when its try has had no effect.",
     without_it="Commands overtake each other, or are executed twice.",
 )
+BATCH_RETURNS_ITS_REST = Rule(
+    "If a [pipeline's batch](transactions.md#pipelines) returns an operation, it returns all later ones too. "
+    "None of them has had an effect.",
+    without_it="A command that is too large for the batch is overtaken by the next one.",
+)
 PUBLISH_AFTER_EARLIER_COMMANDS = Rule(
     "A `PUBLISH` is executed after the commands before it have their replies, and not if its transaction "
     "fails.",

@@ -292,3 +292,55 @@ def test_queue_rarely_repeats_a_guess_that_costs_more_than_it_saves(site, monkey
     monkeypatch.setattr(Interpreter, "load_library", load_slowly)
     assert {client.ask(*call, "1", "b") for _ in range(20)} == {b"$1\r\n1\r\n"}
     assert len(wasted) == 2
+
+
+WALK = """local cursor, seen = '0', 0
+repeat
+    local page = redis.call({scan})
+    cursor = page[1]
+    assert(#page[2] <= 22)
+    for _, name in ipairs(page[2]) do seen = seen + {use} end
+until cursor == '0'
+return seen"""
+LOOPS = {
+    "SCAN": WALK.format(scan="'scan', cursor, 'match', 'key*'", use="1"),
+    "SCAN and GET": WALK.format(scan="'scan', cursor, 'type', 'string'", use="redis.call('get', name)"),
+    "SCAN and DEL": WALK.format(scan="'scan', cursor, 'match', 'key*'", use="redis.call('del', name)"),
+    "SSCAN": WALK.format(scan="'sscan', 'set', cursor", use="1"),
+    "KEYS": "local n = 0 for _, key in ipairs(redis.call('keys', 'key*')) do "
+    "n = n + redis.call('del', key) end return n",
+    "LPOP": "local n = 0 while redis.call('lpop', 'list') do n = n + 1 end return n",
+    "DBSIZE": "for i = 1, 200 do redis.call('dbsize') end return redis.call('dbsize') - 2",
+}
+
+
+@pytest.mark.parametrize("may_guess", [True, False])
+@pytest.mark.parametrize("loop", LOOPS)
+def test_loop_needs_no_round_for_each_turn(site, counts, monkeypatch, loop, may_guess):
+    client, names = site.client(), [f"key{number}" for number in range(2000)]
+    client.ask("SELECT", "3")
+    client.ask("MSET", *(word for name in names for word in (name, "1")))
+    client.ask("SADD", "set", *names)
+    client.ask("RPUSH", "list", *names)
+    if not may_guess:
+        monkeypatch.setattr(guesses, "RUNS_MAX", 0)
+    assert client.ask("EVAL", LOOPS[loop], "0") == b":2000\r\n"
+    assert counts["rounds"] <= 30
+
+
+@pytest.mark.parametrize("tag", ["", "{b}"])
+def test_cursor_within_a_fetched_page_works_in_the_next_script(site, tag):
+    client, names = site.client(), [f"{tag}key{number}" for number in range(300)]
+    client.ask("MSET", *(word for name in names for word in (name, "1")))
+    script = """local cursor = ARGV[1]
+    for i = 1, 5 do
+        local page = redis.call('scan', cursor, 'count', 3, 'match', '*key*')
+        for _, name in ipairs(page[2]) do redis.call('incr', name) end
+        cursor = page[1]
+        if cursor == '0' then break end
+    end
+    return cursor"""
+    cursor = b"0"
+    while (cursor := client.ask("EVAL", script, "0", cursor).split()[1]) != b"0":
+        pass
+    assert client.ask("MGET", *names) == b"*300\r\n" + b"$1\r\n2\r\n" * 300

@@ -54,6 +54,7 @@ from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.client_memory import EVICTED
 from redraft.server.clients.connection_set import ConnectionSet
+from redraft.server.clients.pipeline import Pipeline
 from redraft.server.clients.pushed_messages import PushedMessages
 from redraft.server.clients.request_reader import RequestReader
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
@@ -215,6 +216,8 @@ class Connection:
         self.reader.clear()
         self.memory.forget(self)
         self.pushed = PushedMessages()
+        if isinstance(self.unfinished, Pipeline):
+            self.unfinished.close()
         self.calls = self.rest_of_scan = self.unfinished = None
         self.clients.admission.on_close(self)
         self.clients.reactor.unregister(self.fd)

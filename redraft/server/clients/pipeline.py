@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import takewhile
-from typing import Final
+from typing import Final, Protocol
 
 from redraft.accel.scan import GroupCommands
 from redraft.base.long_reply import Reply, whole
@@ -26,10 +26,21 @@ from redraft.replica.request import Client, Request
 POINTER_BYTES: Final = 8
 
 
+class Remainder(Protocol):
+    """What executes the unanswered commands of a part that isn't simply sent to a group."""
+
+    @property
+    def held_bytes(self) -> int: ...
+
+    def submit(self, part: Part) -> None: ...
+
+    def close(self) -> None: ...
+
+
 class Part(Request):
     """The commands of a pipeline for one group."""
 
-    __slots__ = ("author", "client", "is_complete", "on_replies", "replies", "reroutes", "then")
+    __slots__ = ("author", "client", "is_complete", "on_replies", "remainder", "replies", "reroutes", "then")
     takes_long_replies = True
     then: Callable[[Part], None]
     """The callback for the group's reply.  It is called once, and must be set before each submission."""
@@ -47,6 +58,7 @@ class Part(Request):
         self.proto, self.author, self.reroutes, self.submitted_ms = proto, author, reroutes, 0.0
         self.replies: deque[Reply] = deque()
         self.is_complete, self.client = False, client
+        self.remainder: Remainder | None = None
         self.on_replies: Callable[[Part, Sequence[Reply]], Sequence[Reply]] | None = None
         """An optional filter that receives the group's replies and returns those to send to the client."""
 
@@ -93,7 +105,10 @@ class Pipeline:
         """The estimated memory of the remaining commands, and of the replies that arrived out of order."""
         queues = {id(queue): queue for queue in self._order}.values()
         replies = sum(len(reply) for queue in queues for reply in queue)
-        return replies + sum(len(part.data) for part in self.parts) + POINTER_BYTES * len(self._order)
+        commands = sum(
+            len(part.data) + (part.remainder.held_bytes if part.remainder else 0) for part in self.parts
+        )
+        return replies + commands + POINTER_BYTES * len(self._order)
 
     def expect(self) -> list[Part]:
         """Return the parts whose replies are needed next, and prepare to receive those replies."""
@@ -108,7 +123,16 @@ class Pipeline:
     def resume(self) -> None:
         """Submit the parts whose replies are needed next."""
         for part in self.expect():
-            self._submit(part)
+            if part.remainder is None:
+                self._submit(part)
+            else:
+                part.remainder.submit(part)
+
+    def close(self) -> None:
+        """Give up the unanswered commands of a suspended pipeline."""
+        for part in self.parts:
+            if part.remainder is not None:
+                part.remainder.close()
 
     def _answered(self, _part: Part) -> None:
         self._unanswered -= 1

@@ -94,6 +94,8 @@ class Calls:
     """The original size of the request if `shorten` has truncated it, or else 0."""
     pieces: Sequence[bytes] = ()
     """The parts of `executed`, if it is joined only at the end, to save a copy of a transaction."""
+    replies: tuple[Reply, ...] = ()
+    """The replies that have been sent so far, if more are to come."""
 
     def shorten(self) -> None:
         """Truncate a long request to the part that the command logs can show."""

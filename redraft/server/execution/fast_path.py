@@ -299,7 +299,7 @@ class FastPath:
             if (connection := front.connections.get(number)) is None:
                 self.request_of(number, SCRIPTS)  # The client was closed after the read.
             else:
-                call = make_call(connection, bundle.data[begin : begin + size])
+                call = make_call(connection, bundle.data[begin : begin + size], connection.database)
                 members[call] = MEMBER.pack(number, fd, count, size)
                 if connection.is_restricted and (refusal := command_checks.refusal(connection, call.words)):
                     call.refuse(refusal)

@@ -18,7 +18,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.sessions.multi import WatchedKeys
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES, TOGETHER_MAX
+from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES
 
 _MULTI, _EXEC, _WATCH = (COMMANDS_BY_NAME[name] for name in (b"multi", b"exec", b"watch"))
 _NOT_WATCHING: Final = Watch()
@@ -65,7 +65,7 @@ def profile_of(connection: Session) -> Profile:
         prefix_of(connection.database),
         None if user.may_do_everything else user.permits(connection.database),
         _NOT_WATCHING if watched is None else watch_of(watched),
-        TOGETHER_MAX if connection.writes_several_groups else 0,
+        connection.writes_several_groups,
     )
 
 

@@ -32,6 +32,18 @@ def execute(connection: Session, request: bytes) -> bytes:
     return encode(value, connection.proto)
 
 
+def execute_late(connection: Session, request: bytes, *, is_queued: bool = False) -> bytes:
+    """Execute a command that has waited for earlier ones, unless the user has lost the permission since.
+
+    Queued commands aren't checked again, because they were allowed at the time of their EXEC.
+    """
+    if connection.user is None:
+        return error(NO_LOGIN)
+    if is_queued or not connection.is_restricted:
+        return execute(connection, request)
+    return command_checks.refusal(connection, split_request(request)) or execute(connection, request)
+
+
 class Afterwards(NamedTuple):
     """The local work that remains for a fast-path pipeline once its group has answered the last request."""
 
@@ -63,21 +75,9 @@ class Afterwards(NamedTuple):
             return reply
         stats = connection.front.stats
         calls = stats.begin(requests)
-        replies = [self._refusal(each) or execute(connection, each) for each in split_requests(requests)]
+        replies = [execute_late(connection, each, is_queued=is_queued) for each in split_requests(requests)]
         stats.end(calls, replies, lambda _nth: connection)
         if is_queued:
             end = reply.index(b"\r")
             reply = b"*%d%b" % (int(reply[1:end]) + len(replies), reply[end:])
         return b"".join([reply, *replies])
-
-    def _refusal(self, request: bytes) -> bytes | None:
-        """Return an error if the user has lost the permission for a command since it was accepted.
-
-        Queued commands aren't checked again, because they were allowed at the time of their EXEC.
-        """
-        connection = self.connection
-        if connection.user is None:
-            return error(NO_LOGIN)
-        if self.role == Role.EXEC or not connection.is_restricted:
-            return None
-        return command_checks.refusal(connection, split_request(request))

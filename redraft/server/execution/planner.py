@@ -6,8 +6,8 @@ for each: a group, an immediate reply, or a function that runs the command.
 
 A command that changes the meaning of later commands, or that sends requests of its own, runs alone: after all
 earlier commands have replied, and before any later one starts.  The commands in between form a pipeline.
-With `ordered_pipelines`, a pipeline also ends where the group changes.  Commands that would need more than
-two such steps run as one transaction instead.
+If each needs just one group, the groups execute them concurrently.  Otherwise, or with `ordered_pipelines`,
+`redraft.server.execution.joined_pipeline` executes them in order.
 
 A pipeline's keys count as accessed as soon as it starts, and its reads go into the log with its writes.
 OBJECT IDLETIME and OBJECT FREQ therefore start a new pipeline, which ends before the next command that
@@ -17,19 +17,20 @@ accesses a key.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
-from itertools import groupby, islice, takewhile
+from itertools import chain
 from operator import attrgetter
 from typing import Final, cast
 
-from redraft.accel.multiplexer import JOINED
+from redraft.accel.multiplexer import ANSWERED, JOINED, LOCAL, SCRIPTS
 from redraft.accel.scan import COMMAND_FIELDS, KIND_SLOW, KIND_WRITE, NO_KEY, SEVERAL, Scanner
 from redraft.accel.usage import count_commands, uses_of
 from redraft.accel.words import split_request
+from redraft.base.apply_format import SCAN_COUNT_MAX
 from redraft.base.databases import MARK
 from redraft.base.greetings import Greeting
-from redraft.base.limits import LONG_REQUEST_BYTES, MIB, REPLIES_BYTES_MAX
+from redraft.base.limits import LONG_REQUEST_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.blocking.wait_conditions import parse_blocking
@@ -37,6 +38,7 @@ from redraft.commands.errors import SLOT_UNSERVED, wrong_arity
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import (
     BLOCKING_COMMANDS,
+    COMMAND_IDS,
     COMMANDS,
     CONTAINERS,
     MOVABLE_KEY_COMMANDS,
@@ -54,6 +56,7 @@ from redraft.server.diagnostics import audit_log
 from redraft.server.diagnostics.command_stats import KEY_RANGES
 from redraft.server.execution import (
     command_checks,
+    joined_pipeline,
     long_commands,
     other_protocols,
     queued_commands,
@@ -61,19 +64,23 @@ from redraft.server.execution import (
 )
 from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.connection_holds import hold_commands
+from redraft.server.execution.operations import MESSAGES, SPUBLISH, operation_of
 from redraft.server.execution.queued_commands import Way
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
+from redraft.server.node_commands.keyspace import keys_per_scan, scan_together
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import MIXABLE, TOGETHER_MAX, ClientCommand
+from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
-TOGETHER_BYTES_MAX: Final = MIB
+SCANS_MAX: Final = 256
+"""The most SCANs of one pipeline that run at the same time.  Each needs a task."""
 
+_SCAN, _TIME = COMMAND_IDS[b"scan"], COMMAND_IDS[b"time"]
 _SLOW_IN_SCAN: Final = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
 """The commands that groups execute, but that the scanner marks as slow so that the planner sees them."""
 _PLAIN: Final = frozenset(
@@ -86,6 +93,8 @@ _USING_NO_KEY: Final = ids_of(lambda command: command.no_touch) | {OBJECT}
 _ALWAYS_TOUCHING: Final = ids_of(lambda command: command.always_touches)
 _HIDING_KEYS: Final = MOVABLE_KEY_COMMANDS - script_calls.CALLS
 """The commands whose keys the statistics can't locate, so the planner records their key accesses."""
+_PSEUDO_GROUPS: Final = frozenset((JOINED, LOCAL, SCRIPTS))
+_NUMBER, _BLOCK = attrgetter("number"), attrgetter("block")
 _SENT: Final = attrgetter("sent")
 _REQUEST: Final = attrgetter("request")
 
@@ -195,7 +204,7 @@ class Planner:
 
     __slots__ = (
         "_answered", "_commands", "_connection", "_executed", "_is_suspect", "_is_unusual", "_slot_map",
-        "_transactions", "_uncounted", "_uses_keys",
+        "_transactions", "_uncounted", "_uses_keys", "_using_keys",
     )  # fmt: skip
 
     def __init__(
@@ -231,6 +240,7 @@ class Planner:
         self._executed: list[ScannedCommand] = []
         self._transactions: list[tuple[int, list[bytes]]] = []
         self._uncounted: set[int] = set()
+        self._using_keys: list[ScannedCommand] = []
         self._uses_keys = not connection.no_touch
         begin = self._plan_step()
         if self._commands and connection.state is OPEN:
@@ -251,13 +261,14 @@ class Planner:
         ):
             # A reply now would confirm subscriptions that other nodes don't know about yet.
             return partial(front.peer_subscriptions.await_confirmations, connection)
-        is_ordered = connection.clients.config.ordered_pipelines
         inspects = commands[0].number == OBJECT and self._reads_usage(commands[0])
         if inspects:
             front.node.key_usage.flush()  # Another node may answer, so send it the latest key accesses.
         checks_all = self._is_unusual or connection.is_restricted or connection.subscriber_mode
-        by_group: defaultdict[int, list[ScannedCommand]] = defaultdict(list)
-        groups: list[int] = []  # The group of each command, or 0 if the node answers it.
+        # MONITOR and tracking see a script's commands only later, and a long request must not be copied.
+        keeps_kinds_apart = self._is_unusual or front.monitors or connection.tracking is not None
+        routed: list[ScannedCommand] = []
+        groups: list[int] = []  # The group of each command, or ANSWERED.
         replies: list[bytes] = []
         reply_bytes = 0
         while commands and reply_bytes <= REPLIES_BYTES_MAX:
@@ -265,33 +276,39 @@ class Planner:
             number = command.number
             if inspects:
                 ends_pipeline = number not in _USING_NO_KEY
+            elif number == _TIME and queue is None:  # It must not show an earlier time than a script has.
+                ends_pipeline = SCRIPTS in groups
             else:
                 ends_pipeline = number == OBJECT and self._reads_usage(command)
             if ends_pipeline:
                 break
             way: Way | Postponed
             if checks_all or command.group <= 0 or number not in _PLAIN or (queue or connection).database:
-                way = self._way(command, follows_request=bool(by_group))
+                way = self._way(command, follows_request=bool(routed))
                 if number in AUDITED and audit_log.log.handlers and not isinstance(way, Postponed):
                     way = with_audit(connection, command, queue, way)
             elif queue is not None:
                 queued = self._take_queued(queue)
                 replies += queued
-                groups += [0] * len(queued)
+                groups += [ANSWERED] * len(queued)
                 reply_bytes += sum(map(len, queued))
                 continue
             else:
                 way = command.group
-            if is_ordered and isinstance(way, int) and not groups and self._is_scattered():
-                way = self._run_transaction
             if isinstance(way, int):
-                if is_ordered and by_group and way not in by_group:
+                if (
+                    keeps_kinds_apart
+                    and routed
+                    and self._needs_joining({way, routed[0].group})
+                    and way != routed[0].group
+                ):
                     break
-                by_group[way].append(command)
+                command.group = way
+                routed.append(command)
                 groups.append(way)
             elif isinstance(way, bytes):
                 replies.append(way)
-                groups.append(0)
+                groups.append(ANSWERED)
                 reply_bytes += len(way)
             elif groups:  # This command runs alone, in the next step.
                 break
@@ -299,53 +316,33 @@ class Planner:
                 return way.block
             else:
                 self._take()
-                if commands and way in (self._run_scripts, self._run_transaction):
-                    self._take_similar(command)
+                if way == self._run_scans:
+                    self._take_scans()
                 return way
             self._take()
-        if not by_group:
+        if not routed:
             return partial(connection.send_replies, replies)
-        return partial(self._submit, by_group, groups, replies)
+        return partial(self._submit, routed, groups, replies)
 
-    def _is_scattered(self) -> bool:
-        """Return whether the next commands can share a transaction, and change their group at least twice."""
-        connection = self._connection
-        if self._is_unusual or connection.tracking is not None or not connection.writes_several_groups:
-            return False
-        ahead = takewhile(_may_mix, islice(self._commands, TOGETHER_MAX))
-        return len(list(groupby(each.group for each in ahead))) > 2
+    def _needs_joining(self, groups: Collection[int]) -> bool:
+        """Return whether commands with these groups can't simply be sent to them at the same time."""
+        is_ordered = len(groups) > 1 and self._connection.clients.config.ordered_pipelines
+        return is_ordered or not _PSEUDO_GROUPS.isdisjoint(groups)
 
     def _reads_usage(self, command: ScannedCommand) -> bool:
         return self._connection.transaction is None and reads_usage(command.number, command.sent)
 
-    def _take_similar(self, first: ScannedCommand) -> None:
-        """Add the following commands to this step, as long as they can run in one batch with `first`."""
-        connection, size = self._connection, len(first.request)
-        while self._commands and len(self._answered) < TOGETHER_MAX and size < TOGETHER_BYTES_MAX:
-            command = self._commands[0]
-            if first.number in script_calls.CALLS:
-                is_similar = script_calls.is_call(command.number, command.argc)
-            elif first.group > 0:
-                is_similar = _may_mix(command)
-            else:
-                is_similar = command.kind == first.kind and _may_join(command) and _may_join(first)
-            if not is_similar:
-                return
-            if connection.is_restricted and not command_checks.permits(connection, command.sent):
-                return
-            try:
-                self._prepare(command)
-            except CommandError:
-                return
-            size += len(command.request)
-            self._take()
-
-    def _submit(
-        self, by_group: dict[int, list[ScannedCommand]], groups: list[int], replies: list[bytes]
-    ) -> None:
+    def _submit(self, routed: list[ScannedCommand], groups: list[int], replies: list[bytes]) -> None:
         connection = self._connection
+        by_group: defaultdict[int, list[ScannedCommand]] = defaultdict(list)
+        for command in routed:
+            by_group[command.group].append(command)
+        has_messages = not MESSAGES.isdisjoint(map(_NUMBER, chain.from_iterable(map(_BLOCK, routed))))
+        if has_messages or self._needs_joining(by_group):
+            joined_pipeline.start(connection, list(map(operation_of, routed)), groups, replies)
+            return
         parts = []
-        queues: dict[int, deque[Reply]] = {0: deque(replies)}
+        queues: dict[int, deque[Reply]] = {ANSWERED: deque(replies)}
         for group, commands in by_group.items():
             data = b"".join([command.request for command in commands])
             write = KIND_WRITE in [command.kind for command in commands]
@@ -362,23 +359,21 @@ class Planner:
         order = list(map(queues.__getitem__, groups))
         Pipeline(parts, order, connection.front.node.submit, connection.send_replies).resume()
 
-    def _run_scripts(self) -> None:
-        script_calls.execute_calls(self._connection, [command.request for command in self._answered])
+    def _take_scans(self) -> None:
+        """Add the following SCANs to this step, until together they ask for as many keys as one may."""
+        connection, commands, keys = self._connection, self._commands, 0
+        while commands and commands[0].number == _SCAN and len(self._answered) < SCANS_MAX:
+            words = split_request(commands[0].sent)
+            keys += keys_per_scan(words)
+            if keys > SCAN_COUNT_MAX or self._is_unusual or not COMMANDS[_SCAN].accepts(len(words)):
+                return
+            if connection.is_restricted and not command_checks.permits(connection, commands[0].sent):
+                return
+            self._prepare(commands[0])
+            self._take()
 
-    def _run_transaction(self) -> None:
-        connection = self._connection
-        connection.block(BlockedOn.GROUPS)
-        coordinator, first = connection.front.coordinator, self._answered[0]
-        if len(self._answered) == 1:
-            command = ClientCommand(first.request, connection.proto)
-            coordinator.execute([command], lambda outcome: connection.send_replies([outcome.reply]))
-        else:
-            data = b"".join(map(_REQUEST, self._answered))
-            write = KIND_WRITE in [each.kind for each in self._answered]
-            part = Part((JOINED, data, len(self._answered), write), connection.proto)
-            Pipeline(
-                [part], [part.replies] * part.count, coordinator.submit, connection.send_replies
-            ).resume()
+    def _run_scans(self) -> None:
+        scan_together(self._connection, [split_request(each.request) for each in self._answered])
 
     # ---- planning one command ----
 
@@ -406,10 +401,14 @@ class Planner:
         if not row.accepts(command.argc):
             return error(wrong_arity(row.name))
         if number in script_calls.CALLS:
-            return self._run_scripts
+            return SCRIPTS
         may_run_now = row.runs_early or (row.pipelined and not follows_request)
         if may_run_now:
             return cast("bytes", run(connection, HANDLERS[row.name], split_request(command.request)))
+        if number in MESSAGES and not (number == SPUBLISH and connection.is_cluster_client):
+            return LOCAL
+        if number == _SCAN:
+            return self._run_scans
         return partial(_run_local, connection, HANDLERS[row.name], command.request)
 
     def _refusal(self, command: ScannedCommand) -> Way | Postponed | None:
@@ -471,7 +470,7 @@ class Planner:
             return command.group
         if command.group == SEVERAL and connection.port.splits_commands:
             if not write or connection.writes_several_groups:
-                return self._run_transaction
+                return JOINED
             if COMMANDS[command.number].name in SPLIT_BY_KEY:
                 return partial(_run_split, connection, split_request(command.request))
         return connection.route(command.slot, command.group, write=write)
@@ -490,6 +489,7 @@ class Planner:
             self._take_transaction(command)
         else:
             self._executed.append(command)
+            self._using_keys.append(command)
             if connection.front.monitors or connection.tracking is not None:
                 command.database = connection.database  # A SELECT is shown with its new database.
                 self._show(command)
@@ -512,7 +512,8 @@ class Planner:
         if queue is not None and not queue.failed:
             executed = [*queue.commands, command]
             self._transactions.append((len(self._answered) - 1, [each.sent for each in queue.commands]))
-            self._uses_keys &= not queue.runs_as_script  # A script's workspace records its own key accesses.
+            if not queue.runs_as_script:  # A script's workspace records its own key accesses.
+                self._using_keys += queue.commands
         self._executed += executed
         if connection.front.monitors or connection.tracking is not None:
             for each in executed:
@@ -529,7 +530,7 @@ class Planner:
     def _count(self) -> None:
         front = self._connection.front
         sent = b"".join(map(_SENT, self._executed))
-        stored = b"".join(map(_REQUEST, self._executed))
+        stored = b"".join(map(_REQUEST, self._using_keys))
         calls = self._connection.calls = front.stats.begin(sent, uses_keys=self._uses_keys and stored == sent)
         calls.transactions, calls.uncounted = self._transactions, self._uncounted
         if self._transactions or self._uncounted:
@@ -549,16 +550,6 @@ def _locate(connection: Session, command: ScannedCommand) -> tuple[int, int]:
     if reads_other_slots(words) and connection.writes_several_groups and len(port.leaders.all_groups) > 1:
         return SEVERAL, SEVERAL
     return port.scanner.locate([words[at] for at in COMMANDS[command.number].key_positions(words)])
-
-
-def _may_join(command: ScannedCommand) -> bool:
-    """Return whether a command spans several groups and can be split by key."""
-    row = COMMANDS[command.number]
-    return command.group == SEVERAL and row.divides_by_key and not (command.argc - 1) % row.keys[2]
-
-
-def _may_mix(command: ScannedCommand) -> bool:
-    return command.group > 0 and command.number in _PLAIN and COMMANDS[command.number].name in MIXABLE
 
 
 def _run_local(connection: Session, handler: Handler, request: bytes) -> None:

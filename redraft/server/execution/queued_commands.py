@@ -1,7 +1,7 @@
 """Checks and queues the commands after MULTI, and executes them together at EXEC.
 
-Each command is checked as far as is possible without asking its group.  If all keys are in one group, EXEC
-turns the queue into a single request (`redraft.commands.transaction`), which joins a pipeline like any other.
+Each command is checked as far as is possible without asking its group.  EXEC usually turns the queue
+into a single request (`redraft.commands.transaction`), which joins a pipeline like any other.
 
 Local commands such as PING and CLIENT run after the groups have replied, and not at all if a watched key has
 changed.  They split the other commands into *segments*, and their replies are inserted between the segments'
@@ -14,12 +14,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import dropwhile, islice
+from operator import attrgetter
 from typing import Final
 
+from redraft.accel.multiplexer import JOINED, SCRIPTS
 from redraft.accel.scan import KIND_READ, KIND_WRITE, LOOSE, NO_KEY, SEVERAL, scan_args
 from redraft.accel.words import split_request
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
-from redraft.base.limits import TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
+from redraft.base.limits import BUNDLE_BYTES, TRANSACTION_BYTES_MAX, TRANSACTION_COMMANDS_MAX
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.command import CommandKind
 from redraft.commands.errors import (
@@ -50,6 +52,7 @@ from redraft.server.execution.long_commands import (
     TRANSACTION_COPIES,
     has_room_for_transaction,
 )
+from redraft.server.execution.operations import BATCHED, MESSAGES, SPUBLISH
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import credentials, parse_hello
@@ -64,14 +67,15 @@ from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exe
 from redraft.transactions.plan import ClientCommand, WatchedKey
 
 Way = int | bytes | Callable[[], None]
-"""How to execute a command: the id of its group, an immediate reply, or a function that runs it alone."""
+"""How to execute a command: its `Operation.group`, an immediate reply, or a function that runs it alone."""
 
 QUEUED: Final = b"+QUEUED\r\n"
 
 _NOT_QUEUED: Final = ids_of(lambda command: command.never_queued)
 _DENIED_ON_OOM: Final = ids_of(lambda command: command.denied_on_oom)
 _WRITES: Final = ids_of(lambda command: command.kind is CommandKind.WRITE)
-_ON_ALL_GROUPS: Final = ids_of(lambda command: command.all_groups)
+_LOCKING: Final = _WRITES | ids_of(lambda command: command.all_groups)
+_NUMBER, _DENIAL = attrgetter("number"), attrgetter("denial")
 _HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script", b"function"))
 _SEARCH: Final = ids_of(lambda command: command.group == "search")
 _QUERIES: Final = {
@@ -219,17 +223,36 @@ def _group_of(connection: Session, command: ScannedCommand) -> int | bytes:
 
 
 def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedCommand) -> Way:
-    """Decide how to run an EXEC.  For a single group, `command` is rewritten to carry the whole queue."""
-    port, watch = connection.port, connection.watched
+    """Decide how to run an EXEC.  If it joins a pipeline, `command` is rewritten to carry the whole queue."""
+    watch = connection.watched
     if queue.failed:
         return error(TRANSACTION_FAILED)
-    if watch is not None and watch.is_lost(port.slot_map):
+    if watch is not None and watch.is_lost(connection.port.slot_map):
         return NULL_ARRAY[connection.proto]
     watched = list(watch.keys.values()) if watch is not None else []
     remote = [each for each in queue.commands if each.group]
     if len(remote) < len(queue.commands) and _writes_after_query(queue):
         return error(exec_aborted(_WRITE_AFTER_QUERY))
-    numbers = {each.number for each in remote}
+    if not (remote or watched):
+        return partial(_reply, connection, queue, [()] * (len(queue.commands) + 1))
+    group = _group_of_exec(connection, queue, remote, watched)
+    if isinstance(group, bytes):
+        return group
+    command.kind = KIND_READ if _WRITES.isdisjoint(map(_NUMBER, remote)) else KIND_WRITE
+    if not watched and _may_share_batch(connection, queue):
+        command.request = encode_request(encode_exec([(len(remote), connection.proto, _joined(remote))], ()))
+        command.block = queue.commands
+        return group
+    if group in {JOINED, SCRIPTS}:
+        return partial(_execute_in_several_groups, connection, queue, watched)
+    return _way_in_group(connection, queue, command, group, watched)
+
+
+def _group_of_exec(
+    connection: Session, queue: CommandQueue, remote: list[ScannedCommand], watched: list[WatchedKey]
+) -> int | bytes:
+    """Return a transaction's group, JOINED, SCRIPTS, or an error reply."""
+    port, numbers = connection.port, set(map(_NUMBER, remote))
     slots = {each.slot for each in remote} - {NO_KEY}
     groups = {each.group for each in remote if each.slot != NO_KEY or each.group == SEVERAL}
     # The coordinator locates the keys itself, which is worth not doing twice for a standby's large batches.
@@ -245,23 +268,35 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
         and (port.splits_commands or len(slots) == len(groups) == 1)
         and any(reads_usage(each.number, each.request) for each in remote)
     )
-    write = not numbers.isdisjoint(_WRITES)
-    if queue.runs_as_script or len(groups) > 1 or SEVERAL in groups:
-        bytes_max = connection.request_memory
-        if not has_room_for_transaction(queue.size, DIVIDED_TRANSACTION_COPIES, bytes_max):
-            return error(exec_aborted(too_much_memory(bytes_max)))
-        locks = write or watched or not numbers.isdisjoint(_ON_ALL_GROUPS)
-        if queue.runs_as_script or (connection.writes_several_groups if locks else port.splits_commands):
-            return partial(_execute_in_several_groups, connection, queue, watched)
-        return error(CROSSSLOT)
-    if port.cluster_enabled and len(slots) > 1:
-        return error(CROSSSLOT)
-    if not (groups or remote):
-        return partial(_reply, connection, queue, [()] * (len(queue.commands) + 1))
-    group = groups.pop() if groups else remote[-1].group
+    if not (queue.runs_as_script or len(groups) > 1 or SEVERAL in groups):
+        if port.cluster_enabled and len(slots) > 1:
+            return error(CROSSSLOT)
+        return groups.pop() if groups else remote[-1].group
+    bytes_max = connection.request_memory
+    if not has_room_for_transaction(queue.size, DIVIDED_TRANSACTION_COPIES, bytes_max):
+        return error(exec_aborted(too_much_memory(bytes_max)))
+    if queue.runs_as_script:
+        return SCRIPTS
+    locks = watched or not numbers.isdisjoint(_LOCKING)
+    is_allowed = connection.writes_several_groups if locks else port.splits_commands
+    return JOINED if is_allowed else error(CROSSSLOT)
+
+
+def _may_share_batch(connection: Session, queue: CommandQueue) -> bool:
+    """Return whether a transaction needs nothing of its connection, and is small enough to be copied."""
+    if queue.size > BUNDLE_BYTES or connection.standby_owner or any(map(_DENIAL, queue.commands)):
+        return False
+    numbers = set(map(_NUMBER, queue.commands))
+    if connection.subscriptions and (queue.runs_as_script or not numbers.isdisjoint(MESSAGES)):
+        return False  # A message to the client itself must follow the reply to EXEC.
+    return numbers <= BATCHED and not (SPUBLISH in numbers and connection.is_cluster_client)
+
+
+def _way_in_group(
+    connection: Session, queue: CommandQueue, command: ScannedCommand, group: int, watched: list[WatchedKey]
+) -> Way:
     segments = [(len(commands), proto, _joined(commands)) for proto, commands in _segments(connection, queue)]
     command.request = encode_request(encode_exec(segments, [(each.key, each.since) for each in watched]))
-    command.kind = KIND_WRITE if write else KIND_READ
     if len(segments) == 1:
         return group
 
@@ -272,7 +307,9 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
             # An array of bulk strings can be parsed like a request.
             _reply(connection, queue, [[each] for each in split_request(replies[0])])
 
-    return partial(connection.fan_out, [(group, command.request)], write=write, then=answered)
+    return partial(
+        connection.fan_out, [(group, command.request)], write=command.kind == KIND_WRITE, then=answered
+    )
 
 
 def _writes_after_query(queue: CommandQueue) -> bool:
@@ -320,7 +357,8 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
     connection.block(BlockedOn.GROUPS)
     if queue.runs_as_script:
         databases = [command.database for command in queue.commands if command.group]
-        script_calls.execute_transaction(connection, commands, databases, watched, ended)
+        job = script_calls.make_transaction(connection, commands, databases, watched)
+        connection.front.scripts.submit([job], lambda _jobs, outcomes: ended(outcomes[0]))
     else:
         connection.front.coordinator.execute(commands, ended, watched)
 

@@ -5,8 +5,7 @@ rounds, each routed by the node's current slot map.  While the map still names t
 they wait for a new map, for the end of the lock or reservation, or for a growing backoff.  After
 `leader_wait_ms`, the client gets an error that says why they weren't executed.
 
-A command whose keys now span several groups gets a round of its own, and is executed like a new command.  A
-pipeline over several groups that couldn't run as one transaction also ends up here.
+A command whose keys now span several groups gets a round of its own, and is executed like a new command.
 
 Invariants: the commands on one slot are at only one group at a time, so they execute in the order sent.  Each
 executes only once, because a refused command has no effect.  The request is completed exactly once, even if
@@ -24,7 +23,6 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.words import split_request
 from redraft.base.apply_format import KEPT_FREE_MS
@@ -69,7 +67,7 @@ class _Command:
     __slots__ = ("data", "group", "reply")
 
     def __init__(self, data: bytes, group: int) -> None:
-        self.data, self.group, self.reply = data, group, _UNSENT if group == JOINED else REFUSED
+        self.data, self.group, self.reply = data, group, REFUSED
 
     def parse(self) -> tuple[int, list[bytes], Collection[int]]:
         """Return the command's index in the command table, its words and its slots."""
@@ -150,8 +148,7 @@ class _Redirection(LightTask):
                 del commands[max(1, received.index(_UNSENT)) :]
         self._redirects.buffered_bytes -= size
         self._node.reservations.done(request)
-        if request.group != JOINED:
-            request.group = commands[-1].group  # WATCH must know which group's log its reply refers to.
+        request.group = commands[-1].group  # WATCH must know which group's log its reply refers to.
         replies += [each.reply for each in commands]
         if len(replies) < request.count:
             request.complete_part(replies)
@@ -169,10 +166,8 @@ class _Redirection(LightTask):
             yield from self._wait(
                 first.group, slots, keys, is_locked=is_locked, may_be_reserved=may_be_reserved
             )
-        elif first.group == JOINED:  # The command hasn't been tried alone yet, so its timeout starts now.
-            self._request.submitted_ms = node.request_clock_ms()
         # Waiting for large replies neither times a command out nor gives it priority.
-        waited_ms = 0 if first.reply == POSTPONED or first.group == JOINED else self._waited_ms()
+        waited_ms = 0 if first.reply == POSTPONED else self._waited_ms()
         if waited_ms > node.config.capped_leader_wait_ms:
             cause = self._locks.cause(first.group, slots, keys) if is_locked else TRYAGAIN
             for command in pending:

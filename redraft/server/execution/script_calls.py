@@ -1,33 +1,29 @@
-"""Submits a connection's script calls, whether they come alone, in a pipeline or in a transaction."""
+"""Creates the jobs for a connection's script calls and for its transactions with scripts."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final
 
-from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
-from redraft.base.resp import encode_request, error
-from redraft.commands.errors import REPLIES_TOO_LARGE
+from redraft.base.resp import encode_request
 from redraft.commands.reply import integer
-from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
+from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.transport.node_messages import Published
-from redraft.server.clients.waiting import BlockedOn
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.node_commands import HANDLERS, pubsub
 from redraft.server.protocol.selected_database import Databases
-from redraft.server.scripts.calls import Call, Job, ScriptedExec
+from redraft.server.scripts.calls import Call, ScriptedExec
 from redraft.server.scripts.delegated_calls import encode_caller
 from redraft.server.sessions import authentication
 from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.session import Session
-from redraft.transactions.outcomes import Outcome, Then
 from redraft.transactions.plan import ClientCommand, WatchedKey
 
 CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 
 
-class _Caller:
+class LocalCaller:
     """A connection's `redraft.server.scripts.calls.Caller`, with the user's permissions at submission."""
 
     __slots__ = ("_connection", "_user", "is_checked", "no_touch", "permits")
@@ -118,14 +114,12 @@ class _Caller:
         self._connection.publish(Published(words[0].lower() == b"spublish", words[1], words[2]))
 
 
-def is_call(number: int, argc: int) -> bool:
-    """Return whether the command with table index `number` and `argc` words is a valid script call."""
-    return number in CALLS and COMMANDS[number].accepts(argc)
-
-
-def make_call(connection: Session, request: bytes) -> Call:
+def make_call(connection: Session, request: bytes, database: int) -> Call:
     """Create a client's script call.  On a cluster port, it is refused if its keys are served elsewhere."""
-    call, port = Call(_Caller(connection), request, connection.proto, connection.database), connection.port
+    call, port = (
+        Call(LocalCaller(connection), request, connection.proto, database),
+        connection.port,
+    )
     if port.cluster_enabled and (elsewhere := _redirect(connection, call)):
         call.refuse(elsewhere)
     return call
@@ -133,7 +127,7 @@ def make_call(connection: Session, request: bytes) -> Call:
 
 def redirect(connection: Session, request: bytes) -> bytes:
     """Return a MOVED or CROSSSLOT error if a cluster port doesn't serve a script's keys, or else b""."""
-    return _redirect(connection, Call(_Caller(connection), request, connection.proto))
+    return _redirect(connection, Call(LocalCaller(connection), request, connection.proto))
 
 
 def _redirect(connection: Session, call: Call) -> bytes:
@@ -144,40 +138,18 @@ def _redirect(connection: Session, call: Call) -> bytes:
     return where if isinstance(where, bytes) else b""
 
 
-def execute_calls(connection: Session, requests: Sequence[bytes]) -> None:
-    """Run consecutive scripts from one pipeline, and send their replies together."""
-    calls = [make_call(connection, request) for request in requests]
-    replies: dict[Job, bytes] = {}
-    size = 0
-
-    def then(jobs: Sequence[Job], outcomes: Sequence[Outcome]) -> None:
-        nonlocal size
-        for job, reply in zip(jobs, [outcome.reply for outcome in outcomes], strict=True):
-            size += len(reply)
-            replies[job] = reply if size <= TRANSACTION_REPLIES_BYTES_MAX else error(REPLIES_TOO_LARGE)
-        if len(replies) == len(calls):
-            connection.expect_scripts(len(calls), has_input=connection.reader.readable)
-            connection.send_replies([replies[call] for call in calls])
-
-    connection.block(BlockedOn.SCRIPT)
-    connection.front.scripts.submit(calls, then)
-
-
-def execute_transaction(
+def make_transaction(
     connection: Session,
     commands: Sequence[ClientCommand],
     databases: Sequence[int],
     watched: Sequence[WatchedKey],
-    then: Then,
-) -> None:
-    """Execute a transaction that contains script calls."""
-    caller = _Caller(connection)
+) -> ScriptedExec:
+    """Create the job for a transaction that the script runner executes."""
+    caller = LocalCaller(connection)
     steps = [
         Call(caller, command.request, command.proto, database)
         if COMMAND_IDS[command.row.name] in CALLS
         else command
         for command, database in zip(commands, databases, strict=True)
     ]
-    connection.front.scripts.submit(
-        [ScriptedExec(caller, steps, watched)], lambda _jobs, outcomes: then(outcomes[0])
-    )
+    return ScriptedExec(caller, steps, watched)

@@ -16,7 +16,6 @@ from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.base.apply_format import SCAN_COUNT_MAX
 from redraft.base.databases import split_database
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
@@ -34,14 +33,14 @@ from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task, wait_for
+from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task, run, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
+from redraft.transactions.keyspace_reads import count_of_scan
 from redraft.transactions.outcomes import Outcome
 from redraft.transactions.plan import ClientCommand
 from redraft.transactions.split_commands import GroupRequest, for_slots, merge_replies
 
-SCAN_COUNT_DEFAULT: Final = 10
 SCAN_REQUESTS_MAX: Final = 64
 """The most requests that one SCAN call sends to groups.  They are sent one after another."""
 _NO_NAMES: Final = b"*0\r\n"
@@ -145,6 +144,30 @@ def scan(connection: Session, args: list[bytes]) -> Value:
     return _scan(connection, args, frozenset(_scope(connection, write=False)))
 
 
+def scan_together(connection: Session, calls: list[list[bytes]]) -> None:
+    """Execute consecutive SCANs of a pipeline at the same time, so that they share their read rounds."""
+    scope, replies = frozenset(_scope(connection, write=False)), dict[int, bytes]()
+
+    def execute(at: int) -> None:
+        reply = run(connection, partial(_scan, scope=scope), calls[at])
+        assert reply is not None
+        replies[at] = reply
+        if len(replies) == len(calls):
+            connection.send_replies([replies[each] for each in range(len(calls))])
+
+    connection.block(BlockedOn.GROUPS)
+    for at in range(len(calls)):
+        connection.front.node.scheduler.spawn(execute, at)
+
+
+def keys_per_scan(args: list[bytes]) -> int:
+    """Return the most keys that a SCAN asks for, although its options may be invalid."""
+    try:
+        return max(1, count_of_scan(args[2:]))
+    except ValueError:
+        return 1
+
+
 @in_task
 def clusterscan(connection: Session, args: list[bytes]) -> Value:
     """CLUSTERSCAN cursor [...] [SLOT slot]: scan all groups on any port, without redirecting the client."""
@@ -203,7 +226,7 @@ def _scan(
         if only_slot is not None and (following == b"0" or slot != only_slot):
             return _scan_reply(connection, b"0", [each for each in found if key_slot(each) == only_slot])
         cursor = None if following == b"0" else _skip_unserved(following, group_of_slot, scope)
-        missing, is_same_group = _scan_count(options) - len(found), group_of_slot[slot] == group
+        missing, is_same_group = count_of_scan(options) - len(found), group_of_slot[slot] == group
         if missing <= 0 or (is_same_group and group in asked_twice):
             break
         if is_same_group:
@@ -215,16 +238,6 @@ def _scan(
 def _scan_reply(connection: Session, cursor: bytes, keys: list[bytes]) -> Encoded:
     shown = shown_cursor(*parse_cursor(cursor), connection.front.node.semantics)
     return Encoded(array([bulk(shown), bulk_array(keys)]))
-
-
-def _scan_count(options: list[bytes]) -> int:
-    """Return the effective COUNT of a SCAN whose options a group has already validated."""
-    given = [
-        int(value)
-        for name, value in zip(options[::2], options[1::2], strict=True)
-        if name.lower() == b"count"
-    ]
-    return min(given[-1], SCAN_COUNT_MAX) if given else SCAN_COUNT_DEFAULT
 
 
 def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], scope: frozenset[int]) -> bytes | None:

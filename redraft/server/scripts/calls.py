@@ -10,6 +10,7 @@ from redraft.accel.words import split_request
 from redraft.base.databases import prefix_of
 from redraft.base.resp import error
 from redraft.commands.arguments import parse_integer
+from redraft.commands.command import CommandKind
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.protocol.selected_database import Databases
@@ -87,6 +88,7 @@ class _Job:
         "caller",
         "chance_conflicts",
         "delegation",
+        "is_withdrawn",
         "keys",
         "may_mix",
         "pipeline",
@@ -96,7 +98,7 @@ class _Job:
     has_fallback = has_priority = False
     writes = True
     is_wanted = None
-    """Script jobs are never cancelled: a script runs even if its client has disconnected."""
+    is_withdrawn: bool
     may_mix: bool
     chance_conflicts: int
     queued_ms: float
@@ -113,6 +115,10 @@ class _Job:
     def author(self) -> int:
         return self.caller.author
 
+    def withdraw(self) -> None:
+        """Have the job refused when its turn comes.  Its batch must be between two runs."""
+        self.is_withdrawn, self.keys = True, []
+
 
 class Call(_Job):
     """An EVAL, EVALSHA or FCALL.  If the call can't be run, `failure` holds its error reply."""
@@ -128,7 +134,7 @@ class Call(_Job):
         self.name = words[0].lower()
         self.program: Program | None = None
         self.failure = b""
-        self.is_unavailable = False
+        self.is_unavailable = self.is_withdrawn = False
         if len(words) < FIRST_KEY:
             self.refuse(error(wrong_arity(self.name)))
         elif (count := _FEW_KEYS.get(words[2]) or parse_integer(words[2])) is None:
@@ -173,10 +179,27 @@ class ScriptedExec(_Job):
         self.caller, self.delegation, self.may_mix, self.chance_conflicts = caller, None, True, 0
         self.commands = commands
         self.calls = [command for command in commands if isinstance(command, Call)]
-        self.watched = watched
+        self.watched, self.is_withdrawn = watched, False
         self.keys = [each.key for each in watched]
         for command in commands:
             self.keys += command.keys
+
+    @property
+    def has_write(self) -> bool:
+        """Whether a command other than a script call writes."""
+        return any(
+            isinstance(each, ClientCommand) and each.row.kind is CommandKind.WRITE for each in self.commands
+        )
+
+
+class PlainCommands(ScriptedExec):
+    """A command or MULTI block without scripts, which runs on a workspace only to share its pipeline's batch.
+
+    It fails if it is large, because its groups would execute it at a lower cost.
+    """
+
+    __slots__ = ()
+    has_fallback = True
 
 
 Job = Call | ScriptedExec

@@ -18,9 +18,10 @@ from msgspec import Struct, msgpack
 
 from redraft.base.limits import SCRIPT_SLICE_MS
 from redraft.commands.acl.permissions import User
+from redraft.commands.gates import PIPELINES_AS_JOBS
 from redraft.commands.reply import integer
 from redraft.server.protocol.selected_database import Databases
-from redraft.server.scripts.calls import Call, Job, ScriptedExec
+from redraft.server.scripts.calls import Call, Job, PlainCommands, ScriptedExec
 from redraft.topology.users import SelectorRecord, UserRecord
 from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
 from redraft.transactions.plan import ClientCommand
@@ -100,14 +101,18 @@ def _decode_caller(encoded: bytes) -> tuple[_SentCaller, User]:
     return sent, User(UserRecord(b"", selectors=sent.selectors))
 
 
-def to_send(job: Job) -> SentJob | None:
+def to_send(job: Job, semantics: int) -> SentJob | None:
     """Describe a job for the delegate, or return None if only this node can run it."""
     caller = job.caller.encode()
-    if not caller:
+    if not caller or job.is_withdrawn:
         return None
     if isinstance(job, Call):
         return None if job.failure else SentJob([(job.request, job.proto, job.database)], caller=caller)
     if any(call.failure for call in job.calls):
+        return None
+    if semantics < PIPELINES_AS_JOBS and any(
+        isinstance(each, ClientCommand) and each.row.channels for each in job.commands
+    ):
         return None
     commands = [
         (each.request, each.proto, each.database if isinstance(each, Call) else NO_SCRIPT)
@@ -127,10 +132,16 @@ def received_jobs(delegation: Delegation, count_receivers: CountReceivers) -> li
         ]
         if len(commands) == 1 and isinstance(commands[0], Call) and not sent.watched:
             jobs.append(commands[0])
-        else:
+        elif sent.watched or not all(map(_is_plain, commands)):
             jobs.append(ScriptedExec(caller, commands, sent.watched))
+        else:
+            jobs.append(PlainCommands(caller, commands, ()))
         jobs[-1].delegation = delegation
     return jobs
+
+
+def _is_plain(command: Call | ClientCommand) -> bool:
+    return isinstance(command, ClientCommand) and not command.row.subcommands
 
 
 class _RemoteCaller:

@@ -33,7 +33,7 @@ from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.transactions.delegation import DeclinedError
 from redraft.transactions.guesses import GuessingReads
-from redraft.transactions.jobs import Host
+from redraft.transactions.jobs import UNWANTED, Host
 from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.outcomes import Executed, Failed, Outcome
 from redraft.transactions.plan import ClientCommand
@@ -128,6 +128,8 @@ class ScriptHost(Host[Job]):
 
     def run(self, job: Job, now_ms: float) -> Outcome:
         """Run a script call or a transaction, and return the outcome that holds if the workspace commits."""
+        if job.is_withdrawn:
+            return UNWANTED
         if job in self.sampled and (isinstance(job, Call) or job.calls):
             return self._run_sampled(job, now_ms, self.sampled.pop(job))
         self._is_delegated = job.delegation is not None
@@ -137,7 +139,8 @@ class ScriptHost(Host[Job]):
             if call.is_unavailable:  # A transaction must not run without a script that couldn't be fetched.
                 return Failed(call.failure)
         self._caller = job.caller
-        return self._run_commands(self._run_queued, job.commands, job.watched)
+        run = self._run_plain if job.has_fallback else self._run_queued
+        return self._run_commands(run, job.commands, job.watched)
 
     def _run_sampled(self, job: Job, now_ms: float, weight: float) -> Outcome:
         workspace = self._workspace
@@ -155,8 +158,21 @@ class ScriptHost(Host[Job]):
     def _run_queued(self, command: Call | ClientCommand) -> bytes:
         if isinstance(command, Call):
             return command.failure or self.run_call(command, self._node.now_ms())
+        if command.row.channels:
+            return self._publish(command.words, command.proto)
         self._count_uses(command.row.resolve(command.words), command.words)
         return self._run_command(command)
+
+    def _run_plain(self, command: Call | ClientCommand) -> bytes:
+        """Run a command whose connection has already counted its keys as used."""
+        assert isinstance(command, ClientCommand)
+        if command.row.channels:
+            return self._publish(command.words, command.proto)
+        return self._workspace.execute_small(command)
+
+    def _publish(self, words: list[bytes], proto: int) -> bytes:
+        self._after_commit(partial(self._caller.publish, words), words)
+        return self._caller.execute_local(words, proto)
 
     def _count_uses(self, command: Command, words: list[bytes]) -> None:
         if command.always_touches or not (command.no_touch or self._caller.no_touch):
@@ -281,9 +297,8 @@ class ScriptHost(Host[Job]):
                 self._time = bulk_array([b"%d" % part for part in divmod(microseconds, 1_000_000)])
             return self._time
         if command.name in _PUBLISHING:
-            self._after_commit(partial(self._caller.publish, words), words)
-        else:
-            self.script.must_stay = True
+            return self._publish(words, proto)
+        self.script.must_stay = True
         return self._caller.execute_local(words, proto)
 
     def _observe(self, command: Command, words: list[bytes]) -> None:

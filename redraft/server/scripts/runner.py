@@ -16,7 +16,7 @@ from redraft.commands.reply import OK
 from redraft.node.runtime.scheduler import sleep
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.diagnostics.cross_slot import CrossSlotMeter
-from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job
+from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job, PlainCommands
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, received_jobs, to_send
 from redraft.server.scripts.host import LongScripts, ScriptHost
@@ -53,6 +53,8 @@ class ScriptRunner:
         self.catalog = Catalog(node, self.interpreters)
         self.long_scripts = LongScripts(node, busy_changed)
         self.costs = ScriptCosts()
+        self.large_keys: set[int] = set()
+        """The checksums of the keys of recent `PlainCommands` that were too large."""
         self._cross_slot = cross_slot
         self.allows_debug = False
         """Whether scripts may call DEBUG."""
@@ -60,11 +62,11 @@ class ScriptRunner:
         """The number of times that a batch of scripts was rerun because of a conflict."""
         self._queues = coordinator.new_job_queues(self)
 
-    def submit(self, jobs: Sequence[Job], then: Answer) -> None:
-        """Run one client's script jobs in the order given."""
+    def submit(self, jobs: Sequence[Job], then: Answer, size: int = 0) -> None:
+        """Run one client's jobs, whose requests have `size` bytes, in the order given."""
         for job in jobs:
             job.then = then
-        self._queues.add(jobs)
+        self._queues.add(jobs, 1, size)
 
     def submit_each(self, jobs: Sequence[Job], then: Answer) -> None:
         """Run script jobs that each come from a different client, and so need no particular order."""
@@ -94,10 +96,15 @@ class ScriptRunner:
 
     def prepare(self, jobs: list[Job]) -> bool:
         self.catalog.resolve(calls := _calls_of(jobs))
-        return any(map(_MAY_WRITE, calls))
+        return any(map(_MAY_WRITE, calls)) or _have_plain_write(jobs)
 
     def seem_to_read(self, jobs: list[Job]) -> bool:
-        return all(isinstance(job, Call) and self.costs.is_short_reader(job) for job in jobs)
+        return all(
+            self.costs.is_short_reader(job)
+            if isinstance(job, Call)
+            else job.has_fallback and not job.has_write
+            for job in jobs
+        )
 
     def new_host(self, jobs: list[Job], workspace: Workspace, denial: Denial) -> ScriptHost:
         for job in jobs if self.audit.pending else ():
@@ -122,6 +129,8 @@ class ScriptRunner:
 
     def favors_leader(self, jobs: list[Job], is_contended: bool, has_conflicted: bool) -> bool:
         calls = _calls_of(jobs)
+        if not calls:
+            return all(job.has_fallback for job in jobs) and _have_plain_write(jobs)
         node, slots = self.node, slots_of_keys(jobs[0].keys)
         has_replicas = set(map(node.group_of_slot.__getitem__, slots)) <= node.replicas.keys()
         return self.costs.favor_leader(
@@ -134,13 +143,17 @@ class ScriptRunner:
 
     def to_send(self, job: Job) -> SentJob | None:
         self.audit.pending.pop(job.caller, None)
-        return to_send(job)
+        return to_send(job, self.node.semantics)
 
     def take_effect(self, job: Job, effect: Effect) -> None:
         if effect.is_message:
             job.caller.publish(effect.words)
         else:
             job.caller.executed(effect.words, effect.database)
+
+
+def _have_plain_write(jobs: Sequence[Job]) -> bool:
+    return any(isinstance(job, PlainCommands) and job.has_write for job in jobs)
 
 
 def _calls_of(jobs: Sequence[Job]) -> list[Call]:

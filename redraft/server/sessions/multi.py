@@ -37,6 +37,8 @@ class ScannedCommand(Struct, gc=False):
     is_queued: bool = False
     denial: bytes = b""
     """The error reply of a queued command that the user is no longer allowed to execute."""
+    block: Sequence[ScannedCommand] = ()
+    """The queued commands of an EXEC that may share a batch with its neighbors."""
 
 
 class CommandQueue(Struct):

@@ -310,9 +310,12 @@ class Session(Connection):
         return self.subscriptions is not None or self in self.front.monitors
 
     def _answered(self, replies: Sequence[Reply], *, is_complete: bool) -> Sequence[Reply]:
-        calls, self.calls = self.calls, None
-        if calls is not None:
-            self.front.stats.end(calls, replies, lambda _nth: self)
+        if (calls := self.calls) is not None:
+            # Small replies are kept until the last, so that the errors of later steps are counted too.
+            calls.replies += tuple(replies)
+            if is_complete or sum(map(len, calls.replies)) > CLIENT_READ_BYTES:
+                self.calls = None
+                self.front.stats.end(calls, list(calls.replies), lambda _nth: self)
         if self.reply_mode == REPLIES_OFF:
             replies = []
         elif self.reply_mode:
@@ -433,6 +436,8 @@ class Services:
             coordinator, self.stats.traffic.cross_slot, self._update_restrictions, clients.audit
         )
         coordinator.run_scripts = partial(self.scripts.receive, self._count_receivers)
+        self.joined_pipelines = 0
+        """The number of pipelines that are being executed in steps or batches."""
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = unwired
         """A function that returns whether search is loaded, and otherwise starts loading it in a thread."""

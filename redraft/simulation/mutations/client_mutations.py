@@ -8,7 +8,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.long_reply import LongReply
 from redraft.node.control import cluster_users
 from redraft.replica.state import group_transactions, prediction
-from redraft.server.execution.script_calls import _Caller
+from redraft.server.execution.script_calls import LocalCaller
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.group_votes import Branch
@@ -42,7 +42,7 @@ def users_changed_within_lease() -> Iterator[None]:
 
 @mutation("the commands of a script need the permissions of its user")
 def script_ignores_permissions() -> Iterator[None]:
-    with replaced(_Caller, denial=lambda *_arguments, **_options: None):
+    with replaced(LocalCaller, denial=lambda *_arguments, **_options: None):
         yield
 
 

@@ -20,7 +20,8 @@ from redraft.replica.state import execute as executor
 from redraft.replica.state import group_reads, group_transactions, prediction, shared_locks, slot_guard
 from redraft.replica.state.group_transactions import NO, YES, Runs
 from redraft.replica.wait_queue import Waiter, WaitQueue
-from redraft.server.execution.planner import Planner
+from redraft.server.execution.joined_pipeline import JoinedPipeline, Step
+from redraft.server.execution.operations import Operation
 from redraft.server.node_commands import backup
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
@@ -394,15 +395,13 @@ def unlocking_wakes_nobody() -> Iterator[None]:
         yield
 
 
-@mutation("a command over several groups is alone in its connection's turn")
+@mutation("a command over several groups keeps its place in its pipeline")
 def pipeline_overtakes_transaction() -> Iterator[None]:
-    run_transaction = Planner._run_transaction
+    def start_in_reverse(pipeline: JoinedPipeline, operations: Iterable[Operation]) -> list[Step]:
+        return steps_of(pipeline, operations)[::-1]
 
-    def run_and_go_on(planner: Planner) -> None:
-        run_transaction(planner)
-        planner._connection.blocked_on = None
-
-    with replaced(Planner, _run_transaction=run_and_go_on):
+    steps_of = JoinedPipeline._steps_of
+    with replaced(JoinedPipeline, _steps_of=start_in_reverse):
         yield
 
 

@@ -87,7 +87,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     "transaction batches": {
         "base.limits": {"SCRIPT_BATCH_BYTES": 20},
         "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2},
-        "transactions.plan": {"TOGETHER_MAX": 2},
+        "server.execution.joined_pipeline": {"ROUND_COST": 1, "STEP_COST": 1, "STEP_SCRIPTS_MAX": 2},
         "transactions.returning_jobs": {"PROMPT_SHARE_MIN": 0.0},
     },
     "guesses": {
@@ -98,6 +98,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
+        "transactions.workspace": {"SMALL_BYTES_MAX": 200, "SMALL_STEPS_MAX": 8},
         "transactions.writes": {"CONTENDED_KEYS_MAX": 2},
     },
     "optimistic reads": {

@@ -43,7 +43,7 @@ def test_worker_sees_no_job_before_its_data(is_ordered: bool) -> None:
     [
         (["INCR b", "INCR b", "INCR c"], [(1, 2), (2, 1)]),
         (["GET c", "PING", "GET b"], [(2, 1), (1, 1)]),
-        (["INCR b", "MULTI", "INCR c", "EXEC", "GET b"], [(1, 1), (2, 1), (1, 1)]),
+        (["INCR b", "MULTI", "INCR c", "EXEC", "GET c"], [(1, 1), (2, 2)]),
     ],
     ids=["writes", "reads", "transaction"],
 )

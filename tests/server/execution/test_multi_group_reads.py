@@ -242,7 +242,7 @@ def test_counts_of_a_pipeline_are_executed_together(site: Site, keys: tuple[str,
 
 
 def test_counts_of_a_pipeline_fail_for_themselves(site: Site) -> None:
-    """A group without a leader concerns those with its keys, and others once the time is up."""
+    """A group without a leader concerns only those with its keys, however long they have waited."""
     one, two, three = (key_of(site, group) for group in (1, 2, 3))
     execute_request = site.node.execute
 
@@ -257,7 +257,7 @@ def test_counts_of_a_pipeline_fail_for_themselves(site: Site) -> None:
     client = site.client()
     good, bad = request("EXISTS", one, two), request("EXISTS", one, three)
     client.send(good + bad + good + bad + good)
-    client.expect(b":0\r\n" + CLUSTERDOWN + b":0\r\n" + CLUSTERDOWN * 2)
+    client.expect(b":0\r\n" + CLUSTERDOWN + b":0\r\n" + CLUSTERDOWN + b":0\r\n")
     assert client.ask("PING") == b"+PONG\r\n"
 
 

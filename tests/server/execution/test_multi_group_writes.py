@@ -271,7 +271,7 @@ def test_writes_of_a_pipeline_are_executed_together(site: Site) -> None:
     wrong = b"-ERR wrong number of arguments for 'mset' command\r\n"
     client.expect(b"+OK\r\n:3\r\n:0\r\n" * 9 + wrong + b"+OK\r\n")
     steps = [data for _, data, _, _ in site.node.submitted if b"PREPARE" in data]
-    assert len(steps) == 2 * len(groups_of(site, keys))
+    assert len(steps) == len(groups_of(site, keys))
 
 
 def test_deletions_of_a_pipeline_need_no_memory(site: Site) -> None:

@@ -1,0 +1,376 @@
+"""Executes a pipeline that has scripts, messages or cross-group commands, in order and in few rounds.
+
+The pipeline consists of *steps*, each of which would wait for a round if it ran alone:
+
+- consecutive operations that each need one group, with the messages among them;
+- consecutive script calls;
+- an operation on several groups.
+
+Consecutive steps share a *batch*.  It is divided among the groups if it has only short writes or only light
+reads (`redraft.transactions.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step runs
+alone if that is quicker, if it needs a lost group, or if a batch has returned it.
+
+Invariants: one batch or step is in flight, and it has the first unanswered operations.  A message is
+published only after all earlier operations have ended.  After large replies, nothing more is executed until
+the client has read them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Sequence
+from functools import partial
+from math import inf
+from operator import attrgetter
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from redraft.accel.multiplexer import ANSWERED, JOINED, LOCAL, SCRIPTS
+from redraft.accel.words import slots_of_keys
+from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX
+from redraft.base.long_reply import Reply, head_of, whole
+from redraft.base.resp import error, split_replies
+from redraft.commands.errors import NOT_EXECUTED, READ_ONLY
+from redraft.commands.gates import PIPELINES_AS_JOBS
+from redraft.commands.reply import array
+from redraft.commands.table.all_commands import ids_of
+from redraft.node.runtime.light_task import LightTask, Pausing
+from redraft.replica.request import Request
+from redraft.server.access.logins import NO_LOGIN
+from redraft.server.clients.pipeline import Part, Pipeline
+from redraft.server.clients.waiting import BlockedOn
+from redraft.server.execution import local_calls
+from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, keys_of, operations_in
+from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
+from redraft.server.sessions.multi import COMMAND_COST
+from redraft.server.sessions.session import Session
+from redraft.transactions.outcomes import Outcome
+from redraft.transactions.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
+
+STEP_SCRIPTS_MAX: Final = 64
+"""The most script calls in a step.  They share its errors, such as that of a key that stays locked."""
+STEP_COST: Final = 4
+ROUND_COST: Final = 32
+"""What a step costs its connection, and what its round costs all pipelines that share it.
+
+The unit is the extra CPU time of a command on a workspace.  A step that weighs more runs alone.
+"""
+WORKSPACE_STEPS_MIN: Final = 3
+"""A workspace needs a round to read and one to commit, so it saves nothing on fewer steps."""
+
+LARGE_KEYS_MS: Final = 10_000.0
+"""For up to this long, a node keeps the keys of an operation that was too large off its workspaces."""
+
+
+class _BatchKind(NamedTuple):
+    commands: frozenset[int]
+    operations_max: int = PIPELINE_COMMANDS_MAX
+    uses_workspace: bool = False
+
+
+_DIVIDED: Final = (
+    _BatchKind(MESSAGES | ids_of(lambda row: row.name in SHORT_WRITES and not row.returns_values)),
+    _BatchKind(MESSAGES | ids_of(lambda row: row.name in LIGHT_READS)),
+)
+_DIVIDED_IN_ORDER: Final = (*_DIVIDED, _BatchKind(ids_of(lambda row: row.name in MIXABLE), 64))
+"""With `ordered_pipelines`, a few reads and writes are divided together.  Their replies share one limit."""
+_JOBS: Final = _BatchKind(BATCHED, 512, uses_workspace=True)
+"""Each commit of a workspace looks at all remaining jobs, so their number is limited."""
+_JOBS_WITHOUT_ROOM: Final = _JOBS._replace(commands=BATCHED - ids_of(lambda row: row.denied_on_oom))
+"""While any node lacks memory, a workspace would refuse writes for which their groups have room."""
+_NUMBERS, _WEIGHT = attrgetter("numbers"), attrgetter("weight")
+
+Step = list[Operation]
+
+
+def start(connection: Session, operations: list[Operation], groups: list[int], replies: list[bytes]) -> None:
+    """Execute and answer a pipeline.  `groups` has ANSWERED for each command that has one of `replies`."""
+    part, answered = part_of(connection, JOINED, operations), deque[Reply](replies)
+    part.remainder = JoinedPipeline(connection, operations, is_taken_over=False)
+    order = [answered if group == ANSWERED else part.replies for group in groups]
+    connection.block(BlockedOn.SCRIPT if SCRIPTS in groups else BlockedOn.GROUPS)
+    Pipeline([part], order, connection.front.coordinator.submit, connection.send_replies).resume()
+
+
+def take_over(part: Request) -> None:
+    """Execute a client's request that could not be divided among its groups, and complete it."""
+    assert isinstance(part, Part)
+    assert isinstance(part.client, Session)
+    operations = operations_in(part.data, part.client.front.node.group_of_slot)
+    JoinedPipeline(part.client, operations, is_taken_over=True).submit(part)
+
+
+class JoinedPipeline(LightTask):
+    """The task that executes a pipeline's operations (`redraft.server.clients.pipeline.Remainder`)."""
+
+    def __init__(self, connection: Session, operations: list[Operation], *, is_taken_over: bool) -> None:
+        self._connection, self._coordinator = connection, connection.front.coordinator
+        self._node = node = connection.front.node
+        self._was_fenced = connection.is_fenced
+        self._undelivered = deque(operations)
+        self._replies: list[Reply] = []
+        self._reply_bytes = 0
+        self._parts: list[Part] = []
+        """The part that awaits replies.  There is none while the client is reading."""
+        self._in_flight: Pipeline | None = None
+        self._may_divide = connection.writes_several_groups and not is_taken_over
+        self._held_bytes_max = REPLIES_BYTES_MAX if is_taken_over else 0
+        """The replies that may wait for later steps.  A bundle's statistics see only the first delivery."""
+        # A batch on a workspace has no author, by which a tracking client would know its own writes.
+        self._may_use_workspace = node.semantics >= PIPELINES_AS_JOBS and not (
+            connection.tracking or self._was_fenced
+        )
+        self._kept_apart: set[int] = set()
+        """The commands that may no longer share a batch."""
+        self._has_waited_in_vain = False
+        super().__init__(node.scheduler, self._run())
+
+    def submit(self, part: Part) -> None:
+        """Begin or continue, and give `part` the next replies."""
+        part.remainder = None
+        self._receive(self._parts, part)
+
+    @property
+    def held_bytes(self) -> int:
+        size = sum(len(each.request) + COMMAND_COST for each in self._undelivered)
+        return size + (self._in_flight.held_bytes if self._in_flight else 0)
+
+    def close(self) -> None:
+        """End the task, which refers to itself, after its connection was closed."""
+        if self._in_flight is not None:
+            self._in_flight.close()
+        self.resume()
+
+    def _run(self) -> Pausing[None]:
+        connection, steps = self._connection, deque(self._steps_of(self._undelivered))
+        connection.front.joined_pipelines += 1
+        while steps and not connection.closed and connection.user is not None:
+            if connection.is_fenced and not self._was_fenced:
+                self._refuse_writes()
+                steps = deque(self._steps_of(self._undelivered))
+            else:
+                operations = yield from self._execute_leading(steps)
+                steps.extendleft(reversed(self._steps_of(operations)))
+            yield from self._deliver()
+        connection.front.joined_pipelines -= 1
+        if self._parts:
+            rest = [each.reply or error(NO_LOGIN) for each in self._undelivered]
+            self._parts.pop().complete(self._take_replies() + rest)
+
+    def _execute_leading(self, steps: deque[Step]) -> Pausing[list[Operation]]:
+        """Remove and execute the first step or batch, and return its operations."""
+        count, is_divided = self._next_batch(steps) if len(steps) > 1 else (1, False)
+        operations = [each for _ in range(count) for each in steps.popleft()]
+        if is_divided:
+            yield from self._send(operations, is_divided=True)
+        elif count > 1 or operations[0].group == SCRIPTS:
+            yield from self._run_jobs(operations, is_shared=count > 1)
+        elif operations[0].group == JOINED:
+            yield from self._transact(*operations)
+        else:
+            yield from self._send(operations, is_divided=False)
+        return operations
+
+    def _refuse_writes(self) -> None:
+        """Fail the remaining writes, because the cluster has become a standby.  Scripts check that anyway."""
+        self._was_fenced, self._may_use_workspace = True, False
+        for each in self._undelivered:
+            if each.writes and each.reply is None:
+                each.reply = error(READ_ONLY)
+
+    # ---- steps and batches ----
+
+    def _steps_of(self, operations: Iterable[Operation]) -> list[Step]:
+        """Cut the operations that have no reply yet into steps."""
+        is_ordered = self._connection.clients.config.ordered_pipelines
+        steps: list[Step] = []
+        last = JOINED
+        for each in operations:
+            if each.reply is not None:
+                continue
+            group = each.group
+            if group in {SCRIPTS, JOINED} or last in {SCRIPTS, JOINED}:
+                continues = group == last == SCRIPTS and len(steps[-1]) < STEP_SCRIPTS_MAX
+            else:
+                continues = not is_ordered or group == last or LOCAL in {group, last}
+            if continues:
+                steps[-1].append(each)
+            else:
+                steps.append([each])
+            if group != LOCAL or not continues:
+                last = group
+        return steps
+
+    def _next_batch(self, steps: deque[Step]) -> tuple[int, bool]:
+        """Return how many of the leading steps run together, and whether they are divided among groups."""
+        divided = on_workspace = 0
+        if self._may_divide:
+            kinds = _DIVIDED_IN_ORDER if self._connection.clients.config.ordered_pipelines else _DIVIDED
+            divided = max(self._count_leading(steps, each) for each in kinds)
+        if self._may_use_workspace:
+            on_workspace = self._count_leading(steps, _JOBS_WITHOUT_ROOM if self._node.denial else _JOBS)
+        first_two = {steps[0][0].group, steps[1][0].group}
+        steps_min = 2 if first_two == {SCRIPTS} else WORKSPACE_STEPS_MIN
+        if on_workspace - max(divided - 1, 0) >= steps_min:
+            return on_workspace, False
+        # Two steps in one group each are cheaper than a transaction.
+        if divided > 2 or (divided == 2 and JOINED in first_two):
+            return divided, True
+        return 1, False
+
+    def _count_leading(self, steps: deque[Step], kind: _BatchKind) -> int:
+        """Return how many of the leading steps may share a batch of one kind."""
+        has_lost_group = self._coordinator.steps.has_lost_group or self._coordinator.steps.overdue
+        allowed = kind.commands - self._kept_apart if self._kept_apart else kind.commands
+        room = kind.operations_max
+        for count, step in enumerate(steps):
+            room -= len(step)
+            if room < 0 or not all(map(allowed.issuperset, map(_NUMBERS, step))):
+                return count
+            if has_lost_group and any(map(self._silent_group_of, step)):
+                return count
+            if kind.uses_workspace and self._is_cheaper_alone(step):
+                return count
+        return len(steps)
+
+    def _is_cheaper_alone(self, step: Step) -> bool:
+        front = self._connection.front
+        if step[0].group == SCRIPTS:
+            return False
+        if sum(map(_WEIGHT, step)) > STEP_COST + ROUND_COST // front.joined_pipelines:
+            return True
+        return bool(front.scripts.large_keys) and not front.scripts.large_keys.isdisjoint(_hashed_keys(step))
+
+    def _silent_group_of(self, operation: Operation) -> int:
+        groups = set(map(self._node.group_of_slot.__getitem__, slots_of_keys(keys_of(operation))))
+        return self._coordinator.steps.first_silent(groups)
+
+    def _obstacle(self, operation: Operation) -> bytes:
+        """Return the error of an operation that would have to wait for a lost group, or b""."""
+        if group := self._silent_group_of(operation):
+            return self._node.refusal_of(group) or self._node.unserved_reply(group)
+        locks, keys = self._coordinator.lock_waits, keys_of(operation)
+        for key, slot in zip(keys, slots_of_keys(keys), strict=True):
+            group = self._node.group_of_slot[slot]
+            if locks.stalled_by(group, [slot], [key]):
+                return locks.cause(group, [slot], [key])
+        return b""
+
+    # ---- the ways to execute them ----
+
+    def _send(self, operations: list[Operation], *, is_divided: bool) -> Pausing[None]:
+        """Send each group its operations, or all of them as one transaction over their groups."""
+        connection, waiting = self._connection, deque(operations)
+        self._publish_leading(waiting)
+        by_group: defaultdict[int, list[Operation]] = defaultdict(list)
+        groups = []
+        for each in waiting:
+            if each.group != LOCAL:
+                groups.append(JOINED if is_divided else each.group)
+                by_group[groups[-1]].append(each)
+        parts = {group: part_of(connection, group, own) for group, own in by_group.items()}
+        answered: list[list[Reply]] = []
+        self._in_flight = pipeline = Pipeline(
+            list(parts.values()),
+            [parts[group].replies for group in groups],
+            self._coordinator.submit if is_divided else self._node.submit,
+            lambda replies, _rest: self._receive(answered, replies),
+        )
+        while waiting and not connection.closed:
+            pipeline.resume()
+            for reply in (yield from self._result(answered)):
+                self._answer(waiting.popleft(), reply)
+                self._publish_leading(waiting)
+            answered.clear()
+            if waiting:
+                yield from self._deliver()
+        self._in_flight = None
+
+    def _transact(self, operation: Operation) -> Pausing[None]:
+        """Execute an operation on several groups.  Only one of a pipeline waits until its time is up."""
+        proto, began_ms = self._connection.proto, self._node.request_clock_ms()
+        if self._has_waited_in_vain and (failure := self._obstacle(operation)):
+            operation.reply = failure
+            return
+        commands = [
+            ClientCommand(request, proto)
+            for number, request in zip(operation.numbers, operation.commands, strict=True)
+            if number not in MESSAGES
+        ]
+        ended: list[Outcome] = []
+        self._coordinator.execute(commands, partial(self._receive, ended))
+        reply = reply_to(operation, (yield from self._result(ended)), proto)
+        waited_ms = self._node.request_clock_ms() - began_ms
+        if reply.startswith(NOT_EXECUTED) and waited_ms >= self._node.config.capped_leader_wait_ms:
+            self._has_waited_in_vain = True
+        self._answer(operation, reply)
+
+    def _run_jobs(self, operations: list[Operation], *, is_shared: bool) -> Pausing[None]:
+        """Run operations on a workspace, and keep what has caused any to be returned out of later batches."""
+        connection, ended = self._connection, list[None]()
+        jobs = PipelineJobs(connection, operations, may_return=is_shared)
+        jobs.submit(partial(self._receive, ended))
+        yield from self._result(ended)
+        if jobs.too_large:
+            self._kept_apart.update(*map(_NUMBERS, jobs.too_large))
+            large_keys = connection.front.scripts.large_keys
+            if not large_keys:
+                self._node.scheduler.call_later(large_keys.clear, LARGE_KEYS_MS)
+            large_keys.update(_hashed_keys(jobs.too_large))
+        if jobs.is_stuck:
+            self._may_divide = self._may_use_workspace = False
+        if not is_shared:
+            connection.expect_scripts(len(operations), has_input=connection.reader.readable)
+
+    # ---- replies and messages ----
+
+    def _answer(self, operation: Operation, reply: Reply) -> None:
+        """Store the groups' reply.  If a block was executed, publish its messages and add their replies."""
+        if not MESSAGES.isdisjoint(operation.numbers) and head_of(reply).startswith(b"*"):
+            data = whole(reply)
+            others = iter(split_replies(data, data.index(b"\n") + 1))
+            reply = array(
+                [
+                    local_calls.execute(self._connection, request) if number in MESSAGES else next(others)
+                    for number, request in zip(operation.numbers, operation.block, strict=True)
+                ]
+            )
+        operation.reply = reply
+
+    def _publish_leading(self, waiting: deque[Operation]) -> None:
+        while waiting and waiting[0].group == LOCAL:
+            message = waiting.popleft()
+            message.reply = local_calls.execute_late(self._connection, message.request)
+
+    def _deliver(self) -> Pausing[None]:
+        """Pass on the replies that are next in order, and wait until the client wants more."""
+        undelivered = self._undelivered
+        while undelivered and (reply := undelivered[0].reply) is not None:
+            undelivered.popleft().reply = b""
+            self._replies.append(reply)
+            self._reply_bytes += len(reply)
+        if self._connection.closed:
+            return
+        if not undelivered:
+            self._parts.pop().complete(self._take_replies())
+        elif self._reply_bytes > self._held_bytes_max:
+            self._parts[0].remainder = self
+            self._parts.pop().complete_part(self._take_replies())
+            while not (self._parts or self._connection.closed):
+                yield inf
+
+    def _take_replies(self) -> list[Reply]:
+        replies, self._replies, self._reply_bytes = self._replies, [], 0
+        return replies
+
+
+def _hashed_keys(operations: list[Operation]) -> list[int]:
+    return [crc32(key) for each in operations if each.group != SCRIPTS for key in keys_of(each)]
+
+
+def part_of(connection: Session, group: int, operations: Sequence[Operation]) -> Part:
+    """Return a request with some operations of a client."""
+    data, writes = b"".join([each.request for each in operations]), any(each.writes for each in operations)
+    return Part(
+        (group, data, len(operations), writes), connection.proto, connection.author, client=connection
+    )

@@ -1,0 +1,95 @@
+"""Describes the operations of a pipeline: its commands, script calls and MULTI blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
+
+from redraft.accel.multiplexer import JOINED
+from redraft.accel.scan import KIND_WRITE, LOOSE, scan_args
+from redraft.accel.words import split_request
+from redraft.base.long_reply import Reply
+from redraft.commands.command import CommandKind
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of
+from redraft.replica.state.request_slots import slots_of_request
+from redraft.server.execution.script_calls import CALLS
+from redraft.server.sessions.multi import EXEC, ScannedCommand
+from redraft.transactions.folded_transactions import split_requests
+
+MESSAGES: Final = ids_of(lambda row: bool(row.channels) and row.may_replicate)
+"""The commands that publish a message."""
+SPUBLISH: Final = COMMAND_IDS[b"spublish"]
+"""On a cluster port, this command may be redirected, and so shares no batch."""
+BATCHED: Final = (
+    ids_of(lambda row: row.kind is not CommandKind.LOCAL and bool(row.key_specs) and not row.has_patterns)
+    | CALLS
+    | MESSAGES
+)
+"""The commands that may share a batch with their neighbors.  The others need more than the keys they name."""
+_NUMBER, _REQUEST = attrgetter("number"), attrgetter("request")
+_BY_KEY: Final = ids_of(lambda row: row.divides_by_key)
+_WRITES: Final = ids_of(lambda row: row.kind is CommandKind.WRITE)
+
+
+class Operation(Struct, gc=False):
+    """A command, a script call or a MULTI block, which has passed all checks and is executed atomically."""
+
+    group: int
+    """The group of all its keys, JOINED for several, SCRIPTS if it calls a script, or LOCAL for a message."""
+    request: bytes
+    """What its groups execute.  A block is folded into one EXEC, without its messages."""
+    writes: bool
+    numbers: Sequence[int]
+    """The index of each of its commands in the command table, or just EXEC if no batch could take it."""
+    block: Sequence[bytes] = ()
+    """The commands between MULTI and EXEC."""
+    database: int = 0
+    """The database in which its scripts begin.  A later SELECT may already have changed the connection's."""
+    reply: Reply | None = None
+
+    @property
+    def commands(self) -> Sequence[bytes]:
+        return self.block or (self.request,)
+
+    @property
+    def weight(self) -> int:
+        """The number of its commands, where one such as MGET counts once for each key."""
+        return len(self.numbers) if _BY_KEY.isdisjoint(self.numbers) else len(keys_of(self))
+
+
+def operation_of(command: ScannedCommand) -> Operation:
+    """Describe a command or an EXEC that the planner has routed."""
+    numbers = list(map(_NUMBER, command.block)) or [command.number]
+    if not COMMANDS[command.number].accepts(command.argc):
+        numbers = [EXEC]  # Only a group can reply to it.
+    block = list(map(_REQUEST, command.block))
+    return Operation(
+        command.group, command.request, command.kind == KIND_WRITE, numbers, block, command.database
+    )
+
+
+def operations_in(data: bytes, slot_map: Sequence[int]) -> list[Operation]:
+    """Describe the commands and folded blocks of a request over several groups."""
+    operations = []
+    for request in split_requests(data):
+        (number, slot, _argc), words = scan_args(request)[0], split_request(request)
+        group, *others = set(map(slot_map.__getitem__, slots_of_request(number, slot, words)))
+        is_block = number & (LOOSE - 1) == EXEC
+        numbers = [each & (LOOSE - 1) for each in (scan_args(words[-1])[0][::3] if is_block else (number,))]
+        block = split_requests(words[-1]) if is_block else ()
+        group = group if group and not others else JOINED
+        operations.append(Operation(group, request, not _WRITES.isdisjoint(numbers), numbers, block))
+    return operations
+
+
+def keys_of(operation: Operation) -> list[bytes]:
+    """Return the keys that an operation names."""
+    keys: list[bytes] = []
+    for number, request in zip(operation.numbers, operation.commands, strict=True):
+        row, words = COMMANDS[number], split_request(request)
+        if number not in MESSAGES and row.accepts(len(words)):
+            keys += map(words.__getitem__, row.key_positions(words))
+    return keys

@@ -1,0 +1,100 @@
+"""Asks the groups about their whole keyspace, for a workspace that has locked all keys.
+
+Nothing changes meanwhile, so a loop in a script needs no round trip for each turn.  Counts are fetched once.
+A SCAN that goes on from its last cursor fetches ever larger pages, and returns them COUNT keys at a time.
+The answers know nothing of the workspace's own writes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
+from redraft.base.apply_format import SCAN_COUNT_MAX
+from redraft.base.databases import prefix_of, split_database
+from redraft.base.resp import CommandError
+from redraft.commands.generic.keyspace_commands import parse_cursor, shown_cursor, stored_cursor
+from redraft.replica.state.stored_reads import NOW, WholeKeyspace
+from redraft.storage.engine.interface import scan_position
+from redraft.topology.slots import SLOTS
+from redraft.transactions.guesses import AHEAD_KEYS_MAX, GuessingReads
+
+SCAN_COUNT_DEFAULT: Final = 10
+_FINISHED: Final = b"0"
+
+
+class KeyspaceReads:
+    """The whole-keyspace reads of one workspace.  Methods raise CommandError for a group's error reply."""
+
+    def __init__(self, reads: GuessingReads, semantics: int) -> None:
+        self._reads, self._semantics = reads, semantics
+        self._counts: dict[tuple[bytes, ...], int] = {}
+        self._next_arguments: list[bytes] = []
+        """The arguments of the SCAN that would continue the last one."""
+        self._ahead: deque[bytes] = deque()
+        """The names that it would return next.  `_end` is the cursor after them."""
+        self._end, self._page_size = _FINISHED, 0
+
+    def ask_all(self, words: list[bytes]) -> list[bytes]:
+        return self._ask(sorted(set(self._reads.slot_map)), words)
+
+    def count(self, words: list[bytes]) -> int:
+        """Return the sum of the groups' replies."""
+        if (name := tuple(words)) not in self._counts:
+            self._counts[name] = sum(int(reply[1:]) for reply in self.ask_all(words))
+        return self._counts[name]
+
+    def scan(self, words: list[bytes]) -> tuple[bytes, list[bytes]]:
+        """Return the next cursor and the names of a page."""
+        database, args = split_database(words)
+        prefix = prefix_of(database)
+        if words[1:] != self._next_arguments:
+            self._fetch_page(words, prefix)
+            self._page_size = count_of_scan(args[2:])
+        elif not self._ahead:
+            self._page_size = max(self._page_size, min(2 * self._page_size, AHEAD_KEYS_MAX))
+            self._fetch_page([*args, b"COUNT", b"%d" % self._page_size, *words[len(args) :]], prefix)
+        ahead = self._ahead
+        names = [ahead.popleft() for _ in range(min(len(ahead), count_of_scan(args[2:])))]
+        # No cursor lies between keys with the same position.
+        while ahead and _place_of(prefix + ahead[0]) == _place_of(prefix + names[-1]):
+            names.append(ahead.popleft())
+        cursor = shown_cursor(*_place_of(prefix + ahead[0]), self._semantics) if ahead else self._end
+        self._next_arguments = [] if cursor == _FINISHED else [stored_cursor(cursor), *words[2:]]
+        return cursor, names
+
+    def _fetch_page(self, words: list[bytes], prefix: bytes) -> None:
+        group = self._reads.slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
+        _count, _length, self._end, page = self._ask([group], words)[0].split(b"\r\n", 3)
+        self._ahead = deque(split_request(page))
+        self._reads.expect(map(prefix.__add__, tuple(self._ahead)))
+
+    def _ask(self, groups: Sequence[int], words: list[bytes]) -> list[bytes]:
+        views = self._reads.views
+        replies: list[bytes] = self._reads.fetch(
+            {
+                group: WholeKeyspace(words, views[group].clock_ms if group in views else NOW)
+                for group in groups
+            }
+        )
+        for reply in replies:
+            if reply.startswith(b"-"):
+                raise CommandError.of(reply)
+        return replies
+
+
+def count_of_scan(options: list[bytes]) -> int:
+    """Return the effective COUNT of a SCAN whose options a group has already validated."""
+    given = [
+        int(value)
+        for name, value in zip(options[::2], options[1::2], strict=True)
+        if name.lower() == b"count"
+    ]
+    return min(given[-1], SCAN_COUNT_MAX) if given else SCAN_COUNT_DEFAULT
+
+
+def _place_of(key: bytes) -> tuple[int, int]:
+    return key_slot(key), scan_position(key)

@@ -1,0 +1,213 @@
+"""A mixed pipeline is a batch, but has the order and the errors of its commands sent one by one.
+
+The keys "b", "c" and "a" are in the groups 1, 2 and 3.
+"""
+
+from __future__ import annotations
+
+import random
+import weakref
+
+import pytest
+
+from redraft.base.limits import MIB
+from redraft.base.resp import split_replies
+from redraft.commands.reply import OK, bulk
+from redraft.replica.state.group_transactions import YES
+from redraft.transactions import workspace
+from tests.rules import checks, request_rules
+from tests.support.server.harness import Site, request
+from tests.support.server.locks import lock
+from tests.support.server.lost_quorum import fail_group
+from tests.support.server.served_cluster import ServedCluster
+
+CALL = "EVAL return(redis.call(ARGV[1],KEYS[1],unpack(ARGV,2))) 1"
+OPERATIONS = (
+    "SET $ #", "GET $", "INCR $", "APPEND $ #", "GETDEL $", "SET $ # GET", "MSET $ # $ #", "MGET $ $",
+    "RENAME $ $", "RPUSH $ # #", "LMOVE $ $ LEFT RIGHT", "LRANGE $ 0 -1", "MOVE $ 2", "PUBLISH news #",
+    "GET", "MSET $ # $", "ZUNION 0 $", "OBJECT REFCOUNT $", "SORT $", "NONSENSE", "SELECT 1", "SCAN 0",
+    "DEL $ $", "PING", "DBSIZE",
+    f"{CALL} $ INCR", f"{CALL} news PUBLISH #", "EVALSHA unknown 0", "EVAL return(1) x",
+    "MULTI; INCR $; PUBLISH news #; GET $; EXEC", f"MULTI; SET $ #; {CALL} $ GET; PUBLISH news #; EXEC",
+    "MULTI; INCR $; INCR $; EXEC", "MULTI; INCR $; GET; EXEC", "MULTI; INCR $; PING; EXEC", "WATCH $",
+)  # fmt: skip
+
+
+def post(client, text):
+    """Send a pipeline, and return the number of its commands."""
+    lines = text.split(";")
+    client.send(b"".join(request(*line.split()) for line in lines))
+    return len(lines)
+
+
+def ask_all(site, client, text):
+    count = post(client, text)
+    for _ in range(1000):
+        if len(split_replies(client.read())) < count:
+            site.tick(10)
+        else:
+            break
+    return [client.reply() for _ in range(count)]
+
+
+def let_time_pass(site, client, count):
+    """Tick until the client has `count` replies, and return how often `leader_wait_ms` has passed."""
+    began_ms = site.node.clock_ms
+    for _ in range(200):
+        if len(split_replies(client.read())) == count:
+            break
+        site.tick(250)
+    return (site.node.clock_ms - began_ms) / site.node.config.leader_wait_ms
+
+
+@checks(request_rules.BATCH_RETURNS_ITS_REST)
+@pytest.mark.parametrize("seed", range(24))
+def test_pipeline_equals_its_commands_one_by_one(seed, monkeypatch):
+    rng, results = random.Random(seed), []
+    monkeypatch.setattr(workspace, "SMALL_BYTES_MAX", rng.choice((100, 200, MIB)))
+    fill = {"$": lambda: rng.choice(("a", "b", "c", "{a}1")), "#": lambda: str(rng.randrange(1000))}
+    templates = "; ".join(rng.choices(rng.sample(OPERATIONS, rng.choice((3, 8, 20))), k=60))
+    text = "".join(fill[each]() if each in fill else each for each in templates)
+    for pipelines in ([text], text.split(";")):
+        with Site(ordered_pipelines=seed % 4 == 0) as site:
+            client = site.client()
+            replies = [reply for each in pipelines for reply in ask_all(site, client, each)]
+            calls = {name: (each.calls, each.failed_calls) for name, each in site.front.stats.totals.items()}
+            results.append(
+                (list(zip(text.split(";"), replies, strict=True)), site.node.publisher.messages, calls)
+            )
+    for together, alone in zip(*results, strict=True):
+        assert together == alone
+
+
+@checks(request_rules.BATCH_RETURNS_ITS_REST)
+@pytest.mark.parametrize("command", ["EXPIRE a 100", "SETBIT c 1 1", "RENAME {a}set {a}other"])
+def test_large_value_is_not_copied_into_the_log(site, command):
+    client = site.client()
+    client.ask("SET", "a", "x" * MIB)
+    client.ask("SET", "c", "x" * 50_000)
+    client.ask("SADD", "{a}set", *(f"{number:1000}" for number in range(1000)))
+    site.node.submitted = []
+    replies = ask_all(
+        site, client, f"INCR b; {CALL} b INCR; {command}; {CALL} b INCR; DEL a {{a}}set; INCR b"
+    )
+    assert replies[2] in {OK, b":1\r\n"}
+    assert replies[-1] == b":4\r\n"
+    assert sum(len(data) for _, data, _, _ in site.node.submitted) < 10_000
+
+
+def test_large_replies_wait_for_their_client(site):
+    client, value = site.client(), b"x" * 100_000
+    client.ask("SET", "a", value)
+    post(client, ";".join([f"GET a; {CALL} b INCR"] * 300))
+    assert int(site.client().ask("INCRBY", "b", "0")[1:]) < 150
+    client.expect(b"".join(bulk(value) + b":%d\r\n" % number for number in range(1, 301)))
+
+
+@pytest.mark.parametrize("neighbor", ["INCR b", f"{CALL} b INCR"])
+def test_lost_group_fails_only_the_commands_that_need_it(site, neighbor):
+    client = site.client()
+    fail_group(site, 0)
+    site.node.led_by[3] = 0
+    count = post(client, ";".join([f"{neighbor}; MSET a 1 c 1; MSET {{b}}1 1 c 1"] * 30))
+    assert let_time_pass(site, client, count) < 3
+    replies = [client.reply() for _ in range(count)]
+    assert replies[::3] == [b":%d\r\n" % number for number in range(1, 31)]
+    assert {each.split()[0] for each in replies[1::3]} == {b"-CLUSTERDOWN"}
+    assert set(replies[2::3]) == {OK}
+
+
+def test_reply_does_not_wait_for_a_later_step(site):
+    client = site.client()
+    site.node.led_by[3] = 0
+    post(client, "GET b; MSET a 1 c 1")
+    client.expect(b"$-1\r\n")
+
+
+def test_locked_key_fails_only_its_command(site):
+    """That includes another client's script in the same batch."""
+    client, other = site.client(), site.client()
+    assert lock(site, 1) == YES
+    site.tick()
+    other.sock.send(request("EVAL", "return redis.call('incr', KEYS[1])", "2", "c", "{b}1"))
+    post(client, f"INCR b; {CALL} b INCR; GET a; {CALL} b INCR; INCR b")
+    assert let_time_pass(site, client, 5) < 2
+    assert [client.reply().split()[0] for _ in range(5)] == [b":1", b":2", b"-TRYAGAIN", b":3", b":4"]
+    other.expect(b":1\r\n")
+
+
+@pytest.mark.parametrize(
+    ("node", "before", "wait", "give", "take"),
+    [
+        (1, "PING", "BLPOP a 0", "RPUSH a job", "LPOP a"),
+        (2, "RPUSH {a}1 job", "BLPOP a 0", "RENAME {a}1 a", "LPOP a"),
+        (
+            3,
+            "XGROUP CREATE a g 0 MKSTREAM",
+            "XREADGROUP GROUP g w BLOCK 0 STREAMS a >",
+            "XADD a * job 1",
+            "XREADGROUP GROUP g c STREAMS a >",
+        ),
+    ],
+)
+def test_blocked_client_gets_an_element_before_the_rest_of_the_pipeline(node, before, wait, give, take):
+    with ServedCluster() as served:
+        worker, client = served.client(1), served.client(node)
+        client.call(*before.split())
+        post(worker, wait)
+        served.run(100)
+        post(client, f"{give}; {CALL} b INCR; {take}")
+        assert [client.next() for _ in range(3)][1:] == [1, None]
+        assert b"job" in worker.reply()
+
+
+def test_closed_connection_leaves_no_task_behind(site):
+    client = site.client()
+    client.ask("SET", "a", "x" * MIB)
+    post(client, "MSET b 1 c 1" + "; GET a" * 50)
+    task = weakref.ref(client.connection.unfinished.parts[0].remainder)
+    client.connection.close()
+    assert task() is None
+    assert site.front.joined_pipelines == 0
+
+
+@pytest.mark.parametrize(("others", "is_batched"), [(0, True), (8, False)])
+def test_plain_commands_go_to_their_group_if_many_pipelines_share_its_rounds(site, others, is_batched):
+    site.node.held = True
+    for _ in range(others):
+        post(site.client(), "INCR c; PUBLISH news 1; INCR c")
+    site.node.submitted = []
+    post(site.client(), "INCR b; " * 20 + f"{CALL} b INCR; GET b")
+    assert (20 not in [count for _, _, count, _ in site.node.submitted]) == is_batched
+
+
+def test_time_waits_for_an_earlier_script(site):
+    client, site.node.held = site.client(), True
+    post(client, f"{CALL} b INCR; TIME")
+    meanwhile = site.client().ask("TIME")
+    site.node.held = False
+    site.node.release()
+    assert client.reply() == b":1\r\n"
+    assert [*map(int, client.reply().split()[2::2])] > [*map(int, meanwhile.split()[2::2])]
+
+
+def test_ordered_writes_of_a_tracking_client_keep_their_author():
+    with Site(ordered_pipelines=True) as site:
+        client = site.client()
+        ask_all(site, client, "HELLO 3; CLIENT TRACKING ON NOLOOP")
+        site.node.held = True
+        post(client, "SET a 1; SET b 1; SET c 1")
+        assert [each.author for each in site.node.waiting] == [client.connection.number]
+
+
+def test_scans_share_their_reads(site):
+    client = site.client()
+    client.ask("SET", "b", "1")
+    calls = ["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"] * 10
+    expected = b"".join(client.ask(*each.split()) for each in calls)
+    site.node.held = True
+    post(client, ";".join(calls))
+    assert len(site.node.waiting) == 30
+    site.node.held = False
+    site.node.release()
+    client.expect(expected)
