@@ -83,7 +83,8 @@ class ReadIndexQueue:
     def set_read_index(self, batch_id: int, read_index: int, clock_ms: int, now_ms: float) -> None:
         """Mark a follower's read batch as ready, with the leader's read index.  Stale answers are ignored."""
         for batch in self.unconfirmed:
-            if batch.batch_id == batch_id:
+            # A batch that has an index is a leader's, and its round may have the number of an old request.
+            if batch.batch_id == batch_id and not batch.read_index:
                 self.unconfirmed.remove(batch)
                 batch.read_index, batch.clock_ms, batch.since_ms = read_index, clock_ms, now_ms
                 if batch.requests:

@@ -70,6 +70,20 @@ def test_reads_are_pending_again_after_a_change_of_leader() -> None:
     assert queue.take_ready(100) is None
 
 
+@checks(raft_rules.READ_NEEDS_FRESH_ROUND)
+def test_late_answer_of_the_old_leader_does_not_confirm_a_round_with_its_number() -> None:
+    """The node has asked as a follower, and has then become the leader and committed more."""
+    queue = ReadIndexQueue(unconfirmed_max=2)
+    queue.pending.append(RecordedRead())
+    queue.begin(63, 0, 0, 0.0)
+    queue.reset()
+    queue.begin(63, 88, 0, 0.0)
+    queue.set_read_index(63, 70, 0, 0)
+    assert queue.take_ready(100) is None
+    queue.confirm(63)
+    assert queue.ready[0].read_index == 88
+
+
 def test_followers_get_the_read_index_of_when_they_asked() -> None:
     """A follower's request is confirmed with the leader's batch, and gets its index and clock."""
     queue = ReadIndexQueue(unconfirmed_max=2)
