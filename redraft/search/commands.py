@@ -40,8 +40,8 @@ from redraft.search.queries.query_options import QueryOptions
 from redraft.search.queries.search_command import SearchCommand
 from redraft.topology.users import READ, WRITE
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.outcomes import Outcome
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.requests.outcomes import Outcome
+from redraft.transactions.requests.plan import ClientCommand
 
 LISTED_KEYS: Final = 5000  # Even keys of 1 KB each fit into the lowest request_memory.
 DELETED_KEYS: Final = 500

@@ -1,8 +1,8 @@
 """The entry point for cross-group commands, which chooses a strategy for each attempt and retries.
 
-    reads that the command table can divide by group     `redraft.transactions.reads`
-    writes that the command table can divide by group    `redraft.transactions.writes`
-    anything else, and scripts                           `redraft.transactions.optimistic`
+    reads that the command table can divide by group     `redraft.transactions.reads.single_reads`
+    writes that the command table can divide by group    `redraft.transactions.divided.writes`
+    anything else, and scripts                           `redraft.transactions.jobs.batch`
 
 A transaction gets exactly one outcome, and an attempt is retried only if it had no effect.  This module knows
 nothing of connections or pipelines.
@@ -24,15 +24,19 @@ from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions import lookups, mixed_writes, reads, writes
-from redraft.transactions.batches import Batches, Execute, Item
-from redraft.transactions.bundles import BundleTransaction
-from redraft.transactions.commit import Steps
-from redraft.transactions.delegation import Delegation
-from redraft.transactions.job_queues import JobQueues
-from redraft.transactions.jobs import TOO_LATE, JobKind, JobT, TransactionKind
-from redraft.transactions.optimistic import CountWorkspace
-from redraft.transactions.outcomes import (
+from redraft.transactions.batching.batches import Batches, Execute, Item
+from redraft.transactions.commit.recovery import Recovery
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.divided import mixed_writes, writes
+from redraft.transactions.jobs.batch import CountWorkspace
+from redraft.transactions.jobs.job import JobKind, JobT, TransactionKind
+from redraft.transactions.jobs.job_queues import JobQueues
+from redraft.transactions.reads import lookups, single_reads
+from redraft.transactions.requests.bundles import BundleTransaction
+from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.outcomes import (
+    TOO_LATE,
+    AbortError,
     Failed,
     Outcome,
     Refused,
@@ -41,10 +45,8 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.plan import LIGHT_READS, ClientCommand, WatchedKey
-from redraft.transactions.recovery import Recovery
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import (
+from redraft.transactions.requests.plan import LIGHT_READS, ClientCommand, WatchedKey
+from redraft.transactions.requests.transaction import (
     READ_TRIES,
     WRITE_TRIES,
     Transaction,
@@ -204,7 +206,7 @@ class Coordinator:
         node = self.node
         read.optimistic_tries = WRITE_TRIES if read.is_keyspace_read else READ_TRIES
         if read.is_keyspace_read and not read.waits_for_locks:
-            node.scheduler.spawn(self._try_read, reads.read_keyspace, read)
+            node.scheduler.spawn(self._try_read, single_reads.read_keyspace, read)
             return
         if read.slot_map is not node.group_of_slot or read.plan is None:
             read.slot_map = node.group_of_slot
@@ -228,9 +230,9 @@ class Coordinator:
         elif node.semantics >= CROSS_GROUP_TRANSACTIONS and (
             read.waits_for_locks or any(each.row.all_groups for each in read.commands)
         ):
-            node.scheduler.spawn(self._try_read, reads.read_locked, read)
+            node.scheduler.spawn(self._try_read, single_reads.read_locked, read)
         else:
-            node.scheduler.spawn(self._try_read, reads.read, read)
+            node.scheduler.spawn(self._try_read, single_reads.read, read)
 
     def _try_read(self, way: Callable[[Steps, Transaction], Outcome], read: Transaction) -> None:
         try:

@@ -18,7 +18,7 @@ from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.topology.slots import slots_in
-from redraft.transactions.batches import Done
+from redraft.transactions.batching.batches import Done
 from redraft.transactions.coordinator import Coordinator
 
 

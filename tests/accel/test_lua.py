@@ -15,7 +15,8 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import bulk
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
-from redraft.transactions.scripting.interpreter import AbortError, Interpreter
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import parse_script
 from tests.support.campaign import seeds
 from tests.support.requests.lua_values import CHOICES, NUMBERS, value

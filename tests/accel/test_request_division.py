@@ -19,7 +19,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import OK, array, bulk
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
-from redraft.transactions.plan import RULES
+from redraft.transactions.requests.plan import RULES
 
 SLOT_MAP = [0, 1, 2, 0xFFFE] * 4096
 WORDS = [b"", b"a", b"b", b"c", b"{a}b", b"\r\n", b"d" * 300]

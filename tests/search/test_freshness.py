@@ -20,8 +20,8 @@ from redraft.replica import key_watch
 from redraft.search.cluster import group_query, groups, live_index, pause, replica_indexes
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
-from redraft.transactions.commit import Commit
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.commit.protocol import Commit
+from redraft.transactions.requests.plan import ClientCommand
 from tests.support.node.engines import Mixed
 from tests.support.node.slow_stores import Site, SlowStore
 from tests.support.server.served_cluster import ServedCluster

@@ -13,7 +13,7 @@ from redraft.node.runtime.scheduler import Event
 from redraft.search.aggregate import key_cursors
 from redraft.search.cluster import group_query, groups, query_memory
 from redraft.search.expressions import values
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.requests.plan import ClientCommand
 from tests.support.server.served_cluster import ServedCluster
 
 CURSOR = "FT.AGGREGATE i @n:[0,99] LOAD 2 n x WITHCURSOR COUNT 20"

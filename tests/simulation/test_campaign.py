@@ -23,9 +23,9 @@ from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
 from redraft.simulation.scenarios.sweep import Sweep, Trial
 from redraft.simulation.world.violations import Checker, ViolationError
-from redraft.transactions import recovery
-from redraft.transactions.read_set import ReadSet
-from redraft.transactions.step_results import tally_of
+from redraft.transactions.commit import recovery
+from redraft.transactions.commit.step_results import tally_of
+from redraft.transactions.workspace.read_set import ReadSet
 from tests.simulation.steady_load import INCR, MULTI, SCRIPT, Load, measure
 
 

@@ -34,30 +34,24 @@ from redraft.server.execution import fast_path
 from redraft.server.execution.waves import Waves
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import (
-    batches,
-    commit,
-    coordinator,
-    delegation,
-    guesses,
-    job_queues,
-    lookups,
-    mixed_commit,
-    mixed_writes,
-    optimistic,
-    returning_jobs,
-    writes,
-)
-from redraft.transactions.batches import RunningBatch
-from redraft.transactions.bundles import BundleTransaction
-from redraft.transactions.commit import Commit
-from redraft.transactions.contended_keys import ContendedKeys
+from redraft.transactions import coordinator
+from redraft.transactions.batching import batches, returning_jobs
+from redraft.transactions.batching.batches import RunningBatch
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.commit import mixed_commit, steps
+from redraft.transactions.commit.lock_waits import LockWaits
+from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.job_queues import JobQueues
-from redraft.transactions.lock_waits import LockWaits
-from redraft.transactions.lookups import Lookups
-from redraft.transactions.read_set import ReadSet
-from redraft.transactions.transaction import Transaction
+from redraft.transactions.divided import mixed_writes, writes
+from redraft.transactions.jobs import batch, job_queues
+from redraft.transactions.jobs.job_queues import JobQueues
+from redraft.transactions.reads import lookups
+from redraft.transactions.reads.lookups import Lookups
+from redraft.transactions.requests import delegation
+from redraft.transactions.requests.bundles import BundleTransaction
+from redraft.transactions.requests.transaction import Transaction
+from redraft.transactions.workspace import guesses
+from redraft.transactions.workspace.read_set import ReadSet
 from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Costs, Load, measure
 
 Switch = Callable[[], AbstractContextManager[object]]
@@ -228,7 +222,7 @@ HEURISTICS = {
     "delegation": Heuristic(NO_DELEGATION, Load((MULTI,) * 3, (1, 1, 1)), "rounds", 5),
     "contended-keys": Heuristic(returning(ContendedKeys, "add"), SCRIPTS_AND_WRITES, "rounds", 2),
     "undeclared-contended-keys": Heuristic(
-        setting(optimistic, UNDECLARED_MAX=0), Load((UNDECLARED_WRITE, INCR), (1,)), "rounds", 3
+        setting(batch, UNDECLARED_MAX=0), Load((UNDECLARED_WRITE, INCR), (1,)), "rounds", 3
     ),
     "reading-scripts-stay": Heuristic(
         returning(ScriptCosts, "favor_leader", True),
@@ -237,13 +231,13 @@ HEURISTICS = {
         1.2,
     ),
     "extra-try-on-contended-keys": Heuristic(
-        setting(optimistic, EXTRA_TRIES=0),
+        setting(batch, EXTRA_TRIES=0),
         at_one_node((SCRIPT, "@2 " + INCR), (1,), warm_up_rounds=0, measured_rounds=8),
         "rounds",
         1.3,
     ),
     "extra-try-after-local-lock": Heuristic(
-        setting(optimistic, EXTRA_TRIES=0),
+        setting(batch, EXTRA_TRIES=0),
         at_one_node((UNDECLARED_READ, MULTI_2), (1, 2), pause_us=6000),
         "rounds",
         1.5,
@@ -299,7 +293,7 @@ HEURISTICS = {
         1.4,
     ),
     "overlapping-batches": Heuristic(
-        setting(optimistic, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
+        setting(batch, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
     ),
     "queue-for-all-groups": Heuristic(
         QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2, given=UNMIXED
@@ -308,17 +302,17 @@ HEURISTICS = {
         no_queue_per_session_group, Load(HOT_PAIRS, (1, 2, 3)), "rounds", 1.5, QUEUE_PER_GROUPS
     ),
     "jobs-join-after-first-reads": Heuristic(
-        setting(optimistic, JOINING_SHARE=inf),
+        setting(batch, JOINING_SHARE=inf),
         on_six_nodes((BOTH + "count{1} count{4}",), nodes=(1, 2, 3, 4), pause_us=200, measured_rounds=150),
         "entries",
         1.15,
         setting(Commit, may_answer_early=False),
     ),
     "locks-on-hot-keys-only": Heuristic(
-        setting(optimistic, HOT_LOCK_TRIES=0), HOT_PAIRS_AND_WRITES, "slowest_rounds", 1.3, QUEUE_PER_GROUPS
+        setting(batch, HOT_LOCK_TRIES=0), HOT_PAIRS_AND_WRITES, "slowest_rounds", 1.3, QUEUE_PER_GROUPS
     ),
     "locks-from-the-start": Heuristic(
-        setting(optimistic, LOCKING_COMMITS_MAX=0),
+        setting(batch, LOCKING_COMMITS_MAX=0),
         HOT_PAIRS_AND_WRITES,
         "slowest_rounds",
         1.3,
@@ -353,7 +347,7 @@ HEURISTICS = {
     "prepare-behind-commit": Heuristic(no_prepare_behind_commit, LONE_MULTI, "rounds", 1.5),
     "prompt-commit-index": Heuristic(no_prompt_commit_index, LONE_MULTI._replace(nodes=(3,)), "rounds", 1.5),
     "batched-forget": Heuristic(
-        setting(commit, FORGET_MS=0), LONE_MULTI._replace(pause_us=20_000, measured_rounds=60), "entries", 1.1
+        setting(steps, FORGET_MS=0), LONE_MULTI._replace(pause_us=20_000, measured_rounds=60), "entries", 1.1
     ),
     "shared-locks": Heuristic(
         setting(shared_locks, _COMMANDS={}), Load((CELERY,), (1, 2), nodes=(1, 2)), "rounds", 1.5
@@ -403,7 +397,7 @@ HEURISTICS = {
         setting(mixed_commit, COMMIT_WAVE_SHARE=0), SCATTERED_WRITES, "entries", 1.1, overloaded
     ),
     "forget-joins-wave": Heuristic(
-        setting(commit, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
+        setting(steps, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
     ),
     "turns": Heuristic(setting(mixed_writes, TURNS_MS=0), crowded("DEL", 4, 20), "rounds", 1.3),
     "anchors": Heuristic(

@@ -14,7 +14,7 @@ import pytest
 
 from redraft.simulation.scenarios.stage import Stage
 from redraft.simulation.workloads.single_commands import tags_of_group
-from redraft.transactions.attempt import Attempt
+from redraft.transactions.jobs.attempt import Attempt
 from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Load, measure, on_stage
 
 

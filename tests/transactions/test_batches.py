@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.node.requests.batch_delay import RETURN_MS_MAX
-from redraft.transactions.batches import (
+from redraft.transactions.batching.batches import (
     BATCH_BYTES_MAX,
     BUSY_MS_MAX,
     CONTENDED_BUSY_MS_MAX,

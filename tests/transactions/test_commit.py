@@ -22,11 +22,12 @@ from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.storage.keyspace.group_votes import Branch, Phase
 from redraft.topology.records import MigrationRecord
 from redraft.topology.slots import encode_ranges
-from redraft.transactions.commit import FORGET_MS, Branches, Commit, Replies
-from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
-from redraft.transactions.recovery import ABANDONED_MS, SLOW_MS
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import LockedError, Retries
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
+from redraft.transactions.commit.protocol import Branches, Commit, Replies
+from redraft.transactions.commit.recovery import ABANDONED_MS, SLOW_MS
+from redraft.transactions.commit.steps import FORGET_MS
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.transaction import LockedError, Retries
 from tests.rules import checks, transaction_rules
 from tests.support.node.cluster_in_memory import RecordedRequest
 from tests.support.node.large_requests import started

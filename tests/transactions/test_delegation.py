@@ -18,8 +18,8 @@ from redraft.replica.state.receipts import UNDECIDED
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import RunningScript
-from redraft.transactions.batches import QueueHistory
-from redraft.transactions.delegation import Delegation
+from redraft.transactions.batching.batches import QueueHistory
+from redraft.transactions.requests.delegation import Delegation
 from tests.rules import checks, delegation_rules
 from tests.support.backup.site import Site
 from tests.support.node.engines import Mixed

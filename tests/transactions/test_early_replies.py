@@ -9,7 +9,7 @@ from redraft.node.node_api import NodeApi
 from redraft.node.requests import latches
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.replica.state.prediction import PREDICTED_BYTES_MAX
-from redraft.transactions import commit, lock_waits
+from redraft.transactions.commit import lock_waits, protocol, steps
 from tests.rules import checks, transaction_rules
 from tests.support.server.pipelines import entries, last_reply, post
 from tests.support.server.served_cluster import ServedCluster
@@ -23,7 +23,7 @@ def site(monkeypatch):
     """No timer ends a delay here, because a round of this cluster may take a tick."""
     monkeypatch.setattr(latches, "COMMIT_DELAY_MS_MAX", NEVER_MS)
     monkeypatch.setattr(latches, "LATCHED_MS_MAX", NEVER_MS)
-    monkeypatch.setattr(commit, "FORGET_MS", NEVER_MS)
+    monkeypatch.setattr(steps, "FORGET_MS", NEVER_MS)
     monkeypatch.setattr(lock_waits, "BREAK_MS", 0)
     with ServedCluster() as started:
         yield started
@@ -73,7 +73,7 @@ def test_commit_leaves_when_a_command_needs_the_keys(site, monkeypatch, node, te
     writer, other = site.client(), site.client(node)
     if text.startswith("EVAL"):
         other.call("SCRIPT", "LOAD", text.split()[1])
-    monkeypatch.delattr(commit.Commit, "lock")
+    monkeypatch.delattr(protocol.Commit, "lock")
     execute(writer)
     assert is_delayed(site)
     assert execute(other, text) == reply

@@ -14,12 +14,12 @@ from redraft.commands.context import Context
 from redraft.commands.semantics import RELEASE_0_6
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions import guesses
-from redraft.transactions.attempt import Attempt
-from redraft.transactions.job_runs import Run
-from redraft.transactions.read_set import ReadSet
+from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.scripting.interpreter import Interpreter
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.workspace import guesses
+from redraft.transactions.workspace.read_set import ReadSet
+from redraft.transactions.workspace.workspace import Workspace
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.script_clock import let_time_run

@@ -8,8 +8,8 @@ from __future__ import annotations
 import pytest
 
 from redraft.transactions import coordinator
-from redraft.transactions.batches import QueueHistory
-from redraft.transactions.jobs import TOO_LATE
+from redraft.transactions.batching.batches import QueueHistory
+from redraft.transactions.requests.outcomes import TOO_LATE
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.lost_quorum import fail_group, locks

@@ -11,8 +11,8 @@ from redraft.node.requests.latches import LATCHED_MS_MAX
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica import request as requests
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.commit import Commit
-from redraft.transactions.transaction import Retries
+from redraft.transactions.commit.protocol import Commit
+from redraft.transactions.requests.transaction import Retries
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import request
 from tests.support.server.pipelines import entries, last_reply, post

@@ -3,7 +3,7 @@
 from redraft.node.runtime.questions import Answer
 from redraft.replica.state.group_transactions import YES
 from redraft.storage.keyspace.group_votes import TransactionId
-from redraft.transactions.lock_waits import ASK_MS, LockWaits
+from redraft.transactions.commit.lock_waits import ASK_MS, LockWaits
 from tests.support.server.served_cluster import ServedCluster
 
 

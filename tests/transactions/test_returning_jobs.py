@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.node.runtime.timers import Timers
-from redraft.transactions.returning_jobs import ReturningJobs
+from redraft.transactions.batching.returning_jobs import ReturningJobs
 
 
 def after_commits(timers: Timers, *, returned: int = 4, local: int = 2) -> ReturningJobs:

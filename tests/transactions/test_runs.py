@@ -22,8 +22,8 @@ from redraft.replica.request import Request
 from redraft.server.execution.redirects import Redirects
 from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transactions.outcomes import Executed, Outcome
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.requests.outcomes import Executed, Outcome
+from redraft.transactions.requests.plan import ClientCommand
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Cluster
 

@@ -9,7 +9,7 @@ from redraft.node.runtime.questions import Answer
 from redraft.replica.proposals import FENCED, MISCONF
 from redraft.replica.request import TRYAGAIN
 from redraft.replica.state.group_transactions import CHANGED, NO, RESERVED, UNKNOWN, UNMET, YES
-from redraft.transactions.step_results import NOT_FORWARDED, Result, result_of
+from redraft.transactions.commit.step_results import NOT_FORWARDED, Result, result_of
 
 REPLIES = {
     Result.YES: [YES, b"+YES 0 2\r\n"],

@@ -3,7 +3,7 @@
 The result is the same on every replica: ties are broken by comparing bytes, and an unsorted set is returned
 in SMEMBERS order.  The patterns of BY and GET refer to other keys.  A group can read only its own keys, so it
 rejects the command if a pattern refers to another group.  On the client port, such a command runs as an
-optimistic transaction instead (`redraft.transactions.optimistic`).
+optimistic transaction instead (`redraft.transactions.jobs.batch`).
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class ForwardBatch(msgspec.Struct, frozen=True, gc=False):
 
 
 class Delegate(msgspec.Struct, array_like=True, gc=False):
-    """Jobs for the group's leader to run and answer with a BatchReply (`transactions.delegation`)."""
+    """Jobs for the group's leader to run and answer with a BatchReply (`transactions.requests.delegation`)."""
 
     incarnation: int
     sequence: int

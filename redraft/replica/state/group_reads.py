@@ -1,4 +1,4 @@
-"""A group's side of batched cross-group reads (`redraft.transactions.lookups`).
+"""A group's side of batched cross-group reads (`redraft.transactions.reads.lookups`).
 
     REDRAFT LOOKUP index requests keys    -> a bulk string with `Found`
 

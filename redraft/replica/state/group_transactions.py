@@ -23,7 +23,7 @@ They are left out one by one, also for a watched key, and COMMIT needn't wait fo
 
 Since release 0.4, COMMIT also uses the settings, clock offset and semantics version of the vote, so its
 replies can be predicted (`redraft.replica.state.prediction`).  PREPARE may also carry a time before
-`branches`, and returns CHANGED if the entry's time is later (`redraft.transactions.read_set`).
+`branches`, and returns CHANGED if the entry's time is later (`redraft.transactions.workspace.read_set`).
 
 A transaction that must read before it knows what to write may lock its keys first:
 

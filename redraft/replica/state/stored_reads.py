@@ -4,7 +4,8 @@
 
 The query and the answer are MessagePack.  The answer reflects the state as of `index`, or the current state
 for NOW.  The reply is CHANGED if a key has changed since then or is locked.  FETCH is never logged, and a
-node with a replica calls `Query.read` directly.  The reader's side is `redraft.transactions.read_set`.
+node with a replica calls `Query.read` directly.  The reader's side is
+`redraft.transactions.workspace.read_set`.
 """
 
 from __future__ import annotations

@@ -12,7 +12,8 @@ because it records when its consumer was last seen.
 A pop with keys in several groups guesses which group has an element, and pops there on the condition that the
 earlier keys don't exist.  If it finds nothing, it waits.  The guesses of busy workers conflict, which makes
 their keys contended.  Woken clients then send the whole command to one leader, where all share a batch
-(`redraft.transactions.delegation`).  Until all nodes support transactions, a pop tries the groups one by one.
+(`redraft.transactions.requests.delegation`).  Until all nodes support transactions, a pop tries the groups
+one by one.
 
 As in Redis, a blocked client keeps waiting when its key changes type.  It gets WRONGTYPE only if the key may
 have had the wrong type from the start, or if another of its keys has data for it.
@@ -49,8 +50,8 @@ from redraft.server.clients.probes import PROBE_BYTES_MAX, Findings, Probe, Prob
 from redraft.server.clients.waiting import BlockedOn, Wait
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.outcomes import Outcome, Refused, WatchedKeyChanged
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.requests.outcomes import Outcome, Refused, WatchedKeyChanged
+from redraft.transactions.requests.plan import ClientCommand
 
 RECENT_POP_MS: Final = 1000.0
 """How long after a blocking pop the node expects its client to send commands about the popped job."""

@@ -22,7 +22,7 @@ from redraft.commands.command import CommandKind
 from redraft.commands.table.all_commands import ROWS, find_row
 from redraft.node.node_api import NodeApi
 from redraft.server.diagnostics.shown_commands import redacted, short_requests
-from redraft.transactions.folded_transactions import unfolded
+from redraft.transactions.requests.folded_transactions import unfolded
 
 KEPT_BYTES_MAX: Final = 1024
 """The largest request that the slow log stores unparsed.

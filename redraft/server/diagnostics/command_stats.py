@@ -27,8 +27,8 @@ from redraft.server.diagnostics.command_log import ClientOf, CommandLogs
 from redraft.server.diagnostics.latency import LatencyEvents
 from redraft.server.diagnostics.shown_commands import SHOWN_BYTES_MAX, short_requests
 from redraft.server.diagnostics.traffic import TrafficMeter
-from redraft.transactions.folded_transactions import split_requests, transactions_in
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.requests.folded_transactions import split_requests, transactions_in
+from redraft.transactions.workspace.workspace import Workspace
 
 ERROR_CODES_MAX: Final = 128
 """Beyond this many error codes, only the server's own are added, because scripts can invent any number."""

@@ -16,7 +16,7 @@ from redraft.server.clients.waiting import BlockedOn
 from redraft.server.execution.script_calls import CALLS
 from redraft.server.sessions.multi import with_executed
 from redraft.server.sessions.session import Session
-from redraft.transactions.batches import ROUND_SHARE
+from redraft.transactions.batching.batches import ROUND_SHARE
 
 _USING_DATA: Final = ids_of(lambda command: command.uses_data)
 

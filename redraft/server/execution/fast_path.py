@@ -10,7 +10,7 @@ The multiplexer accepts the input of one socket read entirely or not at all, as 
 - MULTI ... EXEC on one group, also after WATCH, becomes one request in that bundle.  Commands that arrive
   before their EXEC are acknowledged and kept.
 - A command or transaction with keys in several groups joins a bundle over several groups
-  (`redraft.transactions.bundles`), along with the rest of its pipeline.
+  (`redraft.transactions.requests.bundles`), along with the rest of its pipeline.
 - WATCH on one group, at the start of a pipeline, joins that group's bundle.  The rest of the pipeline follows
   its reply.
 - PING, ECHO, TIME and PUBLISH are answered by the node in the same turn.  A PUBLISH at the end of a pipeline
@@ -94,8 +94,8 @@ from redraft.server.execution.waves import Waves
 from redraft.server.ports.client_sockets import EVENTS
 from redraft.server.scripts.calls import Call, Job
 from redraft.server.sessions.session import Services, Session
-from redraft.transactions.folded_transactions import split_requests, with_keys_named
-from redraft.transactions.outcomes import Outcome
+from redraft.transactions.requests.folded_transactions import split_requests, with_keys_named
+from redraft.transactions.requests.outcomes import Outcome
 
 _NUMBER, _COUNT, _SIZE = map(itemgetter, (0, 2, 3))
 

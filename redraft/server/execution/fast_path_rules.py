@@ -18,7 +18,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.sessions.multi import WatchedKeys
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import LIGHT_READS, SHORT_WRITES
+from redraft.transactions.requests.plan import LIGHT_READS, SHORT_WRITES
 
 _MULTI, _EXEC, _WATCH = (COMMANDS_BY_NAME[name] for name in (b"multi", b"exec", b"watch"))
 _NOT_WATCHING: Final = Watch()

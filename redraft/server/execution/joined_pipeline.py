@@ -7,8 +7,8 @@ The pipeline consists of *steps*, each of which would wait for a round if it ran
 - an operation on several groups.
 
 Consecutive steps share a *batch*.  It is divided among the groups if it has only short writes or only light
-reads (`redraft.transactions.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step runs
-alone if that is quicker, if it needs a lost group, or if a batch has returned it.
+reads (`redraft.transactions.requests.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step
+runs alone if that is quicker, if it needs a lost group, or if a batch has returned it.
 
 Invariants: one batch or step is in flight, and it has the first unanswered operations.  A message is
 published only after all earlier operations have ended.  After large replies, nothing more is executed until
@@ -44,8 +44,8 @@ from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, ke
 from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
-from redraft.transactions.outcomes import Outcome
-from redraft.transactions.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
+from redraft.transactions.requests.outcomes import Outcome
+from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
 
 STEP_SCRIPTS_MAX: Final = 64
 """The most script calls in a step.  They share its errors, such as that of a key that stays locked."""

@@ -18,7 +18,7 @@ from redraft.server.node_commands import HANDLERS
 from redraft.server.protocol.resp_encoder import encode
 from redraft.server.sessions.handler import Reply
 from redraft.server.sessions.session import Session
-from redraft.transactions.folded_transactions import split_requests
+from redraft.transactions.requests.folded_transactions import split_requests
 
 
 def execute(connection: Session, request: bytes) -> bytes:

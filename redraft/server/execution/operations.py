@@ -17,7 +17,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of
 from redraft.replica.state.request_slots import slots_of_request
 from redraft.server.execution.script_calls import CALLS
 from redraft.server.sessions.multi import EXEC, ScannedCommand
-from redraft.transactions.folded_transactions import split_requests
+from redraft.transactions.requests.folded_transactions import split_requests
 
 MESSAGES: Final = ids_of(lambda row: bool(row.channels) and row.may_replicate)
 """The commands that publish a message."""

@@ -22,8 +22,8 @@ from redraft.server.execution.script_calls import LocalCaller, make_call, make_t
 from redraft.server.scripts.calls import Job, PlainCommands
 from redraft.server.scripts.runner import ScriptRunner
 from redraft.server.sessions.session import Session
-from redraft.transactions.outcomes import Executed, Outcome, lacks_room, reply_to_failed_exec
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.requests.outcomes import Executed, Outcome, lacks_room, reply_to_failed_exec
+from redraft.transactions.requests.plan import ClientCommand
 
 
 class PipelineJobs:

@@ -74,8 +74,8 @@ from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import ClientCommand
-from redraft.transactions.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
+from redraft.transactions.requests.plan import ClientCommand
+from redraft.transactions.requests.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
 SCANS_MAX: Final = 256
 """The most SCANs of one pipeline that run at the same time.  Each needs a task."""

@@ -63,8 +63,8 @@ from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
-from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
-from redraft.transactions.plan import ClientCommand, WatchedKey
+from redraft.transactions.requests.outcomes import Executed, Outcome, reply_to_failed_exec
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey
 
 Way = int | bytes | Callable[[], None]
 """How to execute a command: its `Operation.group`, an immediate reply, or a function that runs it alone."""

@@ -41,10 +41,10 @@ from redraft.replica.state.request_slots import keys_of_request, slots_of_reques
 from redraft.server.clients.pipeline import Part, fan_out, single_commands
 from redraft.topology.slots import SLOTS
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.folded_transactions import split_requests
-from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
-from redraft.transactions.plan import ClientCommand, WatchedKey
-from redraft.transactions.split_commands import (
+from redraft.transactions.requests.folded_transactions import split_requests
+from redraft.transactions.requests.outcomes import Executed, Outcome, reply_to_failed_exec
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey
+from redraft.transactions.requests.split_commands import (
     SPLIT_BY_KEY,
     GroupRequest,
     merge_replies,

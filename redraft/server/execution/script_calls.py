@@ -18,7 +18,7 @@ from redraft.server.scripts.delegated_calls import encode_caller
 from redraft.server.sessions import authentication
 from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.session import Session
-from redraft.transactions.plan import ClientCommand, WatchedKey
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey
 
 CALLS: Final = frozenset(COMMAND_IDS[command.name] for command in SCRIPT_CALLS)
 

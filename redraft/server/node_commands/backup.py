@@ -37,10 +37,10 @@ from redraft.topology.records import encode_topology
 from redraft.topology.scripts import StoreNewer
 from redraft.topology.slots import slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.transactions.commit import Commit
+from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import Retries
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.transaction import Retries
 
 NAME_BYTES_MAX: Final = 64
 OLD_FOLLOWER_NOTE_MS_MAX: Final = 10_000

@@ -36,10 +36,10 @@ from redraft.server.protocol.selected_database import stored_words
 from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task, run, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
-from redraft.transactions.keyspace_reads import count_of_scan
-from redraft.transactions.outcomes import Outcome
-from redraft.transactions.plan import ClientCommand
-from redraft.transactions.split_commands import GroupRequest, for_slots, merge_replies
+from redraft.transactions.requests.outcomes import Outcome
+from redraft.transactions.requests.plan import ClientCommand
+from redraft.transactions.requests.split_commands import GroupRequest, for_slots, merge_replies
+from redraft.transactions.workspace.keyspace_reads import count_of_scan
 
 SCAN_REQUESTS_MAX: Final = 64
 """The most requests that one SCAN call sends to groups.  They are sent one after another."""

@@ -34,12 +34,12 @@ from redraft.server.protocol.selected_database import RESERVED_NAME
 from redraft.server.sessions.handler import begin_wait, in_task
 from redraft.server.sessions.session import Session
 from redraft.storage.engine.value_record import payload
-from redraft.transactions.attempt import Attempt
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.guesses import GuessingReads
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import Retries
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.transaction import Retries
+from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.workspace import Workspace
 
 TTL_MS_MAX: Final = INT64_MAX - (1 << 43)
 """The longest TTL that MIGRATE sends, so that the target can add its clock without overflow."""

@@ -19,7 +19,7 @@ from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.sessions.handler import call_groups, in_task, require_semantics
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
-from redraft.transactions.split_commands import for_slots, merge_replies
+from redraft.transactions.requests.split_commands import for_slots, merge_replies
 
 _METRICS: Final = {b"key-count": 1, b"memory-bytes": 2}
 """Maps each ORDERBY metric to its position in a `SLOT_FIGURES` record."""

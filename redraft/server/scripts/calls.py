@@ -14,9 +14,9 @@ from redraft.commands.command import CommandKind
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.protocol.selected_database import Databases
-from redraft.transactions.delegation import Delegation
-from redraft.transactions.outcomes import Outcome
-from redraft.transactions.plan import ClientCommand, WatchedKey
+from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.outcomes import Outcome
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey
 from redraft.transactions.scripting.programs import NO_WRITES, Program
 
 FIRST_KEY: Final = 3

@@ -1,4 +1,4 @@
-"""Decides which scripts go to the leader, and carries their callers there (`transactions.delegation`).
+"""Decides which scripts go to the leader, and carries their callers there.
 
 A batch goes if one of its scripts has written before, and it is cheap or its keys are contended.  Scripts
 that only read, and those whose CPU time matters more than a round trip, thus use the cores of all nodes.
@@ -23,8 +23,8 @@ from redraft.commands.reply import integer
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, Job, PlainCommands, ScriptedExec
 from redraft.topology.users import SelectorRecord, UserRecord
-from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
-from redraft.transactions.plan import ClientCommand
+from redraft.transactions.requests.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
+from redraft.transactions.requests.plan import ClientCommand
 
 CHEAP_BATCH_MS: Final = 2.0
 """The most CPU time that a batch on uncontended keys may take from the leader."""

@@ -31,15 +31,15 @@ from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_w
 from redraft.server.scripts.calls import FIRST_KEY, READ_ONLY_CALLS, Call, Caller, Job
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.interpreter_pool import Interpreters
-from redraft.transactions.delegation import DeclinedError
-from redraft.transactions.guesses import GuessingReads
-from redraft.transactions.jobs import UNWANTED, Host
-from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
-from redraft.transactions.outcomes import Executed, Failed, Outcome
-from redraft.transactions.plan import ClientCommand
-from redraft.transactions.scripting.interpreter import AbortError, Interpreter
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
+from redraft.transactions.jobs.job import UNWANTED, Host
+from redraft.transactions.requests.delegation import DeclinedError
+from redraft.transactions.requests.outcomes import AbortError, Executed, Failed, Outcome
+from redraft.transactions.requests.plan import ClientCommand
+from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import ALLOW_OOM, NO_CLUSTER, NO_WRITES
-from redraft.transactions.workspace import Unchecked, Workspace, unchecked
+from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.workspace import Unchecked, Workspace, unchecked
 
 _PUBLISHING: Final = frozenset(row.name for row in COMMANDS if row.channels and row.may_replicate)
 _ALLOWED: Final = frozenset(

@@ -11,7 +11,8 @@ from redraft.commands.table.claims import versions
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import pause_if_due, sleep
 from redraft.topology.scripts import LibraryRecord
-from redraft.transactions.scripting.interpreter import AbortError, Interpreter
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import Program, library_name, parse_script
 
 

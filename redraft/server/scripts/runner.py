@@ -1,4 +1,4 @@
-"""The entry point for scripts, which run in batches on a workspace (`redraft.transactions.optimistic`)."""
+"""The entry point for scripts, which run in batches on a workspace (`redraft.transactions.jobs.batch`)."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from redraft.server.scripts.host import LongScripts, ScriptHost
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.overlay import WRITE_BYTES
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.delegation import Delegation, Effect, SentJob
-from redraft.transactions.outcomes import Executed, Outcome, reply_to_failed_exec
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.requests.delegation import Delegation, Effect, SentJob
+from redraft.transactions.requests.outcomes import Executed, Outcome, reply_to_failed_exec
+from redraft.transactions.workspace.workspace import Workspace
 
 _MAY_WRITE: Final = attrgetter("may_write")
 _FAILURE: Final = attrgetter("failure")
@@ -34,7 +34,7 @@ _THEN: Final = attrgetter("then")
 
 
 class ScriptRunner:
-    """Queues a node's scripts, and is their `redraft.transactions.jobs.JobKind`."""
+    """Queues a node's scripts, and is their `redraft.transactions.jobs.job.JobKind`."""
 
     too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
     member_bytes = WRITE_BYTES

@@ -31,7 +31,7 @@ from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.ports.client_ports import Port
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
 from redraft.server.sessions.session import Services, Session
-from redraft.transactions.split_commands import merge_errors
+from redraft.transactions.requests.split_commands import merge_errors
 
 _SAVING = threading.Lock()
 _Result = TypeVar("_Result")

@@ -10,7 +10,7 @@ from msgspec import Struct
 from redraft.accel.scan import key_slot, scan_args
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMAND_IDS
-from redraft.transactions.plan import WatchedKey
+from redraft.transactions.requests.plan import WatchedKey
 
 EXEC: Final = COMMAND_IDS[b"exec"]
 WATCHED_KEY_COST: Final = 64

@@ -60,7 +60,7 @@ from redraft.server.sessions import multi
 from redraft.server.sessions.tracking import Tracking
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.plan import WatchedKey
+from redraft.transactions.requests.plan import WatchedKey
 
 if TYPE_CHECKING:
     from redraft.search.commands import Search

@@ -32,8 +32,8 @@ from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.keyspace.group_votes import LOCKING, Branch, Phase, Tally, TransactionId, Vote
-from redraft.transactions.commit import Steps
-from redraft.transactions.mixed_commit import MixedCommit, Verdict
+from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
+from redraft.transactions.commit.steps import Steps
 
 
 @dataclass

@@ -14,8 +14,8 @@ from redraft.replica.apply import Applier
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
-from redraft.transactions.attempt import Attempt
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.workspace.workspace import Workspace
 
 
 class ReadSets:

@@ -13,8 +13,8 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.transactions import workspace
-from redraft.transactions.read_set import ReadSet
+from redraft.transactions.workspace import workspace
+from redraft.transactions.workspace.read_set import ReadSet
 
 
 @mutation("each reply of a transaction is in the protocol of its client")

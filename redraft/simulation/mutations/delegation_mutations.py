@@ -1,4 +1,4 @@
-"""Mutations of the rules by which a leader runs other nodes' jobs (`redraft.transactions.delegation`)."""
+"""Mutations of the rules by which a node runs the jobs of others (`transactions.requests.delegation`)."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from redraft.server.scripts.delegated_calls import _RemoteCaller
 from redraft.server.scripts.host import RunningScript
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import attempt
-from redraft.transactions.delegation import Payload
-from redraft.transactions.optimistic import Batch
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.jobs import attempt
+from redraft.transactions.jobs.batch import Batch
+from redraft.transactions.requests.delegation import Payload
+from redraft.transactions.workspace.workspace import Workspace
 
 
 def _receipts_in(module: ModuleType, **functions: Any) -> AbstractContextManager[None]:

@@ -8,8 +8,8 @@ from typing import Any
 from redraft.replica.state.stored_reads import Records
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import mixed_jobs
-from redraft.transactions.guesses import GuessingReads
+from redraft.transactions.jobs import mixed_jobs
+from redraft.transactions.workspace.guesses import GuessingReads
 
 
 @mutation("a run counts only if the groups confirm its guesses")

@@ -15,7 +15,7 @@ from redraft.replica.replica import Replica
 from redraft.replica.unapplied_writes import UnappliedWrites
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.transactions.read_set import ReadSet
+from redraft.transactions.workspace.read_set import ReadSet
 
 _on_request, _on_grant = read_leases.on_request, read_leases.on_grant
 _on_received, _end_ms = read_leases.on_received, read_leases.end_ms

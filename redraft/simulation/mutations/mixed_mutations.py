@@ -15,10 +15,12 @@ from redraft.replica.state import group_transactions, tallies
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.group_votes import Tally, Vote
-from redraft.transactions import mixed_commit, mixed_writes, plan
-from redraft.transactions.mixed_commit import MixedCommit, Verdict
-from redraft.transactions.recovery import Recovery
-from redraft.transactions.step_results import Result, other_than
+from redraft.transactions.commit import mixed_commit
+from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
+from redraft.transactions.commit.recovery import Recovery
+from redraft.transactions.commit.step_results import Result, other_than
+from redraft.transactions.divided import mixed_writes
+from redraft.transactions.requests import plan
 
 
 def _deciding_by(misread: Callable[[Tally], Tally]) -> AbstractContextManager[None]:

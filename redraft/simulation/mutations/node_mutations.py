@@ -32,7 +32,7 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.records import Topology
-from redraft.transactions.plan import Plan
+from redraft.transactions.requests.plan import Plan
 
 # ---- reads ----
 

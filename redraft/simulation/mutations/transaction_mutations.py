@@ -29,11 +29,12 @@ from redraft.storage.keyspace import group_votes
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Locks, Phase, Tally, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
-from redraft.transactions import attempt, reads
-from redraft.transactions.commit import Branches, Commit
-from redraft.transactions.plan import Plan
-from redraft.transactions.recovery import Recovery
-from redraft.transactions.step_results import Result, StepAnswer, groups_with
+from redraft.transactions.commit.protocol import Branches, Commit
+from redraft.transactions.commit.recovery import Recovery
+from redraft.transactions.commit.step_results import Result, StepAnswer, groups_with
+from redraft.transactions.jobs import attempt
+from redraft.transactions.reads import single_reads
+from redraft.transactions.requests.plan import Plan
 
 
 @mutation("a group that is asked before it has voted votes no, for good")
@@ -344,7 +345,7 @@ def keyspace_read_ignores_locks() -> Iterator[None]:
 
 @mutation("DBSIZE and KEYS are repeated if a transaction was executed meanwhile")
 def keyspace_read_torn() -> Iterator[None]:
-    with replaced(reads, _confirm=lambda *_: None):
+    with replaced(single_reads, _confirm=lambda *_: None):
         yield
 
 

@@ -68,7 +68,8 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import drawn_thresholds
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
-from redraft.transactions import coordinator, delegation
+from redraft.transactions import coordinator
+from redraft.transactions.requests import delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
 """The node settings of a run.  Timeouts are shorter than in production, so that more happens per run."""

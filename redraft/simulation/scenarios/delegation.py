@@ -25,7 +25,8 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import Session
 from redraft.simulation.world.violations import Checker
-from redraft.transactions import optimistic, returning_jobs
+from redraft.transactions.batching import returning_jobs
+from redraft.transactions.jobs import batch
 
 ONE_GROUP = Shape(front_ends=True, settings={"request_timeout_ms": 5000, "leader_wait_ms": 3000})
 TWO_GROUPS = replace(ONE_GROUP, groups=2)
@@ -324,7 +325,7 @@ def gathered_scripts(stage: Stage) -> None:
             client.send([script] * rest[0], partial(send, client, rest[1:]))
 
     with (
-        replaced(optimistic, LONG_ROUND_MS=0),
+        replaced(batch, LONG_ROUND_MS=0),
         replaced(server_session, LONG_ROUND_MS=0),
         replaced(returning_jobs, WAIT_SHARE=2),
     ):

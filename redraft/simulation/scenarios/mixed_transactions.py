@@ -14,7 +14,7 @@ from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.scenarios.transactions import RECOVERED_MS, lists_of
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
-from redraft.transactions.mixed_commit import MixedCommit
+from redraft.transactions.commit.mixed_commit import MixedCommit
 
 SPREAD = replace(FIVE_NODES, all_slots=False, delegates=False)
 ANSWERED_MS = 600

@@ -20,7 +20,7 @@ from redraft.simulation.workloads.transactions import LISTS_PER_GROUP, Kind
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.topology.group_changes import CreateGroup
-from redraft.transactions import lookups
+from redraft.transactions.reads import lookups
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
 RECOVERED_MS = 800

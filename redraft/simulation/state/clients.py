@@ -34,7 +34,7 @@ from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.keyspace.group_votes import Branch, TransactionId
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import ranges_of
-from redraft.transactions.split_commands import for_slots
+from redraft.transactions.requests.split_commands import for_slots
 
 IN_ONE_GROUP = ["RENAME $a $b", "PEXPIRE $k $m0", "PEXPIRE $k $m", "PTTL $k"]
 """More commands for keys of any type.  They may fail or depend on the time, which races can't check."""

@@ -18,8 +18,8 @@ from redraft.simulation.state.replicas import Replicas
 from redraft.simulation.state.schedule import INCARNATION, ORIGIN, Actor, Schedule
 from redraft.storage.keyspace.group_votes import Branch, Tally, TransactionId
 from redraft.topology.slots import SLOTS
-from redraft.transactions.plan import plan_writes
-from redraft.transactions.step_results import Result, StepAnswer, tally_of
+from redraft.transactions.commit.step_results import Result, StepAnswer, tally_of
+from redraft.transactions.requests.plan import plan_writes
 
 WRITES_MAX = 6
 

@@ -15,7 +15,8 @@ from contextlib import contextmanager
 from redraft.node.runtime.overload import Overload
 from redraft.server.execution import waves
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import coordinator, late_groups
+from redraft.transactions import coordinator
+from redraft.transactions.reads import late_groups
 
 WAVES_MS = (0.0, 3.0, 12.0, 12.0)
 LATE_GROUPS_MS = (3.0, 40.0)

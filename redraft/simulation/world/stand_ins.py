@@ -12,7 +12,7 @@ from redraft.node.requests.read_executor import TOO_MANY_SEARCHES
 from redraft.node.transport.reactor import Reactor
 from redraft.server.frontend import FrontEnd
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.delegation import Delegation
+from redraft.transactions.requests.delegation import Delegation
 
 
 def wire_bare_node(node: Node) -> None:

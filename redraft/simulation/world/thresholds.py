@@ -86,24 +86,26 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     },
     "transaction batches": {
         "base.limits": {"SCRIPT_BATCH_BYTES": 20},
-        "transactions.batches": {"BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2},
+        "transactions.batching.batches": {
+            "BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2,
+        },
         "server.execution.joined_pipeline": {"ROUND_COST": 1, "STEP_COST": 1, "STEP_SCRIPTS_MAX": 2},
-        "transactions.returning_jobs": {"PROMPT_SHARE_MIN": 0.0},
+        "transactions.batching.returning_jobs": {"PROMPT_SHARE_MIN": 0.0},
     },
     "guesses": {
         "replica.state.stored_reads": {"WHOLE_MEMBERS_MAX": 1},
-        "transactions.fetched_members": {"AHEAD_PER_MISS": 2},
-        "transactions.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
+        "transactions.workspace.fetched_members": {"AHEAD_PER_MISS": 2},
+        "transactions.workspace.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
     },
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
-        "transactions.workspace": {"SMALL_BYTES_MAX": 200, "SMALL_STEPS_MAX": 8},
-        "transactions.writes": {"CONTENDED_KEYS_MAX": 2},
+        "transactions.workspace.workspace": {"SMALL_BYTES_MAX": 200, "SMALL_STEPS_MAX": 8},
+        "transactions.divided.writes": {"CONTENDED_KEYS_MAX": 2},
     },
     "optimistic reads": {
-        "transactions.lookups": {"LOOKUP_TRIES": 1},
-        "transactions.transaction": {"READ_TRIES": 1, "WORKSPACE_READ_TRIES": 1},
+        "transactions.reads.lookups": {"LOOKUP_TRIES": 1},
+        "transactions.requests.transaction": {"READ_TRIES": 1, "WORKSPACE_READ_TRIES": 1},
     },
     "imports": {
         "node.control.migration_driver": {"IMPORT_KEYS": 2},

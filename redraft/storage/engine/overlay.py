@@ -1,7 +1,7 @@
 """An engine that buffers writes privately, on top of a source of keys that does not change meanwhile.
 
-It is the engine of a workspace (`redraft.transactions.workspace`).  A collection is not copied: reads of its
-members go to the `Source`, and are merged with what was written.
+It is the engine of a workspace (`redraft.transactions.workspace.workspace`).  A collection is not copied:
+reads of its members go to the `Source`, and are merged with what was written.
 
 It implements only the part of `redraft.storage.engine.interface` that commands on named keys use.
 """

@@ -34,6 +34,7 @@ from redraft.base.limits import IDLE_INTERPRETER_BYTES_MAX, TRANSACTION_BYTES_MA
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.table.claims import Versions
 from redraft.topology.scripts import FunctionRecord
+from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.scripting.programs import FLAGS, Program, sha1hex, without_shebang
 
 OUT_OF_MEMORY: Final = "ERR The script needs more memory than script-memory-limit. Not executed"
@@ -46,18 +47,6 @@ _IN_SCRIPT: Final = KeepaliveThread.in_script
 _Result = TypeVar("_Result")
 
 log = logging.getLogger("redraft.scripts")
-
-
-class AbortError(Exception):
-    """Ends a script or transaction with an error `reply`.
-
-    A script can't catch it, and its writes are discarded.  If it is raised during a commit, the reply may
-    instead say that the outcome is unknown.
-    """
-
-    def __init__(self, reply: bytes) -> None:
-        super().__init__(reply)
-        self.reply = reply
 
 
 class Host(Protocol):

@@ -33,7 +33,7 @@ from redraft.storage.engine.value_record import LIST
 from redraft.storage.keyspace import group_votes
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Phase, TransactionId, Vote
 from redraft.topology.slots import SLOTS, encode_ranges
-from redraft.transactions.split_commands import for_slots
+from redraft.transactions.requests.split_commands import for_slots
 from tests.rules import checks, transaction_rules
 from tests.support.commands.transaction_steps import ONE, TWO, Group, branch
 

@@ -8,7 +8,7 @@ import pytest
 
 from redraft.commands import semantics
 from redraft.server.clients.probes import Probe
-from redraft.transactions.commit import Commit
+from redraft.transactions.commit.protocol import Commit
 from tests.rules import checks, request_rules
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster

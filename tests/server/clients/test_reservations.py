@@ -17,9 +17,9 @@ from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots
 from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.replica.wait_queue import WOKEN_MS_MAX
 from redraft.server.clients.blocked_clients import BlockedClient
-from redraft.transactions.outcomes import WatchedKeyChanged
-from redraft.transactions.plan import ClientCommand
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.requests.outcomes import WatchedKeyChanged
+from redraft.transactions.requests.plan import ClientCommand
+from redraft.transactions.workspace.workspace import Workspace
 from tests.rules import checks, request_rules
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Link

@@ -14,7 +14,7 @@ from redraft.base.limits import MIB
 from redraft.base.resp import split_replies
 from redraft.commands.reply import OK, bulk
 from redraft.replica.state.group_transactions import YES
-from redraft.transactions import workspace
+from redraft.transactions.workspace import workspace
 from tests.rules import checks, request_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.locks import lock

@@ -25,7 +25,7 @@ from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
 from redraft.server.execution import queued_commands
 from redraft.topology.slots import SLOTS
-from redraft.transactions import workspace
+from redraft.transactions.workspace import workspace
 from tests.rules import checks, transaction_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import set_native_limits

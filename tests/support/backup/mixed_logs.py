@@ -29,7 +29,7 @@ from redraft.storage.keyspace.group_votes import GroupVotes, Tally
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.topology.slots import SLOTS
-from redraft.transactions.plan import plan_writes
+from redraft.transactions.requests.plan import plan_writes
 
 KEYS = {group: [b"{%d}%d" % (group, at) for at in range(3)] for group in (1, 2, 3, 4)}
 SLOT_MAP = [0] * SLOTS

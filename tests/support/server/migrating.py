@@ -22,7 +22,7 @@ from redraft.replica.state.request_slots import slots_of_request
 from redraft.storage.keyspace.keyspace import NO_SINGLE_SLOT
 from redraft.topology.cluster_map import Group
 from redraft.topology.slots import decode_ranges, owner_table, ranges_of
-from redraft.transactions.folded_transactions import split_requests
+from redraft.transactions.requests.folded_transactions import split_requests
 from tests.support.server.fake_node import NOW_UNIX_MS, FakeNode
 from tests.support.server.harness import Site
 

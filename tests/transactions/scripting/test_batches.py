@@ -20,8 +20,8 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.host import ScriptHost
-from redraft.transactions.attempt import Attempt
-from redraft.transactions.recovery import SLOW_MS
+from redraft.transactions.commit.recovery import SLOW_MS
+from redraft.transactions.jobs.attempt import Attempt
 from redraft.transactions.scripting.programs import sha1hex
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Client, Site, request
@@ -259,7 +259,7 @@ def test_script_may_free_memory_but_not_begin_to_use_more(site: Site) -> None:
 def test_script_that_writes_too_much_has_no_effect(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if it renames a collection; its neighbours in the batch are executed."""
     for module in ("workspace", "read_set"):
-        monkeypatch.setattr(f"redraft.transactions.{module}.TRANSACTION_BYTES_MAX", 5000)
+        monkeypatch.setattr(f"redraft.transactions.workspace.{module}.TRANSACTION_BYTES_MAX", 5000)
     client = site.client()
     client.ask("SADD", "b", *map(str, range(600)))
     for count, script in enumerate(

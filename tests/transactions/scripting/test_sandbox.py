@@ -10,7 +10,8 @@ from redraft.accel.native import NATIVE
 from redraft.base.limits import MIB
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.claims import versions
-from redraft.transactions.scripting.interpreter import AbortError, Interpreter
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import parse_script
 from tests.rules import checks, raft_rules
 from tests.support.requests.lua_values import SPARSE

@@ -19,7 +19,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
-from redraft.transactions import workspace
+from redraft.transactions.workspace import workspace
 from tests.support.campaign import seeds
 from tests.support.commands.executors import new_context, without_packing
 from tests.support.commands.oracle import items_of

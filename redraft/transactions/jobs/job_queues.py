@@ -3,8 +3,8 @@
 A job must not fail for a group that it doesn't need.  Unless all groups lose their quorums together, it
 therefore waits in one of these queues:
 
-    contended keys     one for each session group and reach (`redraft.transactions.contended_keys`)
-    several slots      one in which each job has its own outcome (`redraft.transactions.mixed_jobs`)
+    contended keys     one for each session group and reach (`redraft.transactions.batching.contended_keys`)
+    several slots      one in which each job has its own outcome (`redraft.transactions.jobs.mixed_jobs`)
     anything else      one for each set of groups
 
 The batches of the first two are *shared*.  They wait for no lost group, and pass its jobs on to the third.
@@ -19,12 +19,13 @@ from typing import Final, Generic, NamedTuple
 
 from redraft.accel.words import slots_of_keys
 from redraft.commands.gates import MIXED_WRITES
-from redraft.transactions.batches import Batches, RunningBatch
-from redraft.transactions.commit import Steps
-from redraft.transactions.delegation import Delegation
-from redraft.transactions.jobs import TOO_LATE, JobKind, JobT, keys_of
-from redraft.transactions.mixed_jobs import MixedBatch
-from redraft.transactions.optimistic import Batch, CountWorkspace
+from redraft.transactions.batching.batches import Batches, RunningBatch
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.jobs.batch import Batch, CountWorkspace
+from redraft.transactions.jobs.job import JobKind, JobT, keys_of
+from redraft.transactions.jobs.mixed_jobs import MixedBatch
+from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.outcomes import TOO_LATE
 
 MIXED_TRIES: Final = 4
 _MIXED: Final = "mixed"

@@ -19,8 +19,7 @@ from redraft.base.rare_states import reached
 from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import NO, left_out_by
 from redraft.storage.keyspace.group_votes import NOBODY, Claim, Phase, TransactionId, Vote
-from redraft.transactions.commit import Steps
-from redraft.transactions.step_results import (
+from redraft.transactions.commit.step_results import (
     Result,
     StepAnswer,
     decode_steps,
@@ -28,6 +27,7 @@ from redraft.transactions.step_results import (
     other_than,
     tally_of,
 )
+from redraft.transactions.commit.steps import Steps
 
 ABANDONED_MS: Final = 1000.0
 """How long a transaction whose coordinator is silent or has restarted may stall before it is recovered."""

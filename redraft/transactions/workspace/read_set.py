@@ -3,14 +3,14 @@
 The first access to a group is a linearizable read, which returns that index and the group's time.  Later
 reads are function calls on the local replica.  If there is no replica, or it would wait for the disk, each
 read is a request to the group, so the keys known in advance are fetched together, and others are guessed
-(`redraft.transactions.guesses`).  A read raises ConflictError if its key has changed since the index, and
-AbortError if the group doesn't answer.
+(`redraft.transactions.workspace.guesses`).  A read raises ConflictError if its key has changed since the
+index, and AbortError if the group doesn't answer.
 
 An attempt that is expected to write skips the linearizable read in groups that this node leads, and uses the
 applied state and the leader's clock.  Such a view is *unconfirmed*, because the node may have been deposed.
 No client sees a result from it until the group has verified that the keys are unchanged, either in the entry
-that writes or votes, or in a linearizable read (`redraft.transactions.attempt`).  The view's time is verified
-too, to within SCRIPT_CLOCK_LAG_MS_MAX, because the clocks of a suspended machine stand still.
+that writes or votes, or in a linearizable read (`redraft.transactions.jobs.attempt`).  The view's time is
+verified too, to within SCRIPT_CLOCK_LAG_MS_MAX, because the clocks of a suspended machine stand still.
 
 An attempt that seems to only read skips that read in groups for which this node holds a read lease.
 Such a *leased* view has a time that is ahead.  It counts only if the attempt calls no write command, finds
@@ -56,8 +56,8 @@ from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.overlay import Member
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import shifted
-from redraft.transactions.plan import WatchedKey
-from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.plan import WatchedKey
 
 
 class SilentGroupError(ConflictError):

@@ -28,11 +28,10 @@ from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.replica.request import Request, refuse_all
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
-from redraft.transactions.folded_transactions import split_requests
-from redraft.transactions.jobs import TOO_LATE
-from redraft.transactions.outcomes import Executed, Outcome, Then, reply_to_failed_exec
-from redraft.transactions.plan import ClientCommand, Plan, plan_requests
-from redraft.transactions.transaction import Transaction
+from redraft.transactions.requests.folded_transactions import split_requests
+from redraft.transactions.requests.outcomes import TOO_LATE, Executed, Outcome, Then, reply_to_failed_exec
+from redraft.transactions.requests.plan import ClientCommand, Plan, plan_requests
+from redraft.transactions.requests.transaction import Transaction
 
 _WITHOUT_EFFECT: Final = (*NOT_EXECUTED, error(TRANSACTION_TOO_LARGE), error(TOO_MUCH_WORK))
 _FOLDED: Final = b"*5\r\n$4\r\nEXEC\r\n"

@@ -1,7 +1,8 @@
 """Remembers the keys on which this node's transactions and scripts have conflicted with other clients.
 
-Work on such keys goes to their leader (`redraft.transactions.delegation`), where it alternates with plain
-writes.  That ends the conflicts, so a key counts as contended while it stays in use, for up to a minute.
+Work on such keys goes to their leader (`redraft.transactions.requests.delegation`), where it alternates with
+plain writes.  That ends the conflicts, so a key counts as contended while it stays in use, for up to a
+minute.
 
 A conflict doesn't tell which of a job's keys has caused it.  Keys that are used far less than the others are
 therefore ignored, so that all jobs on a hot key choose the same leader.  Hot keys that jobs use together

@@ -27,9 +27,8 @@ from redraft.replica.state import tallies
 from redraft.replica.state.group_transactions import SOME, decode_replies
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, Tally
-from redraft.transactions.commit import Commit, CommitPhase, Replies, Steps
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.step_results import (
+from redraft.transactions.commit.protocol import Commit, CommitPhase, Replies
+from redraft.transactions.commit.step_results import (
     LOST,
     NOT_FORWARDED,
     UNFINISHED,
@@ -39,7 +38,9 @@ from redraft.transactions.step_results import (
     result_of,
     tally_of,
 )
-from redraft.transactions.transaction import LockedError, Retries
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.transaction import LockedError, Retries
 
 COMMIT_WAVE_SHARE: Final = 0.25
 """The part of a wave for which an overloaded node keeps COMMIT back, to send it with the next PREPARE."""

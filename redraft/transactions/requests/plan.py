@@ -3,7 +3,7 @@
 Commands such as MGET, MSET and DEL are divided by key.  Commands such as DBSIZE and FLUSHALL cover all slots
 of every group.  A command whose keys are all in one group is sent there unchanged, and so is a SORT whose
 patterns begin with the hash tag of the sorted key.  Other commands need all their keys in one place, so they
-run on a workspace (`redraft.transactions.optimistic`).
+run on a workspace (`redraft.transactions.jobs.batch`).
 
 `redraft.accel.request_division` does the work for all commands whose keys are at fixed positions.
 """
@@ -40,7 +40,7 @@ from redraft.replica.state.request_slots import has_patterns, reads_other_slots
 from redraft.replica.state.tallies import owners_of
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.slots import SLOTS, encode_ranges
-from redraft.transactions.split_commands import for_slots, merge_replies
+from redraft.transactions.requests.split_commands import for_slots, merge_replies
 
 _MERGE_CODES: Final = {None: INDIVISIBLE, Merge.ALL_SUCCEEDED: FIRST, Merge.SUM: SUM, Merge.BY_KEY: BY_KEY}
 RULES: Final = {

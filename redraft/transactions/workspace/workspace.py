@@ -62,11 +62,11 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
 from redraft.storage.keyspace.slot_weights import SlotWeights
 from redraft.topology.slots import SLOTS
-from redraft.transactions.guesses import GuessingReads
-from redraft.transactions.keyspace_reads import KeyspaceReads
-from redraft.transactions.plan import ClientCommand, WatchedKey
-from redraft.transactions.read_set import ReadSet
-from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey
+from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.keyspace_reads import KeyspaceReads
+from redraft.transactions.workspace.read_set import ReadSet
 
 DEFERRED_BYTES: Final = 400
 """The estimated memory overhead of an action that is deferred until the commit, such as a PUBLISH."""

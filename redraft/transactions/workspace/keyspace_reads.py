@@ -20,7 +20,7 @@ from redraft.commands.generic.keyspace_commands import parse_cursor, shown_curso
 from redraft.replica.state.stored_reads import NOW, WholeKeyspace
 from redraft.storage.engine.interface import scan_position
 from redraft.topology.slots import SLOTS
-from redraft.transactions.guesses import AHEAD_KEYS_MAX, GuessingReads
+from redraft.transactions.workspace.guesses import AHEAD_KEYS_MAX, GuessingReads
 
 SCAN_COUNT_DEFAULT: Final = 10
 _FINISHED: Final = b"0"

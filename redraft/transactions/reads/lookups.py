@@ -1,9 +1,9 @@
 """Executes the cheap cross-group reads of many clients together, in one request per group.
 
-As in `redraft.transactions.reads`, each group checks that the keys are unlocked and unchanged since a log
-index that this node knew beforehand.  Here it checks key by key, so only the clients that meet a changed or
-locked key try again.  The index is that of the local replica, or of the group's last answer.  An answer's
-index counts only while the route to the leader is the same, because a recovery may rewrite the log.
+As in `redraft.transactions.reads.single_reads`, each group checks that the keys are unlocked and unchanged
+since a log index that this node knew beforehand.  Here it checks key by key, so only the clients that meet a
+changed or locked key try again.  The index is that of the local replica, or of the group's last answer.  An
+answer's index counts only while the route to the leader is the same, because a recovery may rewrite the log.
 
 A *mixed* batch has reads whose groups have different voters.  It doesn't wait long for any group: the clients
 that need a late group then continue in a queue for their own groups, and the others get their replies.
@@ -23,11 +23,11 @@ from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.questions import Answer, Status, send_all
 from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.batches import Done
-from redraft.transactions.late_groups import LateGroups
-from redraft.transactions.outcomes import Executed, outcome_of_error
-from redraft.transactions.plan import Plan
-from redraft.transactions.transaction import Transaction
+from redraft.transactions.batching.batches import Done
+from redraft.transactions.reads.late_groups import LateGroups
+from redraft.transactions.requests.outcomes import Executed, outcome_of_error
+from redraft.transactions.requests.plan import Plan
+from redraft.transactions.requests.transaction import Transaction
 
 LOOKUP_TRIES: Final = 3
 """The number of optimistic attempts that a cross-group read makes in a shared batch before going alone."""

@@ -3,17 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from msgspec import Struct
 
 from redraft.base.resp import error
-from redraft.commands.errors import FULL_INDEXES, OVER_MEMORY, exec_aborted
+from redraft.commands.errors import FULL_INDEXES, OVER_MEMORY, QUEUE_TOO_LONG, exec_aborted
 from redraft.commands.reply import NULL_ARRAY
 from redraft.storage.keyspace.budget import EXCEEDED
 
 
+class AbortError(Exception):
+    """Ends a script or transaction with an error `reply`.
+
+    A script can't catch it, and its writes are discarded.  If it is raised during a commit, the reply may
+    instead say that the outcome is unknown.
+    """
+
+    def __init__(self, reply: bytes) -> None:
+        super().__init__(reply)
+        self.reply = reply
+
+
 class _Outcome(Struct, array_like=True, tag=True, gc=False):
-    """The names of subclasses are part of the wire format (`redraft.transactions.delegation`)."""
+    """The names of subclasses are part of the wire format (`redraft.transactions.requests.delegation`)."""
 
 
 class Executed(_Outcome):
@@ -50,6 +63,7 @@ class WatchedKeyChanged(_Outcome):
 
 Outcome = Executed | Refused | Failed | WatchedKeyChanged
 Then = Callable[[Outcome], None]
+TOO_LATE: Final = Refused(error(QUEUE_TOO_LONG))
 
 
 def lacks_room(reply: bytes) -> bool:

@@ -2,7 +2,7 @@
 
     only reads           the groups confirm that the keys are unchanged, or that the locks were held
     writes, one group    one entry, which checks the keys (`redraft.replica.state.write_sets`)
-    anything else        an atomic commit (`redraft.transactions.commit`) that watches the unlocked keys
+    anything else        an atomic commit (`transactions.commit.protocol`) that watches the unlocked keys
 
 Once all groups have voted yes, a write set can't fail, and its keys stay locked until it is stored.  Clients
 can therefore be answered before COMMIT.
@@ -30,13 +30,14 @@ from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.commit import Branches, Commit, Steps
-from redraft.transactions.delegation import Delegation
-from redraft.transactions.read_set import ReadSet
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.step_results import Result, result_of
-from redraft.transactions.transaction import Retries
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.commit.protocol import Branches, Commit
+from redraft.transactions.commit.step_results import Result, result_of
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.transaction import Retries
+from redraft.transactions.workspace.read_set import ReadSet
+from redraft.transactions.workspace.workspace import Workspace
 
 _IS_LISTENING: Final = attrgetter("payload.is_listening")
 

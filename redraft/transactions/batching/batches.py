@@ -22,8 +22,9 @@ from msgspec import Struct
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchDelay, BatchWindow
 from redraft.node.runtime.overload import STARVED_SLOWDOWN
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.node.runtime.timers import Action
-from redraft.transactions.returning_jobs import ReturningJobs
+from redraft.transactions.batching.returning_jobs import ReturningJobs
 
 BATCH_CLIENTS_MAX: Final = 2048
 READ_BATCH_CLIENTS_MAX: Final = 256
@@ -53,7 +54,7 @@ class QueueHistory(Struct):
     """How many more commits lock their contended keys at once, because optimistic attempts keep failing."""
     backoff: int = 0
     guessing_debt_ms: float = 0.0
-    """The time that wrong guesses have wasted (`redraft.transactions.guesses`)."""
+    """The time that wrong guesses have wasted (`redraft.transactions.workspace.guesses`)."""
 
     @property
     def size_max(self) -> float:
@@ -222,3 +223,12 @@ class Batches(Generic[Item]):
         else:
             queue.delay.close()
             del self.queues[name]
+
+
+def await_wave(node: NodeApi) -> None:
+    """Let the clients of the last batch join this one, or the two sets would alternate forever."""
+    if node.overload.return_ms > node.now_ms():
+        returned = Event[None]()
+        node.timers.start(returned.notify, node.overload.return_ms)
+        wait(returned)
+    node.overload.submit_wave()

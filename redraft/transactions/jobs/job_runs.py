@@ -13,12 +13,11 @@ from redraft.commands.errors import INTERNAL_ERROR
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import current_task
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.delegation import DeclinedError
-from redraft.transactions.guesses import WrongGuessError
-from redraft.transactions.jobs import UNWANTED, Host, JobT
-from redraft.transactions.outcomes import Outcome
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.workspace import AllKeysNeededError, Workspace
+from redraft.transactions.jobs.job import UNWANTED, Host, JobT
+from redraft.transactions.requests.delegation import DeclinedError
+from redraft.transactions.requests.outcomes import AbortError, Outcome
+from redraft.transactions.workspace.guesses import WrongGuessError
+from redraft.transactions.workspace.workspace import AllKeysNeededError, Workspace
 
 log = logging.getLogger("redraft.transactions")
 

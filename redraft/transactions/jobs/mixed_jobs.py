@@ -1,8 +1,8 @@
 """Commits a batch of uncontended jobs on any groups as one mixed transaction.
 
 Jobs that touch a common key or belong to one pipeline form a *write*, also through other jobs.  No write has
-seen anything of another, so each can have its own outcome (`redraft.transactions.mixed_commit`).  The votes
-watch all keys that a write has read.
+seen anything of another, so each can have its own outcome (`redraft.transactions.commit.mixed_commit`).  The
+votes watch all keys that a write has read.
 
 A mixed batch makes one optimistic attempt.  A job that meets a conflict or a late group is queued again.
 """
@@ -20,16 +20,15 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.tallies import owners_of
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.attempt import Attempt
-from redraft.transactions.delegation import Payload
-from redraft.transactions.guesses import GuessingReads
-from redraft.transactions.jobs import Job, JobT, keys_of
-from redraft.transactions.mixed_commit import MixedCommit, Verdict
-from redraft.transactions.optimistic import Batch, BatchPhase, Tries
-from redraft.transactions.outcomes import Outcome, lacks_room, outcome_of_error
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.workspace import Footprint, Workspace
-from redraft.transactions.writes import await_wave
+from redraft.transactions.batching.batches import await_wave
+from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
+from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.jobs.batch import Batch, BatchPhase, Tries
+from redraft.transactions.jobs.job import Job, JobT, keys_of
+from redraft.transactions.requests.delegation import Payload
+from redraft.transactions.requests.outcomes import AbortError, Outcome, lacks_room, outcome_of_error
+from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.workspace import Footprint, Workspace
 
 _NO_WRITE: Final = -1
 """The number for jobs that depend on no key, or have not run."""

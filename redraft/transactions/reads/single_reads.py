@@ -9,7 +9,8 @@ local replica's applied index, so a read takes one round trip, or two on a node 
     read_keyspace  DBSIZE and KEYS outside MULTI
 
 Each function makes one attempt, and returns the outcome or raises ConflictError or AbortError as
-`redraft.transactions.commit` does.  Cheap reads are first tried in batches (`redraft.transactions.lookups`).
+`redraft.transactions.commit.protocol` does.  Cheap reads are first tried in batches
+(`redraft.transactions.reads.lookups`).
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica.request import TRYAGAIN
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.commit import Commit, Steps
-from redraft.transactions.outcomes import Executed
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.split_commands import SPLIT_BY_KEY, for_slots, merge_replies
+from redraft.transactions.commit.protocol import Commit
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.requests.outcomes import AbortError, Executed
+from redraft.transactions.requests.split_commands import SPLIT_BY_KEY, for_slots, merge_replies
 
 if TYPE_CHECKING:
-    from redraft.transactions.transaction import Transaction
+    from redraft.transactions.requests.transaction import Transaction
 
 
 def read(steps: Steps, transaction: Transaction) -> Executed:

@@ -1,8 +1,8 @@
 """Executes writes that are divided among groups, each of which executes its own branch of the commands.
 
 Writes from many clients share one transaction, in which each has its own outcome
-(`redraft.transactions.mixed_writes`).  A write that has used up its optimistic attempts goes to its keys'
-leader.  If that fails too, it joins a batch that waits for its locks, and commits as a whole.  After
+(`redraft.transactions.divided.mixed_writes`).  A write that has used up its optimistic attempts goes to its
+keys' leader.  If that fails too, it joins a batch that waits for its locks, and commits as a whole.  After
 LOCK_WAIT_MS_MAX, that batch separates the writes whose own keys are locked from the rest, so that a long-held
 lock delays only the writes that need it.  In a batch that isn't mixed, as beside release 0.6, each client or
 bundle has a branch of its own, which the groups leave out if its keys are locked.
@@ -30,23 +30,31 @@ from redraft.commands.reply import OK
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.latches import Latch
-from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import direct_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch, locks_of
-from redraft.transactions import delegation, mixed_writes
-from redraft.transactions.batches import Done, RunningBatch
-from redraft.transactions.commit import Commit, Replies, Steps
-from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
-from redraft.transactions.outcomes import (
+from redraft.transactions.batching.batches import Done, RunningBatch, await_wave
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
+from redraft.transactions.commit.protocol import Commit, Replies
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.divided import mixed_writes
+from redraft.transactions.requests import delegation
+from redraft.transactions.requests.outcomes import (
+    AbortError,
     Executed,
     Failed,
     Outcome,
     WatchedKeyChanged,
 )
-from redraft.transactions.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand, Plan, WatchedKey
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import LockedError, Transaction
+from redraft.transactions.requests.plan import (
+    LIGHT_READS,
+    MIXABLE,
+    SHORT_WRITES,
+    ClientCommand,
+    Plan,
+    WatchedKey,
+)
+from redraft.transactions.requests.transaction import LockedError, Transaction
 
 _SEEING_ELEMENTS: Final = frozenset(
     row.name
@@ -234,15 +242,6 @@ def _after_conflict(steps: Steps, write: Transaction) -> Sequence[Transaction]:
     """Return the parts in which to retry a write.  A mixed transaction can find the conflict in a bundle."""
     steps.conflicted_ms = steps.node.now_ms()
     return [write] if write.is_mixed else write.by_client()
-
-
-def await_wave(node: NodeApi) -> None:
-    """Let the clients of the last batch join this one, or the two sets would alternate forever."""
-    if node.overload.return_ms > node.now_ms():
-        returned = Event[None]()
-        node.timers.start(returned.notify, node.overload.return_ms)
-        wait(returned)
-    node.overload.submit_wave()
 
 
 def _keys_of(batch: list[Transaction]) -> list[bytes]:

@@ -22,8 +22,9 @@ from redraft.node.runtime.scheduler import sleep
 from redraft.replica.request import Client
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.delegation import Delegation
-from redraft.transactions.outcomes import (
+from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.outcomes import (
+    AbortError,
     Failed,
     Refused,
     Then,
@@ -31,8 +32,7 @@ from redraft.transactions.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.plan import ClientCommand, Plan, WatchedKey, make_plan
-from redraft.transactions.scripting.interpreter import AbortError
+from redraft.transactions.requests.plan import ClientCommand, Plan, WatchedKey, make_plan
 
 READ_TRIES: Final = 6
 """The number of optimistic attempts for a read divided among groups, which needs no log entry."""

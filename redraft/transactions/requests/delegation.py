@@ -35,8 +35,8 @@ from redraft.node.runtime.questions import Answer, Question
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.node_messages import Delegate, ForwardStatus
 from redraft.replica.state.receipts import UNDECIDED, Receipt
-from redraft.transactions.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
-from redraft.transactions.plan import WatchedKey
+from redraft.transactions.requests.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
+from redraft.transactions.requests.plan import WatchedKey
 
 NO_SCRIPT: Final = -1
 _RECALL: Final = encode_priority(0)

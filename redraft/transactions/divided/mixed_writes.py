@@ -21,13 +21,12 @@ from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
-from redraft.transactions.batches import RunningBatch
-from redraft.transactions.commit import Steps
-from redraft.transactions.mixed_commit import MixedCommit
-from redraft.transactions.outcomes import Executed, Refused, outcome_of_error
-from redraft.transactions.plan import Plan, plan_writes
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import LockedError, Transaction
+from redraft.transactions.batching.batches import RunningBatch
+from redraft.transactions.commit.mixed_commit import MixedCommit
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.requests.outcomes import AbortError, Executed, Refused, outcome_of_error
+from redraft.transactions.requests.plan import Plan, plan_writes
+from redraft.transactions.requests.transaction import LockedError, Transaction
 
 CHANCE_CONFLICTS_MAX: Final = 8
 """How often a write may conflict by chance without using up its optimistic attempts."""

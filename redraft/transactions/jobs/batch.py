@@ -4,8 +4,8 @@ A job is a script, or a transaction whose commands combine keys from several gro
 in order and commit together, so they never conflict with each other, however hot their keys are.  If a job
 aborts, it gets its error and the others run again without it.
 
-A batch that writes goes to the leader of its keys if it can (`redraft.transactions.delegation`), so the
-leader's batches have the jobs of all nodes.  After a conflict the keys count as contended, and the leader
+A batch that writes goes to the leader of its keys if it can (`redraft.transactions.requests.delegation`), so
+the leader's batches have the jobs of all nodes.  After a conflict the keys count as contended, and the leader
 runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  If the groups have different
 leaders, it locks the contended keys instead.  Locking all keys is the last resort.
 
@@ -16,7 +16,8 @@ No reply or published message is sent before the commit.  That includes a script
 may have read an inconsistent state.
 
 Each job leaves the batch exactly once: it is answered, queued again with the rest of its pipeline, or handed
-back with the rest of its delegation.  This module doesn't know what a job does (`redraft.transactions.jobs`).
+back with the rest of its delegation.  This module doesn't know what a job does
+(`redraft.transactions.jobs.job`).
 """
 
 from __future__ import annotations
@@ -46,32 +47,22 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.overload import STARVED_SLOWDOWN
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions import delegation
-from redraft.transactions.attempt import Attempt, UnconfirmedError
-from redraft.transactions.batches import RunningBatch
-from redraft.transactions.commit import Steps
-from redraft.transactions.contended_keys import most_used
-from redraft.transactions.delegation import Delegation, Payload
-from redraft.transactions.guesses import GuessingReads, WrongGuessError
-from redraft.transactions.job_runs import JOB_FAILURES, Run
-from redraft.transactions.jobs import (
+from redraft.transactions.batching.batches import RunningBatch
+from redraft.transactions.batching.contended_keys import most_used
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.jobs.attempt import Attempt, UnconfirmedError
+from redraft.transactions.jobs.job import UNWANTED, Job, JobKind, JobT, is_unwanted, keys_of, most_share_keys
+from redraft.transactions.jobs.job_runs import JOB_FAILURES, Run
+from redraft.transactions.requests import delegation
+from redraft.transactions.requests.delegation import Delegation, Payload
+from redraft.transactions.requests.outcomes import (
     TOO_LATE,
-    UNWANTED,
-    Job,
-    JobKind,
-    JobT,
-    is_unwanted,
-    keys_of,
-    most_share_keys,
-)
-from redraft.transactions.lock_waits import LOCK_WAIT_MS_MAX
-from redraft.transactions.outcomes import (
+    AbortError,
     Outcome,
     outcome_of_error,
 )
-from redraft.transactions.read_set import SilentGroupError
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import (
+from redraft.transactions.requests.transaction import (
     BARRIER_TRIES,
     EXTRA_TRIES,
     WORKSPACE_READ_TRIES,
@@ -79,7 +70,9 @@ from redraft.transactions.transaction import (
     LockedError,
     Retries,
 )
-from redraft.transactions.workspace import AllKeysNeededError, Workspace
+from redraft.transactions.workspace.guesses import GuessingReads, WrongGuessError
+from redraft.transactions.workspace.read_set import SilentGroupError
+from redraft.transactions.workspace.workspace import AllKeysNeededError, Workspace
 
 _DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
 UNDECLARED_MAX: Final = 64
@@ -153,7 +146,7 @@ class Batch(Generic[JobT]):
         running: RunningBatch[JobT],
         requeue: Callable[[list[JobT]], None] | None,
     ) -> None:
-        """`requeue` takes the pipelines that leave a shared batch (`redraft.transactions.job_queues`)."""
+        """`requeue` takes the pipelines that leave a shared batch (`transactions.jobs.job_queues`)."""
         self._requeue = requeue
         self._steps = steps
         self._node = node = steps.node
@@ -182,7 +175,7 @@ class Batch(Generic[JobT]):
         self._expects_writes = False
         """Whether a job is likely to write, so that an attempt may skip the initial linearizable read."""
         self._needs_round = False
-        """Whether an attempt skipped that read and saw a stale view (`redraft.transactions.read_set`)."""
+        """Whether an attempt skipped that read and saw a stale view (`transactions.workspace.read_set`)."""
         self._jobs_max = sys.maxsize
         """The most jobs in any commit.  It drops to 1 if a commit was too large."""
 

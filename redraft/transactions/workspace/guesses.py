@@ -40,9 +40,9 @@ from redraft.replica.state.stored_reads import (
     Query,
     Records,
 )
-from redraft.transactions.batches import QueueHistory
-from redraft.transactions.fetched_members import EVERYTHING, FetchedMembers
-from redraft.transactions.read_set import GroupView, ReadSet
+from redraft.transactions.batching.batches import QueueHistory
+from redraft.transactions.workspace.fetched_members import EVERYTHING, FetchedMembers
+from redraft.transactions.workspace.read_set import GroupView, ReadSet
 
 RUNS_MAX: Final = 24
 """The most runs of one attempt that may guess."""

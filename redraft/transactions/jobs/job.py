@@ -1,4 +1,4 @@
-"""What a batch (`redraft.transactions.optimistic`) needs of its jobs, and how transactions provide it.
+"""What a batch (`redraft.transactions.jobs.batch`) needs of its jobs, and how transactions provide it.
 
 All jobs of a batch are of one kind: transactions, or scripts (`redraft.server.scripts.runner`).  A kind knows
 how to run, send and answer its jobs, but not when or where they run.
@@ -16,17 +16,22 @@ from typing import Final, Generic, Protocol, TypeVar
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.denial import Denial
 from redraft.base.resp import error
-from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, QUEUE_TOO_LONG, denied
+from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
 from redraft.node.runtime.scheduler import current_task
-from redraft.transactions.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
-from redraft.transactions.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
-from redraft.transactions.plan import ClientCommand, WatchedKey
-from redraft.transactions.scripting.interpreter import AbortError
-from redraft.transactions.transaction import Transaction
-from redraft.transactions.workspace import Workspace
+from redraft.transactions.requests.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
+from redraft.transactions.requests.outcomes import (
+    AbortError,
+    Executed,
+    Failed,
+    Outcome,
+    Refused,
+    WatchedKeyChanged,
+)
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey
+from redraft.transactions.requests.transaction import Transaction
+from redraft.transactions.workspace.workspace import Workspace
 
 UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
-TOO_LATE: Final = Refused(error(QUEUE_TOO_LONG))
 _KEYS: Final = attrgetter("keys")
 
 

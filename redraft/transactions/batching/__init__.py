@@ -1,0 +1,1 @@
+"""The queues in which requests gather, and what decides who shares a batch."""

@@ -1,0 +1,140 @@
+"""Sends the steps of the commit protocol to the groups, and notes which groups don't answer."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import chain, count, filterfalse
+from typing import Final
+
+from redraft.base.resp import encode_request
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.questions import Answer, Question, Round, Status
+from redraft.replica.proposals import FENCED
+from redraft.replica.state.group_transactions import (
+    NAME,
+)
+from redraft.storage.keyspace.group_votes import TransactionId
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.commit.lock_waits import LockWaits
+from redraft.transactions.commit.step_results import (
+    StepAnswer,
+    decode_steps,
+)
+
+FORGET_MS: Final = 100.0
+"""The interval at which a coordinator tells groups to forget its finished transactions."""
+FORGET_WAVES: Final = 4
+"""An overloaded node adds this many waves to the interval, and waits as long again for a PREPARE to join."""
+_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
+
+
+def _ignore(_answer: Answer) -> None:
+    """Discard a step's reply.  If the step was lost, the leader's transaction recovery will notice."""
+
+
+class Steps:
+    """Sends the protocol steps of a node's transactions to the groups' logs.
+
+    Steps that end a transaction are logged even on a full disk, and FORGET is retried until it succeeds.
+    """
+
+    def __init__(self, node: NodeApi) -> None:
+        self.node = node
+        self.lock_waits = LockWaits(node, self.send)
+        self.contended = ContendedKeys(node.scheduler)
+        self.conflicted_ms = -math.inf
+        """When a batch of divided writes last met a conflict."""
+        self.turns_until_ms = 0.0
+        """Until this time, the node's batches of mixed writes take turns with those of other nodes."""
+        self.delegated_jobs = self.returned_jobs = 0
+        """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
+        self.has_one_quorum = False
+        """Whether there are few groups, all with the same voters, which thus lose their quorums together."""
+        self.lined_up = 0
+        """The number of batches that wait to begin an attempt."""
+        self.numbers = count(1)
+        self.active: set[TransactionId] = set()
+        """The ids of this node's transaction attempts that may hold locks."""
+        self.overdue: list[int] = []
+        """The group of each unanswered step for which a mixed transaction has stopped waiting."""
+        self._submit = node.submit
+        self._to_forget: dict[int, list[bytes]] = {}
+        self._forget_ms, self._forget_timer = FORGET_MS, 0
+
+    @property
+    def takes_turns(self) -> bool:
+        return self.turns_until_ms > 0 and self.turns_until_ms > self.node.now_ms()
+
+    @property
+    def has_lost_group(self) -> bool:
+        return not all(self.node.has_leader(each.group_id) for each in self.node.groups)
+
+    def first_silent(self, groups: Collection[int]) -> int:
+        """Return one of these groups that has no leader or is overdue with an answer, or 0."""
+        silent = chain(filterfalse(self.node.has_leader, groups), filter(groups.__contains__, self.overdue))
+        return next(silent, 0)
+
+    def send(
+        self,
+        group: int,
+        words: Sequence[bytes],
+        then: Callable[[Answer], None] = _ignore,
+        has_priority: bool = False,
+        goes_first: bool = False,
+    ) -> None:
+        """Send a group a protocol step, given as its name and arguments, and pass the answer to `then`."""
+        if words[0] == b"PREPARE" and self._to_forget and self._forget_ms <= self.node.now_ms():
+            self._send_forget()  # This saves the entries that FORGET would need by itself.
+        data = encode_request([b"REDRAFT", NAME, *words])
+        if words[0] in _ENDING_STEPS:
+            then = partial(self._unless_full, group, data, then)
+        step = Question(group, data, then, write=True, goes_first=goes_first)
+        if has_priority:
+            step.give_priority()
+        self._submit(step)
+
+    def _unless_full(self, group: int, data: bytes, then: Callable[[Answer], None], answer: Answer) -> None:
+        # The log's disk reserve is only a fallback, because such requests can't join ordinary batches.
+        if answer.reply.startswith((b"-MISCONF", FENCED)):
+            self._submit(Question(group, data, then, write=True, uses_reserve=True))
+        else:
+            then(answer)
+
+    def send_all(
+        self, steps: Mapping[int, Sequence[bytes]], has_priority: bool = False, goes_first: bool = False
+    ) -> Round:
+        """Send each group its step in parallel, and return a `Round` that collects the answers."""
+        answers = Round(steps)
+        for group, words in steps.items():
+            self.send(group, words, partial(answers.take, group), has_priority, goes_first)
+        return answers
+
+    def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, StepAnswer]:
+        """Send one step to all of `groups`, wait, and return each group's answer."""
+        return decode_steps(self.send_all(dict.fromkeys(groups, words)).result())
+
+    def forget(self, groups: Iterable[int], *transactions: bytes) -> None:
+        """Queue FORGET for finished transactions whose votes no node will ask for again."""
+        node = self.node
+        for group in groups:
+            if not self._to_forget:
+                delay_ms = max(0, self._forget_ms - node.now_ms()) + self._slack_ms()
+                self._forget_timer = node.scheduler.call_later(self._send_forget, delay_ms)
+            self._to_forget.setdefault(group, []).extend(transactions)
+
+    def _slack_ms(self) -> float:
+        """Return how much longer FORGET waits at an overloaded node.  A migration may be waiting for it."""
+        return 0 if self.node.migrations else FORGET_WAVES * self.node.overload.wave_ms
+
+    def _send_forget(self) -> None:
+        self.node.scheduler.cancel_timer(self._forget_timer)
+        self._forget_ms = self.node.now_ms() + FORGET_MS + self._slack_ms()
+        to_forget, self._to_forget = self._to_forget, {}
+        for group, transactions in to_forget.items():
+            self.send(group, [b"FORGET", *transactions], partial(self._forgotten, group, transactions))
+
+    def _forgotten(self, group: int, transactions: list[bytes], answer: Answer) -> None:
+        if answer.status not in {Status.DONE, Status.MOVED}:
+            self.forget([group], *transactions)

@@ -1,0 +1,1 @@
+"""Writes that are divided among their groups, each of which executes its own branch."""

@@ -1,0 +1,1 @@
+"""Where and when jobs run on a workspace, and how their batches are committed."""

@@ -1,0 +1,1 @@
+"""What clients and other nodes ask of a coordinator, and the outcomes that they get."""
