@@ -65,6 +65,8 @@ def progress_of(replica: Replica, peer: int) -> Progress | None:
 
 def may_send(context: NodeContext, replica: Replica, peer: int, links: Links) -> bool:
     """Return whether a follower is connected and, as far as this node can tell, takes its snapshot."""
+    if replica.raft.is_uninitialized:  # It has an index but no state, as after a restart with damaged files.
+        return False
     if not replica.leads:
         return min(context.semantics, links.semantics(peer)) >= DELEGATED_SNAPSHOTS
     progress = progress_of(replica, peer)

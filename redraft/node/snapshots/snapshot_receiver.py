@@ -343,6 +343,9 @@ def _load_stream(incoming: IncomingSnapshot, applier: Applier) -> Header:
             loader.take(item)
         if loader.header is not None and loader.header.index != incoming.offer.index:
             raise SnapshotCorruptionError(f"it is of entry {loader.header.index}")
+        # In releases 0.6 and 0.7, a sender that has lost its state may send an empty one.
+        if loader.header is not None and not Configuration.decode(loader.header.configuration).voters:
+            raise SnapshotCorruptionError("it comes from a replica without a state")
         if incoming.writer is not None:
             incoming.writer.write(data, then=incoming.written)
     assert loader.header is not None

@@ -1,19 +1,26 @@
-"""Scenarios of snapshot transfers between disk engines.  Node 1 leads, and the last node needs one."""
+"""Scenarios of snapshot transfers, mostly between disk engines.  Node 1 leads, and the last one lags."""
 
 from __future__ import annotations
 
+import fnmatch
 from collections.abc import Callable
 
 import msgspec
 
-from redraft.node.transport.snapshot_messages import SnapshotNotice, SnapshotOffer
+from redraft.node.peers.peer_links import Links
+from redraft.node.runtime.context import NodeContext
+from redraft.node.snapshots import outgoing_snapshot, snapshot_sender
+from redraft.node.transport.snapshot_messages import DelegatedOffer, SnapshotNotice, SnapshotOffer
 from redraft.raft.messages import InstallSnapshot
+from redraft.replica.replica import Replica
 from redraft.simulation.runs.run import Shape
+from redraft.simulation.scenarios.splits import SHORT_LOGS
 from redraft.simulation.scenarios.stage import STEP_MS, Match, Stage, scenario
 from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
 from redraft.simulation.world.offline import change_engine
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 
 SHAPE = Shape(disk_engines=1.0, long_operations=True)
@@ -223,3 +230,52 @@ def sender_restarts_in_transfer(stage: Stage) -> None:
         stage.restart(SENDER)
 
     _move_slowly(stage, "tables", disturb)
+
+
+def _damage_sender(stage: Stage) -> list[Message]:
+    """Restart a sender without its state while the notices name it, and return the offers that it makes."""
+    stage.until(stage.cluster.is_upgraded, "the upgrade")
+    stage.cluster.kill(RECEIVER, power=False)
+    stage.send_large(SENDER, 2)
+    stage.wait(100)
+    for number in (2, SENDER):
+        stage.snapshot(number)
+    stage.until(
+        lambda: all(stage.replica(each).raft.log.first_index > 2 for each in (2, SENDER)), "compaction"
+    )
+    stage.write(SENDER)
+    stage.hold(Match(InstallSnapshot, group=1))
+    stage.restart(RECEIVER)
+    stage.await_sent(Match(SnapshotNotice, group=1))
+    stage.wait(20)
+    stage.cluster.kill(SENDER, power=False)
+    machine, offers = stage.cluster.machines[SENDER], stage.record(Match(DelegatedOffer, group=1))
+    machine.corrupted = True
+    for path in fnmatch.filter(machine.files.paths(), "*/00001-*.snap"):
+        machine.files.overwrite(path, b"damaged")
+    stage.until(lambda: stage.replica(2).leads, "the election")
+    stage.release(lose=True)
+    stage.hold(Match(InstallSnapshot, receiver=SENDER))
+    stage.restart(SENDER)
+    stage.wait(500)
+    Checker.SCENARIO.require(stage.replica(SENDER).raft.is_uninitialized, "the sender has kept its state")
+    stage.release()
+    return offers
+
+
+@scenario(Shape(settings=SHORT_LOGS), is_swept=False)
+def sender_returns_damaged(stage: Stage) -> None:
+    """A sender restarts with a damaged state, and must not resume its transfer from the blank one."""
+    Checker.RECOVERY.require(not _damage_sender(stage), "a blank replica has offered a snapshot")
+
+
+@scenario(Shape(settings=SHORT_LOGS), is_swept=False)
+def older_sender_returns_damaged(stage: Stage) -> None:
+    """Such a sender resumes, as it does in releases 0.6 and 0.7, and the follower must keep its own state."""
+
+    def may_send(context: NodeContext, replica: Replica, peer: int, links: Links) -> bool:
+        return replica.raft.is_uninitialized or checked(context, replica, peer, links)
+
+    checked = outgoing_snapshot.may_send
+    with replaced(outgoing_snapshot, may_send=may_send), replaced(snapshot_sender, may_send=may_send):
+        Checker.SCENARIO.require(bool(_damage_sender(stage)), "the blank replica has offered nothing")
