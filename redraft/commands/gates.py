@@ -342,3 +342,7 @@ GROUPS_FOLLOW_MACHINES: Final[Peers] = RELEASE_0_8
 """No controller splits groups by size alone, leaders report their cuts, and a node can be departing."""
 PIPELINES_AS_JOBS: Final[Peers] = RELEASE_0_8
 """A delegated job can have PUBLISH among its commands, and one without scripts is declined if it is large."""
+SEQUENCER: Final[Peers] = RELEASE_0_8
+"""A mixed transaction can follow LOCK and carry receipts, and a delegate needn't lead the session group."""
+LOCK_NOTICES: Final[Peers] = RELEASE_0_8
+"""A leader takes WaitingBatch, and sends Unlocked."""

@@ -47,9 +47,11 @@ from redraft.node.transport.node_messages import (
     ReadReply,
     RoleEpoch,
     TimeReport,
+    Unlocked,
     VitalsReply,
     VitalsRequest,
     Wait,
+    WaitingBatch,
     Wake,
 )
 from redraft.node.transport.snapshot_messages import (
@@ -145,6 +147,10 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         ProbeReply: node.reachability.on_probe_reply,
         BrokenLinks: node.reachability.on_broken_links,
         ForwardBatch: on_forward_batch,
+        WaitingBatch: lambda peer, group, message: gateways[group].holds.waiting.on_waiting_batch(
+            peer, message
+        ),
+        Unlocked: lambda _peer, group, message: node.context.transactions.on_unlocked(group, message),
         Delegate: on_delegate,
         BatchReply: lambda peer, group, message: gateways[group].writes.on_batch_reply(peer, message),
         ForwardRead: on_forward_read,

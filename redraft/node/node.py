@@ -25,9 +25,18 @@ from redraft.node.requests.prefetcher import Threads
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.startup.startup_state import StartupState
-from redraft.node.transport.node_messages import NO_GROUP, LoadReport, ProbeRequest, TimeReport
+from redraft.node.transport.node_messages import (
+    NO_GROUP,
+    BatchReply,
+    Delegate,
+    ForwardStatus,
+    LoadReport,
+    ProbeRequest,
+    TimeReport,
+)
 from redraft.raft.messages import AppendEntries, Ping, Pong, RequestVote
 from redraft.replica.crash_marker import CrashMarker
+from redraft.replica.state.receipts import UNDECIDED
 from redraft.storage.snapshot.store import SnapshotStore
 
 _ROUTINE = frozenset((Ping, Pong, LoadReport, ProbeRequest, TimeReport))
@@ -78,13 +87,16 @@ class Node(NodeParts):
     # ---- inputs ----
 
     def on_frame(self, peer: int, group: int, message: object) -> None:
-        """Handle a message from a peer.  Messages for unknown groups are ignored."""
+        """Handle a message from a peer.  Most messages for unknown groups are ignored."""
         if self.doze.is_on and type(message) not in _ROUTINE:
             self.doze.rouse(self.context.now_ms())
         if group in self.gateways or group == NO_GROUP:
             self._handlers[type(message)](peer, group, message)
         elif type(message) in (RequestVote, AppendEntries):
             self.topology.defers(group, peer, partial(self.on_frame, peer, group, message))
+        elif isinstance(message, Delegate):  # The sequencer may not have heard of a new group yet.
+            reply = BatchReply(message.incarnation, message.sequence, ForwardStatus.DONE, [*UNDECIDED])
+            self.links.send(peer, group, reply)
 
     def on_link_up(self, peer: int, link: PeerLink) -> None:
         """Handle a new link to a peer.  Anything sent on an earlier link may have been lost."""

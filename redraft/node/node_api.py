@@ -59,6 +59,7 @@ class NodeApi:
         self.reachability = node.reachability
         self.users = node.users
         self.role_fence = node.role_fence
+        self.send = node.links.send
         self.publisher = node.publisher
         self.questions = node.questions
         self.has_leader = node.has_leader

@@ -382,6 +382,18 @@ class NodeParts:
         )
 
     def has_leader(self, group: int) -> bool:
-        """Return whether this node can reach a group's leader."""
+        """Return whether this node can reach a group's leader.
+
+        A replica notices a silent leader by its election timer.  Without one, the route lasts until another
+        node claims the group, which never happens if it has lost its quorum.
+        """
         gateway = self.gateways.get(group)
-        return gateway is not None and gateway.find_route() is not None
+        if gateway is None or (route := gateway.find_route()) is None:
+            return False
+        if gateway.replica is not None:
+            return True
+        leader = self.liveness.peer(route.leader)
+        silent_ms = self.context.now_ms() - max(leader.asked_ms, leader.contact_ms, leader.busy_ms)
+        return (
+            leader.asked_round <= leader.acked_round or silent_ms <= self.context.config.election_timeout_ms
+        )

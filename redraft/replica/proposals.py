@@ -56,6 +56,8 @@ class InflightBatch(msgspec.Struct):
     sends: int = 0
     sent_ms: float = 0.0
     """The time at which a batch of writes was first forwarded to another node, or 0."""
+    awaits_lock: bool = False
+    """Whether the leader may keep the batch until a lock ends."""
     is_recall: bool = False
     """Whether the batch stands for delegated jobs, and so is sent only to recall them."""
     is_undecided: bool = False
@@ -74,6 +76,7 @@ class Proposals:
         "_refuse",
         "acknowledged_below",
         "after_answer",
+        "has_lock_waiters",
         "inflight",
         "is_registered",
         "owes_acknowledgement",
@@ -107,6 +110,8 @@ class Proposals:
         """Whether an empty batch should be sent so that the group can discard replies already delivered."""
         self.pending: deque[Request] = deque()
         self.pending_bytes = 0
+        self.has_lock_waiters = False
+        """Whether a pending request may have `awaits_lock`."""
         self.postponed: list[Request] = []
         """Requests to resend, which the group skipped because earlier replies had reached the size limit."""
         self.inflight: dict[int, InflightBatch] = {}
@@ -116,6 +121,7 @@ class Proposals:
     def submit(self, request: Request) -> None:
         """Queue a request for the next batch."""
         self.pending.append(request)
+        self.has_lock_waiters |= request.awaits_lock
         self.pending_bytes += len(request.data)
 
     def withdraw(self, request: Request) -> bool:

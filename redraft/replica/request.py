@@ -71,6 +71,8 @@ class Request:
     Such requests are batched separately from ordinary requests.
     """
 
+    awaits_lock = False
+    """Whether a lock has refused the write, so that it should wait at the leader."""
     goes_first = False
     """Whether the request begins the leader's next entry (`redraft.node.requests.barriers`)."""
 

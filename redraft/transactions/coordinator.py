@@ -4,31 +4,45 @@
     writes that the command table can divide by group    `redraft.transactions.divided.writes`
     anything else, and scripts                           `redraft.transactions.jobs.batch`
 
+There is one rule for conflicts.  A request that has lost its optimistic attempts runs as a job at the
+sequencer (`redraft.transactions.requests.delegation`).  If it is too large for that, or is declined, it waits
+in the groups' lock queues.  A conflict also makes a write's keys *contended*, and new writes on them skip the
+optimistic attempts.
+
 A transaction gets exactly one outcome, and an attempt is retried only if it had no effect.  This module knows
 nothing of connections or pipelines.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import count
 from math import inf
-from typing import Any, Final
+from typing import Any
 
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.base.wiring import unwired
 from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, DELEGATION, MIXED_WRITES, SHARED_LOOKUPS
+from redraft.commands.gates import (
+    CROSS_GROUP_TRANSACTIONS,
+    DELEGATION,
+    SEQUENCER,
+    SHARED_LOOKUPS,
+)
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import Batches, Execute, Item
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.steps import Steps
-from redraft.transactions.divided import mixed_writes, writes
-from redraft.transactions.jobs.batch import CountWorkspace
+from redraft.transactions.divided import mixed_writes, ways, writes
+from redraft.transactions.divided.ways import Way
+from redraft.transactions.jobs.batch import JobContext
 from redraft.transactions.jobs.job import JobKind, JobT, TransactionKind
 from redraft.transactions.jobs.job_queues import JobQueues
 from redraft.transactions.reads import lookups, single_reads
@@ -37,6 +51,7 @@ from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import (
     TOO_LATE,
     AbortError,
+    Executed,
     Failed,
     Outcome,
     Refused,
@@ -49,17 +64,9 @@ from redraft.transactions.requests.plan import LIGHT_READS, ClientCommand, Watch
 from redraft.transactions.requests.transaction import (
     READ_TRIES,
     WRITE_TRIES,
+    Sharing,
     Transaction,
 )
-
-SHARED_QUEUE_GROUPS_MAX: Final = 8
-"""The most groups that a cluster may have for commands on different sets of groups to share a batch.
-
-The limit exists because a batch has a branch for every client in each of its groups, even if it is empty.
-Mixed batches of reads accept that cost, because messages cost more.
-"""
-_MIXED: Final = "mixed"
-"""The queue key of batches that give up on a late group, and so can have reads of any groups."""
 
 
 def _in_receipt(_outcome: Outcome) -> None:
@@ -73,10 +80,11 @@ class Coordinator:
         self.node = node
         self.steps = Steps(node)
         self.lock_waits = self.steps.lock_waits
-        self.applied = self.lock_waits.applied
+        self.applied, self.on_unlocked = self.lock_waits.applied, self.lock_waits.on_unlocked
         self.recovery = Recovery(self.steps)
         self.lookups = lookups.Lookups(node)
-        self.count_workspace: CountWorkspace = unwired
+        self.contended, self.quorums = ContendedKeys(node.scheduler), Quorums(node)
+        self.jobs = JobContext(self.steps, self.contended, self.quorums, unwired)
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
         self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute, only_reads=True)
@@ -156,51 +164,68 @@ class Coordinator:
                 write.then(WatchedKeyChanged())
             else:
                 self._start_on_workspace(write)
-        elif (outcome := writes.objection(write)) is not None:
+        elif (outcome := writes.objection(self.node, write)) is not None:
             write.then(outcome)
         else:
             self._start_divided(write)
 
     def _start_divided(self, write: Transaction) -> None:
         assert write.slot_map is self.node.group_of_slot
-        steps, is_upgraded = self.steps, self.node.semantics >= MIXED_WRITES
-        write.is_mixed = is_upgraded and not (write.waits_for_locks or write.absent or write.has_priority)
-        queue = writes.queue_of(steps, write, self.quorums_of(write.branches))
-        is_batched = queue is not None and write.is_batched
-        if not is_batched and isinstance(write, BundleTransaction) and write.count > 1:
-            write.fall_apart()
-        elif writes.is_contended(steps, write):
-            if len(parts := writes.by_session_group(steps, write)) > 1:
-                for part in parts:
+        contended = self.contended.among(write.divided_keys) if self.contended.hashes else []
+        if write.conflicts and not write.absent:
+            self.contended.add(write.divided_keys)
+        elif contended and not self.contended.is_crowded:
+            free, others = mixed_writes.split_off(write, contended)
+            if free:
+                for part in (*free, *others):
                     self.start(part)
-            elif not mixed_writes.is_held(steps, write):
-                self._start_contended(write)
-        elif isinstance(write, BundleTransaction) and not self._stays_whole(write):
-            write.fall_apart()
-        elif is_batched:
-            self._writes.add(queue, [write], write.clients, write.size)
-        else:
+                return
+            write.conflicts = WRITE_TRIES
+        queue = ways.queue_of(self.node, self.quorums, self.contended, write)
+        if queue.way is Way.SEQUENCED:
+            self._sequence(write)
+        elif queue.way is Way.ALONE and write.count == 1:
             self.node.scheduler.spawn(writes.execute, self.steps, [write], may_write=True)
+        elif queue.way is Way.ALONE or (write.clients > 1 and len(queue.quorums) > 1):
+            assert isinstance(write, BundleTransaction)
+            write.fall_apart()
+        else:
+            self._writes.add(queue, [write], write.clients, write.size)
 
-    def _start_contended(self, write: Transaction) -> None:
-        """Try a divisible write on a workspace, where it shares a commit with those of all other nodes."""
-        assert not write.absent, "a workspace can't check that condition"
-        assert not write.stays_divided, "a write is tried on a workspace once"
-        commands, then = write.as_commands()
+    def _sequence(self, request: Transaction) -> None:
+        """Turn a divided request into jobs, one for each set of its clients that may share an outcome."""
+        if mixed_writes.is_held(self.steps, request):
+            return
+        if request.clients == 1 or len(self.quorums.of_groups(request.branches)) == 1:
+            self._start_as_job(request)
+            return
+        clients = mixed_writes.NumberedClients([request], count())
+        for numbers in self.quorums.partition(mixed_writes.keys_by_client(request)):
+            for part in clients.take(set(numbers)):
+                self._start_as_job(part)
+
+    def _start_as_job(self, request: Transaction) -> None:
+        assert not request.absent, "a workspace can't check that condition"
+        commands, then = request.as_commands()
 
         def ended(outcome: Outcome) -> None:
+            self.contended.count_sequenced(-len(set(job.keys)))
             has_met_limit = isinstance(outcome, Failed) and (
                 lacks_room(outcome.reply) or outcome.reply == TransactionKind.too_large
             )
-            if has_met_limit or (isinstance(outcome, Refused) and outcome != TOO_LATE):
-                write.stays_divided = True
-                self.start(write)
+            is_refused = isinstance(outcome, Refused) and outcome != TOO_LATE
+            if has_met_limit or is_refused or not (request.writes or isinstance(outcome, Executed)):
+                request.sharing = Sharing.AT_ORIGIN
+                self.start(request)
             else:
                 then(outcome)
 
-        job = Transaction(self.node, self.start, commands, ended, write.watched, write.has_priority)
-        job.has_fallback = True
-        self._on_workspace.add([job], write.clients, write.size)
+        job = Transaction(self.node, self.start, commands, ended, request.watched, request.has_priority)
+        job.has_fallback = job.writes = (
+            True  # A read joins the batch of the writes that keep its keys locked.
+        )
+        self.contended.count_sequenced(len(set(job.keys)))
+        self._on_workspace.add([job], request.clients, request.size)
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
@@ -212,15 +237,11 @@ class Coordinator:
             read.slot_map = node.group_of_slot
             read.plan = read.make_plan()
         plan = read.plan
-        read.is_mixed = self._may_mix(read)
-        may_share = (
-            read.is_batched
-            and read.conflicts < lookups.LOOKUP_TRIES
-            and node.semantics >= SHARED_LOOKUPS
-            and self._stays_whole(read)
-        )
-        if may_share and plan and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group:
-            queue = plan.proto, _MIXED if read.is_mixed else self.quorums_of(plan.by_group)
+        is_light = plan is not None and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group
+        read.branches = plan.by_group if plan else {}
+        if is_light and self._is_sequenced(read):
+            self._sequence(read)
+        elif is_light and (queue := self._lookup_queue_of(read)):
             self._lookups.add(queue, [read], read.clients, read.size)
         elif isinstance(read, BundleTransaction) and read.count > 1:
             read.fall_apart()
@@ -233,6 +254,29 @@ class Coordinator:
             node.scheduler.spawn(self._try_read, single_reads.read_locked, read)
         else:
             node.scheduler.spawn(self._try_read, single_reads.read, read)
+
+    def _is_sequenced(self, read: Transaction) -> bool:
+        """Reads are cheap to repeat, so even those of contended keys first try where they are."""
+        if (
+            read.conflicts < WRITE_TRIES
+            or self.node.semantics < SEQUENCER
+            or not ways.fits_sequencer(self.node, read)
+        ):
+            return False
+        if read.waits_for_locks:
+            self.contended.add(read.divided_keys)
+        return bool(self.contended.among(read.divided_keys))
+
+    def _lookup_queue_of(self, read: Transaction) -> tuple[int, frozenset[int]] | None:
+        """Return the RESP version and any quorums of a light read's batch, or None if it runs alone."""
+        assert read.plan is not None
+        if read.conflicts >= lookups.LOOKUP_TRIES or self.node.semantics < SHARED_LOOKUPS:
+            return None
+        if read.sharing < Sharing.SAME_QUORUMS:
+            return read.plan.proto, frozenset()
+        if read.sharing is Sharing.ALONE or read.clients > 1:
+            return None
+        return read.plan.proto, self.quorums.of_groups(read.branches)
 
     def _try_read(self, way: Callable[[Steps, Transaction], Outcome], read: Transaction) -> None:
         try:
@@ -255,14 +299,13 @@ class Coordinator:
     # ---- other nodes' jobs ----
 
     def on_delegate(self, peer: int, group: int, message: Delegate) -> None:
-        """Queue the jobs that a peer has sent to this node as the leader of a group, or decline them."""
+        """Queue the jobs that a peer has sent under its session with a group, or decline them."""
         delegation = Delegation(self.node, peer, group, message)
         payload = delegation.payload
         if self.node.semantics < DELEGATION or not self.node.gateways[group].writes.admits_jobs_of(peer):
             delegation.decline()
             return
-        if payload.contended:
-            self.steps.contended.add(payload.contended)
+        self.contended.add(payload.contended)
         if payload.jobs[0].caller:
             self.run_scripts(delegation)
         else:
@@ -275,7 +318,7 @@ class Coordinator:
             job = Transaction(
                 self.node, self.start, commands, _in_receipt, sent.watched, payload.has_priority
             )
-            job.delegation = delegation
+            job.delegation, job.writes = delegation, True
             if sent.is_blocked_try:
                 # A try on contended keys stays, because at its origin it would compete with the batches here.
                 until_ms = inf if payload.contended else self.node.now_ms() + self.node.latches.patience_ms()
@@ -298,35 +341,16 @@ class Coordinator:
 
     def new_job_queues(self, kind: JobKind[JobT]) -> JobQueues[JobT]:
         """Create and register the queues for a kind of jobs."""
-        queues = JobQueues(self.steps, kind, lambda each: self.count_workspace(each))  # noqa: PLW0108 - wired later
+        queues = JobQueues(self.jobs, kind)
         self.batches.append(queues.batches)
         return queues
-
-    def quorums_of(self, groups: Iterable[int]) -> frozenset[int] | None:
-        """Return the queue key for commands on `groups`.  Commands with equal keys may share a batch.
-
-        A batch waits for all its groups, so commands normally share only if they need the same groups.  If
-        all groups have the same voters they lose their quorums together, and the key is None for every
-        command.
-        """
-        return None if self.steps.has_one_quorum else frozenset(groups)
-
-    def _may_mix(self, read: Transaction) -> bool:
-        return read.may_mix and read.is_batched and not self.steps.has_one_quorum
-
-    def _stays_whole(self, bundle: Transaction) -> bool:
-        """Return False for a bundle whose clients must not wait for each other's groups."""
-        return bundle.clients == 1 or bundle.is_mixed or self.steps.has_one_quorum
 
     # ---- the node ----
 
     def review(self) -> None:
-        """Recover abandoned transactions, and recheck whether commands on any groups may share a batch."""
+        """Recover abandoned transactions, and recheck which groups have the same voters."""
         self.recovery.search()
-        groups = self.node.groups
-        self.steps.has_one_quorum = (
-            len(groups) <= SHARED_QUEUE_GROUPS_MAX and len({frozenset(group.voters) for group in groups}) == 1
-        )
+        self.quorums.review()
 
     @property
     def idle(self) -> bool:

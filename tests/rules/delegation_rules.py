@@ -6,8 +6,8 @@ from tests.rules import Rule, Section
 
 DELEGATION = Section(
     "Delegation",
-    "A client's node, the *origin*, can send scripts and transactions (*jobs*) to the leader of one of their "
-    "groups, the *session group*. The jobs have a sequence number in the origin's session with that group. "
+    "A client's node, the *origin*, can send scripts and transactions (*jobs*) to a leader. The jobs have a "
+    "sequence number in the origin's session with one of their own groups, the *session group*. "
     "To *recall* them, the origin sends a write that does nothing under the same number.",
 )
 
@@ -23,15 +23,22 @@ RECALL_BEFORE_RERUN = Rule(
     mutations=("jobs-rerun-without-recall",),
 )
 RECALLED_JOBS_NEVER_COMMIT = Rule(
-    "The session group rejects a write set or a `PREPARE` whose jobs were recalled.",
+    "The session group rejects a write set or a `PREPARE` whose jobs were recalled. A mixed vote leaves "
+    "out their write.",
     without_it="Both a slow leader and the origin commit the job.",
-    mutations=("write-set-ignores-recall", "prepare-ignores-recall"),
+    mutations=("write-set-ignores-recall", "prepare-ignores-recall", "mixed-vote-ignores-recall"),
 )
 RECALL_WAITS_FOR_DECISION = Rule(
-    "After the session group has voted yes, a recall is undecided until the transaction ends. "
+    "After the session group has voted yes, a recall is undecided until the job's write is decided. "
     "Only `COMMIT` stores the results.",
     without_it="A recalled job is committed and runs twice. Or a client gets the result of an aborted job.",
-    mutations=("vote-leaves-receipt-unused", "results-kept-after-abort"),
+    mutations=("vote-leaves-receipt-unused", "results-kept-after-abort", "partial-commit-frees-receipt"),
+)
+SEQUENCER_ADDS_NO_GROUP = Rule(
+    "Jobs on other keys and quorums have separate outcomes at the sequencer. An origin that loses the "
+    "sequencer recalls its jobs through their own groups.",
+    without_it="One lost group stops all writes on contended keys.",
+    mutations=("lost-sequencer-awaited", "sequenced-jobs-commit-together"),
 )
 DELEGATION_KEEPS_ORDER = Rule(
     "If a leader commits only the first jobs that it was sent, the others stay ahead of all later jobs.",

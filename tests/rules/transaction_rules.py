@@ -62,8 +62,8 @@ GUESSED_TIME_UNUSED = Rule(
     mutations=("guessed-time-stored",),
 )
 DEPENDENT_JOBS_SHARE_OUTCOME = Rule(
-    "In a mixed transaction, jobs that touch a common key or belong to one pipeline form one write. Its "
-    "votes check all keys that they have read.",
+    "In a mixed transaction, jobs that touch a common key form one write. So does a pipeline, unless all "
+    "keys are locked. The votes check all keys that were read without a lock.",
     without_it="A script commits what it has read from another one, which is left out and runs again.",
     mutations=("dependent-jobs-apart", "mixed-jobs-unwatched"),
 )
@@ -229,7 +229,7 @@ LOST_QUORUM_BLOCKS_NO_OTHERS = Rule(
     without_it="One group without a quorum blocks the clients of all other groups.",
     mutations=("read-votes", "locks-kept-without-quorum"),
 )
-MIXED_BATCH_SPARES_OTHERS = Rule(
+SHARED_BATCH_SPARES_OTHERS = Rule(
     "A batch whose commands need different quorums gives up on a late group, and its other clients go on "
     "without an error.",
     without_it="Any group that loses its quorum holds up every node's batch.",

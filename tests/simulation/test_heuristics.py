@@ -27,29 +27,30 @@ from redraft.node.requests.barriers import Barrier
 from redraft.node.requests.batch_delay import BatchDelay
 from redraft.node.requests.latches import Latch, Latches
 from redraft.node.requests.thrifty import Thrifty
+from redraft.node.requests.waiting_writes import WaitingWrites
 from redraft.node.runtime.overload import Overload
 from redraft.replica.replica import Replica
 from redraft.replica.state import shared_locks
 from redraft.server.execution import fast_path
+from redraft.server.execution.redirects import Redirects
 from redraft.server.execution.waves import Waves
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import coordinator
 from redraft.transactions.batching import batches, returning_jobs
 from redraft.transactions.batching.batches import RunningBatch
 from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit import mixed_commit, steps
 from redraft.transactions.commit.lock_waits import LockWaits
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.divided import mixed_writes, writes
-from redraft.transactions.jobs import batch, job_queues
-from redraft.transactions.jobs.job_queues import JobQueues
+from redraft.transactions.divided import ways, writes
+from redraft.transactions.jobs import batch, job_queues, shared_batch
 from redraft.transactions.reads import lookups
 from redraft.transactions.reads.lookups import Lookups
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.bundles import BundleTransaction
-from redraft.transactions.requests.transaction import Transaction
+from redraft.transactions.requests.transaction import Sharing, Transaction
 from redraft.transactions.workspace import guesses
 from redraft.transactions.workspace.read_set import ReadSet
 from tests.simulation.steady_load import INCR, MULTI, POP, PUSH, SCRIPT, Costs, Load, measure
@@ -119,8 +120,9 @@ def no_folding() -> AbstractContextManager[object]:
     return replaced(fast_path, ROLES=roles)
 
 
-def no_queue_per_session_group() -> AbstractContextManager[object]:
-    return replaced(JobQueues, _shared_by=lambda _self, _job, _keys, groups: groups)
+def no_prompt_resending(redirects, coordinator, set_up=Redirects.__init__):
+    set_up(redirects, coordinator)
+    coordinator.lock_waits.resend_refused = lambda: None
 
 
 def overloaded() -> AbstractContextManager[object]:
@@ -154,8 +156,8 @@ def crowded(command: str, keys: int, clients: int) -> Load:
 
 
 NO_DELEGATION = returning(delegation, "is_possible", False)
-UNMIXED = setting(coordinator, MIXED_WRITES=inf)
-QUEUE_PER_GROUPS = setting(coordinator, SHARED_QUEUE_GROUPS_MAX=0)
+UNMIXED = setting(ways, MIXED_WRITES=inf)
+QUEUE_PER_GROUPS = returning(Quorums, "review")
 
 INCR_2 = "INCR count{2}"
 MULTI_2 = "MULTI; INCR count{1}; INCR count{2}; EXEC"
@@ -210,16 +212,15 @@ SCATTERED_DELETES = SCATTERED_WRITES._replace(
     clients=tuple("DEL a{own}" + each.replace(" 1", "") for each in PAIRS) * 3, pause_us=4500
 )
 BOTH = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INCR',KEYS[2])) 2 "
-HOT_PAIRS = tuple(f"{BOTH}count{{1}} a{{own}}{{{group}}}" for group in (2, 3, 2, 3))
-HOT_PAIRS_AND_WRITES = at_one_node(
-    (*HOT_PAIRS * 2, "@2 " + INCR), (1, 2, 3), warm_up_rounds=30, measured_rounds=40
+MULTIS_AND_WRITES = Load(
+    (MULTI_2, MULTI_2, INCR_2), (1, 2), hop_us=100, sync_us=300, warm_up_rounds=50, measured_rounds=60
 )
 BOTH_ENDS = "EVAL return({{redis.call('LINDEX',KEYS[1],0),redis.call('LINDEX',KEYS[1],199)}}) 1 a{own}{1}"
 READING_SCRIPTS = "RPUSH a{own}{1}" + f" {'x' * 100}" * 200 + f" | {BOTH_ENDS}" * 200
 
 HEURISTICS = {
     # Where jobs run
-    "delegation": Heuristic(NO_DELEGATION, Load((MULTI,) * 3, (1, 1, 1)), "rounds", 5),
+    "delegation": Heuristic(NO_DELEGATION, Load((MULTI,) * 3, (1, 1, 1)), "rounds", 3),
     "contended-keys": Heuristic(returning(ContendedKeys, "add"), SCRIPTS_AND_WRITES, "rounds", 2),
     "undeclared-contended-keys": Heuristic(
         setting(batch, UNDECLARED_MAX=0), Load((UNDECLARED_WRITE, INCR), (1,)), "rounds", 3
@@ -298,28 +299,21 @@ HEURISTICS = {
     "queue-for-all-groups": Heuristic(
         QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2, given=UNMIXED
     ),
-    "queue-per-session-group": Heuristic(
-        no_queue_per_session_group, Load(HOT_PAIRS, (1, 2, 3)), "rounds", 1.5, QUEUE_PER_GROUPS
-    ),
     "jobs-join-after-first-reads": Heuristic(
-        setting(batch, JOINING_SHARE=inf),
+        setting(shared_batch, JOINING_SHARE=inf),
         on_six_nodes((BOTH + "count{1} count{4}",), nodes=(1, 2, 3, 4), pause_us=200, measured_rounds=150),
         "entries",
         1.15,
         setting(Commit, may_answer_early=False),
     ),
-    "locks-on-hot-keys-only": Heuristic(
-        setting(batch, HOT_LOCK_TRIES=0), HOT_PAIRS_AND_WRITES, "slowest_rounds", 1.3, QUEUE_PER_GROUPS
-    ),
     "locks-from-the-start": Heuristic(
         setting(batch, LOCKING_COMMITS_MAX=0),
-        HOT_PAIRS_AND_WRITES,
+        MULTIS_AND_WRITES._replace(warm_up_rounds=100),
         "slowest_rounds",
-        1.3,
-        QUEUE_PER_GROUPS,
+        1.1,
     ),
     "mixed-jobs": Heuristic(
-        setting(job_queues, MIXED_TRIES=0),
+        setting(job_queues, MIXED_WRITES=inf),
         on_six_nodes(tuple(BOTH + "a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
         "calls",
         1.3,
@@ -361,7 +355,7 @@ HEURISTICS = {
         seeds=range(1, 7),
     ),
     "local-check-of-watched-keys": Heuristic(
-        returning(writes, "_has_changed", False), at_one_node((STALE_WATCH,), (1, 2)), "entries", 2
+        returning(writes, "_has_changed", False), at_one_node((STALE_WATCH,), (1, 2)), "messages", 1.5
     ),
     "leader-skips-read": Heuristic(
         returning(ReadSet, "_view_without_round", False), SCRIPTS_AND_WRITES, "rounds", 2
@@ -374,8 +368,8 @@ HEURISTICS = {
         NO_DELEGATION,
     ),
     # Nodes without a replica
-    "mixed-reads": Heuristic(
-        returning(Coordinator, "_may_mix", False),
+    "shared-reads": Heuristic(
+        fixed(Transaction, "sharing", Sharing.SAME_QUORUMS),
         on_six_nodes(tuple("MGET a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
         "calls",
         1.3,
@@ -399,14 +393,24 @@ HEURISTICS = {
     "forget-joins-wave": Heuristic(
         setting(steps, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
     ),
-    "turns": Heuristic(setting(mixed_writes, TURNS_MS=0), crowded("DEL", 4, 20), "rounds", 1.3),
-    "anchors": Heuristic(
-        setting(ContendedKeys, with_anchors=lambda _self, hot: hot),
-        crowded("EVAL redis.call('INCR',KEYS[1])redis.call('INCR',KEYS[2]) 2", 1, 6)._replace(
-            hop_us=1000, sync_us=2000, warm_up_rounds=250
-        ),
+    "sequencer": Heuristic(
+        setting(delegation, SEQUENCER=inf),
+        crowded(BOTH, 1, 1)._replace(nodes=(1, 2, 3, 4, 5, 6), warm_up_rounds=100),
         "rounds",
         1.3,
+    ),
+    "writes-wait-at-the-leader": Heuristic(
+        setting(WaitingWrites, is_available=False), MULTIS_AND_WRITES, "slowest_rounds", 1.3
+    ),
+    "leader-resends-at-once": Heuristic(
+        setting(Redirects, __init__=no_prompt_resending), MULTIS_AND_WRITES, "slowest_rounds", 2
+    ),
+    "lock-notices": Heuristic(
+        returning(LockWaits, "_tell_others"),
+        on_six_nodes((MULTI_2,), nodes=(4, 5, 6)),
+        "rounds",
+        1.3,
+        NO_DELEGATION,
     ),
     "known-indexes": Heuristic(
         no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3

@@ -70,6 +70,7 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
 @checks(delegation_rules.RECALLED_JOBS_NEVER_COMMIT)
 @checks(delegation_rules.RECALL_WAITS_FOR_DECISION)
 @checks(delegation_rules.DELEGATION_KEEPS_ORDER)
+@checks(delegation_rules.SEQUENCER_ADDS_NO_GROUP)
 @checks(delegation_rules.SCRIPT_HANGS_ONE_NODE)
 @checks(cluster_rules.DIVIDE_BEFORE_END)
 @checks(storage_rules.GROWTH_COUNTS_TOWARD_MAXMEMORY)

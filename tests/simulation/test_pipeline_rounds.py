@@ -33,9 +33,10 @@ LAYOUTS = {
     "three leaders": Load((), (1, 2, 3)),
     "five nodes": Load((), (1, 2, 3), size=5),
 }
-ROUNDS_MAX = 4
-FACTORS = {"blocks": 2.1}
-"""With many keys, the replies of a divided write aren't predicted, and wait for its second entry."""
+ROUNDS_MAX = {"one group": 4, "three leaders": 4, "five nodes": 6}
+"""If the groups have different voters, a pipeline locks its keys first, which takes one more entry."""
+FACTORS = dict.fromkeys(("blocks", "blocks with messages", "MSET and MGET"), 2.1)
+"""A divided write takes two entries instead of one if its replies aren't predicted, or if it locks first."""
 
 
 def _rounds_on_grid(stage, load):
@@ -65,6 +66,6 @@ def test_neighbors_differ_at_most_twofold(layout):
     }
     for (mix, keys), row in rows.items():
         print(f"{layout}, {mix}, {keys} keys:", *(f"{each:.1f}" for each in row))
-    assert max(rounds.values()) <= ROUNDS_MAX
+    assert max(rounds.values()) <= ROUNDS_MAX[layout]
     for name, line in (*rows.items(), *columns.items()):
         assert all(max(pair) <= FACTORS.get(name[0], 2) * min(pair) for pair in pairwise(line)), (name, line)

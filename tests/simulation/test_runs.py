@@ -144,7 +144,7 @@ def test_simulation_of_caches_detects_a_step_that_is_left_out(owner, name, monke
 @pytest.mark.slow
 def test_clients_of_queues_meet_each_other_often() -> None:
     """The floors are a fraction of the usual means per run, so that no timer decides."""
-    totals = check(range(1, 6), RunOptions(kind=Kind.QUEUES, steps=SHORT))
+    totals = check(range(1, 9), RunOptions(kind=Kind.QUEUES, steps=SHORT))
     for name, floor in {
         "pop_from_queue": 5,
         "nil_from_queue": 1,

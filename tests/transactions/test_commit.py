@@ -15,6 +15,7 @@ from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LAR
 from redraft.commands.reply import OK, REFUSED, bulk
 from redraft.commands.semantics import RELEASE_0_5, RELEASE_0_6
 from redraft.node.chores import RECOVERY_MS
+from redraft.node.runtime.questions import Answer, Round
 from redraft.replica.request import Request
 from redraft.replica.state.group_transactions import CHANGED, NO, YES
 from redraft.replica.state.stored_reads import ConflictError
@@ -309,22 +310,46 @@ def test_locks_are_renewed_until_a_group_has_no_leader() -> None:
     run = Run({}, locked=BRANCHES)
     run.answer("LOCK", 1, EXECUTED)
     run.node.clock_ms += RENEW_MS
-    assert run.steps() == [("LOCK", 2), ("RENEW", 1)]
+    assert run.steps() == [("LOCK", 2), ("RENEW", 1), ("RENEW", 2)]
     run.answer("RENEW", 1, OK)
     run.node.led_by[2] = 0
-    assert run.steps() == [("ABORT", 1), ("LOCK", 2)]
+    assert [step for step, group in run.steps() if group == 1] == ["ABORT"]
 
 
-def test_no_vote_is_asked_for_after_the_locks_were_given_up() -> None:
+def test_no_vote_is_asked_for_after_the_locks_were_given_up(monkeypatch) -> None:
     """A full disk makes the ABORT late: it could undo one group's yes, and the other group would commit."""
+    read = Round([2])
+    lock = Commit.lock
+    monkeypatch.setattr(Commit, "lock", lambda *arguments: (lock(*arguments), read.result()))
     run = Run(locked=BRANCHES)
-    run.answer("LOCK", 1, EXECUTED)
+    for group in BRANCHES:
+        run.answer("LOCK", group, EXECUTED)
     run.node.led_by[2] = 0
-    assert run.steps() == [("ABORT", 1), ("LOCK", 2)]
-    run.sent.pop(("ABORT", 1))
+    assert run.steps() == [("ABORT", 1), ("ABORT", 2)]
+    run.sent.clear()
     run.node.led_by[2] = 1
+    read.take(2, Answer(OK))
+    assert ({step for step, _group in run.sent}, run.tries) == ({"ABORT", "LOCK"}, 2)
+
+
+def test_group_is_overdue_only_until_its_own_answer() -> None:
+    """Writes that need a group which has merely had an election would wait as long as for a lost one."""
+    run = Run(locked=BRANCHES)
+    run.node.led_by |= {1: 0, 2: 0}
+    run.steps()
+    run.answer("LOCK", 1, EXECUTED)
+    run.steps()
+    assert run.coordinator.steps.overdue == [2]
+
+
+def test_higher_group_is_unlocked_during_a_wait_and_locked_only_after_its_answer() -> None:
+    run = Run(locked=BRANCHES)
     run.answer("LOCK", 2, EXECUTED)
-    assert (sorted(run.sent), run.tries) == ([("ABORT", 1), ("ABORT", 2), ("LOCK", 1)], 2)
+    run.answer("LOCK", 1, REFUSED)
+    run.answer("CLAIM", 1, YES)
+    assert run.steps() == [("UNLOCK", 2)]
+    run.answer("UNLOCK", 2, YES)
+    assert run.steps() == [("LOCK", 1), ("LOCK", 2)]
 
 
 def test_lost_vote_is_not_waited_for_after_a_no(run: Run) -> None:

@@ -119,7 +119,7 @@ def test_leader_runs_the_current_version_of_a_function(site):
 def test_multi_with_a_script_checks_its_watched_keys(site, watched):
     client = site.client(ORIGIN)
     block = ["MULTI"], known(client, COUNT), ["INCR", "b"], ["EXEC"]
-    site.fronts[ORIGIN].coordinator.steps.contended.add([b"b"])
+    site.fronts[ORIGIN].coordinator.contended.add([b"b"])
     client.call("WATCH", watched)
     with delegations(COMMITTED):
         assert call_all(client, *block)[-1] == [1, 2]
@@ -214,7 +214,7 @@ def test_scripts_of_a_tracking_client_stay(site):
 def test_scripts_that_only_read_stay(site):
     client = site.client(ORIGIN)
     call = known(client, COUNT)
-    site.fronts[ORIGIN].coordinator.steps.contended.add([b"b"])
+    site.fronts[ORIGIN].coordinator.contended.add([b"b"])
     with delegations(COMMITTED):
         client.call(*call)
     with delegations():
@@ -379,7 +379,7 @@ def test_blmove_over_groups_moves_each_element_once(site, monkeypatch):
     workers, producer = [site.client(node) for node in (3, 2, 3, 1)], site.client(2)
     for node, front in site.fronts.items():
         site.client(node).call("DEL", "b")
-        front.coordinator.steps.contended.add([b"b"])
+        front.coordinator.contended.add([b"b"])
     for each in workers:
         each.post("BLMOVE", "b", "c", "LEFT", "RIGHT", 0)
         site.run(60)
@@ -392,14 +392,13 @@ def test_blmove_over_groups_moves_each_element_once(site, monkeypatch):
     assert call_all(producer, ["LLEN", "b"], ["LRANGE", "c", 0, -1]) == [0, list("wxyz")]
 
 
-@pytest.mark.parametrize(("timeout_ms", "expected"), [(5000, ["2", "3"]), (1400, ["TRYAGAIN Too many"] * 2)])
-def test_jobs_queue_behind_a_slow_batch_until_their_time_is_up(monkeypatch, timeout_ms, expected):
-    """Their key stays contended meanwhile, and none goes back to its origin."""
-    monkeypatch.setattr("redraft.transactions.coordinator.SHARED_QUEUE_GROUPS_MAX", 0)
+@pytest.mark.parametrize(("timeout_ms", "expected"), [(5000, ["2", "3"]), (1400, ["TRYAGAIN Too many", "2"])])
+def test_jobs_queue_behind_a_slow_batch_until_their_time_is_up(timeout_ms, expected):
+    """None goes back to its origin.  The leader's own client has no recall that could time out."""
     with ServedCluster(request_timeout_ms=timeout_ms, leader_wait_ms=timeout_ms) as site:
         slow, *waiting = clients = [site.client(node) for node in (LEADER, ORIGIN, LEADER)]
         calls = [known(client, COUNT_BOTH) for client in clients]
-        contended = [front.coordinator.steps.contended for front in site.fronts.values()]
+        contended = [front.coordinator.contended for front in site.fronts.values()]
         for each in contended:
             each.add([b"b"])
         held = hold(site, LEADER, 2, lambda each: isinstance(each, ForwardBatch) and b"PREPARE" in each.batch)
@@ -407,7 +406,7 @@ def test_jobs_queue_behind_a_slow_batch_until_their_time_is_up(monkeypatch, time
             client.post(*call)
             site.run(40)
         site.run(1000)
-        assert [bool(each.keys) for each in contended] == [True, False, True]
+        assert all(each.among([b"b"]) for each in contended)
         del site.cluster.links[LEADER, 2].send
         site.cluster.links[LEADER, 2].queue.extend(held)
         assert slow.next() == 1
@@ -538,7 +537,7 @@ def test_cost_of_a_script_rises_slowly_and_falls_at_once():
 def test_contended_jobs_follow_a_leader_that_hands_over(site):
     client = site.client(ORIGIN)
     call = known(client, COUNT)
-    site.fronts[ORIGIN].coordinator.steps.contended.add([b"b"] * 1000)
+    site.fronts[ORIGIN].coordinator.contended.add([b"b"] * 1000)
     held = hold(site, ORIGIN, LEADER, lambda each: isinstance(each, Delegate))
     client.post(*call)
     assert held
@@ -558,3 +557,15 @@ def test_delegated_script_keeps_to_its_users_databases(site, database):
         assert client.call(*call, 1) == 1
     with delegations(DECLINED):
         assert "ACL failure" in str(client.call(*call, database))
+
+
+def test_sequenced_bundle_does_not_take_the_element_of_a_blocked_client(site):
+    worker, pusher, deleter = (site.client(ORIGIN) for _ in range(3))
+    pusher.call("MSET", "{b}1", 1, "c", 1)
+    deleter.call("DEL", "c")
+    worker.post("BLPOP", "b", 1)
+    site.run(100)
+    site.fronts[ORIGIN].coordinator.contended.add([b"b"])
+    post_all(pusher, ["MULTI"], ["RPUSH", "b", "x"], ["INCR", "c"], ["EXEC"])
+    post_all(deleter, ["DEL", "b", "c"])
+    assert worker.next() == ["b", "x"]

@@ -9,6 +9,9 @@ import pytest
 
 from redraft.transactions import coordinator
 from redraft.transactions.batching.batches import QueueHistory
+from redraft.transactions.batching.contended_keys import PERIOD_MS, SEQUENCED_KEYS_MAX
+from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.jobs.shared_batch import SequencedBatch
 from redraft.transactions.requests.outcomes import TOO_LATE
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
@@ -20,7 +23,7 @@ BOTH = "redis.call('incr', KEYS[2]) return redis.call('incr', KEYS[1])"
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(coordinator, "SHARED_QUEUE_GROUPS_MAX", 0)
+    monkeypatch.setattr(Quorums, "review", lambda _quorums: None)
     with Site() as site:
         site.node.led_by = {1: 1, 2: 2, 3: 3}
         del site.node.replicas[3]
@@ -100,7 +103,7 @@ def test_pipeline_keeps_its_order_behind_a_silent_group(site, step):
 
 
 def test_jobs_on_a_hot_key_go_on_without_a_lost_group(site, monkeypatch):
-    site.front.coordinator.steps.contended.add([b"b"])
+    site.front.coordinator.contended.add([b"b"])
     fail_group(site, b"FETCH")
     stuck, spared = send_together(site, script("b a"), script("b c"))
     monkeypatch.setattr(site.node, "has_leader", lambda group: group != 3)
@@ -108,12 +111,6 @@ def test_jobs_on_a_hot_key_go_on_without_a_lost_group(site, monkeypatch):
         site.tick(140)
     assert (spared.reply(), stuck.read()) == (ONE, b"")
     assert send_together(site, script("b a"), script("b c"))[1].reply() == TWO
-
-
-def test_rarely_used_keys_do_not_choose_the_leader(site):
-    contended = site.front.coordinator.steps.contended
-    contended.add([b"job", b"queue"])
-    assert contended.among([b"job"] + [b"queue"] * 50) == [b"queue"]
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
@@ -133,17 +130,43 @@ def test_reader_whose_keys_are_not_confirmed_runs_again_alone(site, is_silent):
     assert 2 not in [group for group, *_ in site.node.submitted]
 
 
-def test_keys_of_single_jobs_do_not_draw_a_hot_key_to_their_leader(site):
-    """Each node would keep the leader of its own first job."""
-    contended, slot_map = site.front.coordinator.steps.contended, site.node.group_of_slot
-    assert [contended.link([b"a", b"{b}%d" % job], slot_map) for job in range(4)] == [1, 3, 3, 3]
-    assert [contended.link([b"a", b"c"], slot_map) for _ in range(3)] == [3, 2, 2]
-    assert contended.link([b"a"], slot_map) == 2
+def test_key_that_only_one_node_uses_does_not_stay_contended(site):
+    contended = site.front.coordinator.contended
+    contended.add([b"b"])
+    for _ in range(5):
+        assert all(each.reply().startswith(b":") for each in send_together(site, *[script("b c")] * 4))
+        site.tick(PERIOD_MS / 2)
+    assert not contended.among([b"b"])
+
+
+def test_full_disk_fails_only_the_jobs_that_need_its_group(site, monkeypatch):
+    monkeypatch.setattr(SequencedBatch, "_begins_with_locks", True)
+    site.front.coordinator.contended.add([b"b"])
+    execute, full = site.node.execute, b"-MISCONF full\r\n"
+    site.node.execute = lambda each: each.fail(full) if each.group == 3 and each.write else execute(each)
+    clients = send_together(site, script("b a"), script("b c"))
+    assert [reply_within(site, each, 200) for each in clients] == [full, ONE]
+
+
+def test_group_that_does_not_answer_lock_keeps_no_other_locked(site, monkeypatch):
+    """It still has a leader."""
+    monkeypatch.setattr(SequencedBatch, "_begins_with_locks", True)
+    site.front.coordinator.contended.add([b"{b}1", b"b"])
+    fail_group(site, b"LOCK")
+    _stuck, spared = send_together(site, script("{b}1 a"), script("b c"))
+    assert (reply_within(site, spared, 1000), locks(site, 1)) == (ONE, [])
+
+
+def test_read_that_fails_at_the_sequencer_runs_again_at_its_node(site, monkeypatch):
+    monkeypatch.setattr(coordinator, "WRITE_TRIES", 0)
+    monkeypatch.setattr(QueueHistory, "wait_ms_max", lambda *_: -1)
+    site.front.coordinator.contended.add([b"b"])
+    assert site.client().ask("EXISTS", "b", "b", "c") == b":0\r\n"
 
 
 def test_bundle_that_has_queued_too_long_is_refused_once_and_takes_no_lock(site, monkeypatch):
     """Retrying each of its clients would cost more than serving them."""
-    site.front.coordinator.steps.contended.add([b"b"])
+    site.front.coordinator.contended.add([b"b"])
     limits_ms = iter([-1])
     monkeypatch.setattr(QueueHistory, "wait_ms_max", lambda *_: next(limits_ms, 4000))
     clients = send_together(site, *(request("DEL", "b", f"{{c}}{number}") for number in range(3)))
@@ -153,7 +176,7 @@ def test_bundle_that_has_queued_too_long_is_refused_once_and_takes_no_lock(site,
 
 def test_late_jobs_that_share_no_key_are_not_refused(site, monkeypatch):
     """Their keys count as contended, as they do after a conflict with a migration."""
-    site.front.coordinator.steps.contended.add([b"{b}0", b"{b}1", b"{b}2"])
+    site.front.coordinator.contended.add([b"{b}0", b"{b}1", b"{b}2"])
     monkeypatch.setattr(QueueHistory, "wait_ms_max", lambda *_: -1)
     clients = send_together(site, *(script(f"{{b}}{number} {{c}}{number}") for number in range(3)))
     assert [each.reply() for each in clients] == [ONE] * 3
@@ -169,7 +192,7 @@ def reply_within(site, client, ms):
 
 
 def test_lost_group_does_not_lock_another_hot_key_of_the_session_group(site):
-    site.front.coordinator.steps.contended.add([b"{b}1", b"{b}2"])
+    site.front.coordinator.contended.add([b"{b}1", b"{b}2"])
     fail_group(site, b"PREPARE")
     _stuck, spared = send_together(site, script("{b}1 a"), script("{b}2 c"))
     assert (reply_within(site, spared, 3000), locks(site, 1)) == (ONE, [[b"{b}1"]])
@@ -180,7 +203,7 @@ def test_scripts_do_not_lock_the_lost_hot_key_of_their_predecessors(site, declar
     coordinator, body = site.front.coordinator, "return redis.call('incr', ARGV[1])"
     assert site.client().ask("EVAL", body, *declared, "a") == ONE
     (queue,) = [queue for each in coordinator.batches for queue in each.queues.values()]
-    coordinator.steps.contended.add([b"a"])
+    coordinator.contended.add([b"a"])
     queue.history.undeclared, queue.history.locking_commits = [b"a"], 3
     fail_group(site, 0)
     site.node.led_by[3] = 0
@@ -193,7 +216,7 @@ def test_turn_does_not_wait_for_a_key_that_a_lost_group_keeps_locked(site):
     fail_group(site, b"PREPARE")
     reply_within(site, *send_together(site, request("DEL", "a", "b")), 1000)
     site.node.led_by[3] = 0
-    site.front.coordinator.steps.turns_until_ms = site.node.now_ms() + 4000
+    site.front.coordinator.contended.count_sequenced(SEQUENCED_KEYS_MAX + 1)
     _stuck, spared = send_together(site, request("DEL", "b", "c"), request("DEL", "{b}2", "{c}2"))
     assert reply_within(site, spared, 1500) == b":0\r\n"
 
@@ -202,6 +225,6 @@ def test_hot_key_that_stays_locked_does_not_fail_the_jobs_of_another(site):
     fail_group(site, b"PREPARE")
     reply_within(site, *send_together(site, request("DEL", "a", "{b}1")), 1000)
     site.node.led_by[3] = 0
-    site.front.coordinator.steps.contended.add([b"{b}1", b"{b}2"])
+    site.front.coordinator.contended.add([b"{b}1", b"{b}2"])
     _stuck, spared = send_together(site, script("{b}1 {c}1"), script("{b}2 {c}2"))
     assert reply_within(site, spared, 6000) == ONE

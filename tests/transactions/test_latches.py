@@ -121,7 +121,7 @@ def test_move_is_answered_after_the_votes_and_seen_by_all(site, node):
     mover.call("MSET", "a", node, "b", 0)
     site.run(200)
     coordinator, locked = site.fronts[1].coordinator, []
-    coordinator.count_workspace = lambda _workspace: locked.append(bool(coordinator.steps.active))
+    coordinator.jobs.count = lambda _workspace: locked.append(bool(coordinator.steps.active))
     assert mover.call("RENAME", "a", "b") == "OK"
     assert locked == [True]
     assert reader.call("MGET", "a", "b") == [None, str(node)]
@@ -198,7 +198,7 @@ def test_write_does_not_share_the_long_wait_of_its_batch(site, locked):
 
     holder.node.scheduler.spawn(lock)
     site.run(100)
-    coordinator.steps.contended.add([b"a", b"{a}free"])
+    coordinator.contended.add([b"a", b"{a}free"])
     for client in stuck:  # the first has a batch of its own
         client.post("MSET", "a", 1, "b", 1)
     free.post("MSET", "{a}free", 1, "{b}free", 1)

@@ -10,7 +10,7 @@ import pytest
 from redraft.base.apply_format import STUCK_VOTE_MS
 from redraft.commands import transaction
 from redraft.replica.state import group_reads
-from redraft.transactions import coordinator
+from redraft.transactions.batching.quorums import Quorums
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.lost_quorum import fail_group, locks
@@ -20,7 +20,7 @@ OK, NULLS = b"+OK\r\n", b"*2\r\n$-1\r\n$-1\r\n"
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(coordinator, "SHARED_QUEUE_GROUPS_MAX", 0)
+    monkeypatch.setattr(Quorums, "review", lambda _quorums: None)
     with Site() as site:
         site.node.led_by = {1: 1, 2: 2, 3: 3}
         del site.node.replicas[3]
@@ -97,7 +97,7 @@ def test_index_is_not_trusted_after_a_shortened_log_has_grown_back(site):
     assert asked(site, b"LOOKUP").count(3) == 2
 
 
-@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
+@checks(transaction_rules.SHARED_BATCH_SPARES_OTHERS)
 def test_readers_wait_for_a_silent_group_only_once(site):
     fail_group(site, 0)
     stuck, spared = send_together(site, "MGET a b", "MGET b c")
@@ -107,7 +107,7 @@ def test_readers_wait_for_a_silent_group_only_once(site):
     assert stuck.read() == b""
 
 
-@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
+@checks(transaction_rules.SHARED_BATCH_SPARES_OTHERS)
 def test_readers_do_not_wait_for_a_group_without_a_leader(site):
     fail_group(site, 0)
     site.node.led_by[3] = 0
@@ -127,7 +127,7 @@ def test_writes_of_different_groups_need_one_vote_per_group(site):
     assert sorted(asked(site, b"PREPARE")) == [1, 2, 3]
 
 
-@checks(transaction_rules.MIXED_BATCH_SPARES_OTHERS)
+@checks(transaction_rules.SHARED_BATCH_SPARES_OTHERS)
 @pytest.mark.parametrize(("step", "locked"), [(b"PREPARE", [[b"b"]]), (b"COMMIT", [])])
 def test_silent_group_holds_up_only_its_own_writers(site, step, locked):
     """Later writers that need the group take no locks, and are told that nothing was executed."""
@@ -201,7 +201,7 @@ def test_watchers_share_a_batch_but_see_each_others_changes(site):
         client.sock.sendall(request("EXEC"))
     replies = [each.reply() for each in clients]
     assert sorted(replies[:2]) == replies[2:] == [b"*-1\r\n", b"*2\r\n:1\r\n:1\r\n"]
-    assert any(b"{b}changed" in data and b"{b}own" in data for _group, data, *_ in site.node.submitted)
+    assert any(b"{a}0" in data and b"{a}3" in data for _group, data, *_ in site.node.submitted)
 
 
 def test_large_replies_do_not_cost_other_clients_theirs(site, monkeypatch):

@@ -25,7 +25,9 @@ MODELS = Path(__file__).parent / "models"
 @checks(transaction_rules.EARLY_ANSWER_NEEDS_ALL_VOTES)
 @checks(transaction_rules.LATE_VOTE_SPARES_OTHER_WRITES)
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "optimization"), [("commit.pml", "-O1"), ("recall.pml", "-O0")])
+@pytest.mark.parametrize(
+    ("name", "optimization"), [("commit.pml", "-O1"), ("recall.pml", "-O0"), ("leases.pml", "-O0")]
+)
 def test_model_is_correct_only_with_all_its_rules(name, optimization, tmp_path):
     def run(*command, env=None):
         return subprocess.check_output(command, cwd=tmp_path, env=env, text=True)

@@ -187,13 +187,9 @@ class GroupGateway(GroupQueues):
         return Route(leader, term, link_id) if link_id else None
 
     def can_delegate(self) -> bool:
-        """Return whether another node leads the group, and the group has a session for this node."""
+        """Return whether the group has a leader that a recall would reach, and a session for this node."""
         route = self.find_route()
-        if (
-            route is None
-            or route.leader == self._services.context.node_id
-            or not self.proposals.is_registered
-        ):
+        if route is None or not self.proposals.is_registered:
             return False
         if route != self.route:
             self._work.touch(self)
@@ -222,6 +218,8 @@ class GroupGateway(GroupQueues):
             return False
         if applier.applied_index < replica.raft.commit_index and not replica.lagging_indexes:
             self._apply_slice(replica)
+            if self.holds.waiting.applied.waiters:
+                self.holds.waiting.applied.notify()
             replica.observe_time(services.context.now_ms())
             reads = self.read_queue
             if replica.clock is None and replica.raft.role is LEADER:

@@ -10,6 +10,8 @@
         latch           A transaction of this node is using one of its keys.
         upload          Its long arguments are sent ahead in parts.
         prefetch        Many of its keys must first be read from the disk.
+    A batch that a lock has refused, at the leader (`redraft.node.requests.waiting_writes`)
+        lock            A transaction still has one of its keys.
     A group's whole queue (`QueueHolds`)
         barrier         A script or transaction waits until the leader has applied its entries.
         cleanup         Eviction or expiry has fallen behind the writers.
@@ -39,6 +41,7 @@ from redraft.node.requests.large_writes import LargeWrites
 from redraft.node.requests.latches import Latches
 from redraft.node.requests.pending_work import GroupQueues, PathServices, PendingWork, Route
 from redraft.node.requests.replica_prefetch import DELAYED_WRITE_BYTES_MIN
+from redraft.node.requests.waiting_writes import WaitingWrites
 from redraft.node.requests.write_path import WritePath
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Submit
@@ -106,7 +109,7 @@ class RequestHolds:
 class QueueHolds:
     """The holds that keep all of a group's queued writes out of the next entry or forwarded batch."""
 
-    __slots__ = ("_gateway", "_latches", "_node", "_proposals", "_writes", "barriers")
+    __slots__ = ("_gateway", "_latches", "_node", "_proposals", "_writes", "barriers", "waiting")
 
     def __init__(self, gateway: GroupQueues, node: PathServices, writes: WritePath, latches: Latches) -> None:
         self._gateway = gateway
@@ -115,6 +118,7 @@ class QueueHolds:
         self._proposals = gateway.proposals
         self._latches = latches
         self.barriers = Barriers(gateway, node.work)
+        self.waiting = WaitingWrites(gateway, node, writes, latches)
 
     # ---- at the leader ----
 
@@ -191,6 +195,8 @@ class QueueHolds:
 
     def forward(self, route: Route) -> None:
         """Send batches to the leader on another node until a hold applies."""
+        if self._proposals.has_lock_waiters:
+            self.waiting.forward(route.leader)
         while self._proposals.pending and not self._holds_forwarding():
             self._writes.forward(route)
 
@@ -199,7 +205,7 @@ class QueueHolds:
         proposals, config, inflight = self._proposals, self._node.context.config, 0
         # In flight: the rules are those for the leader's entries.
         for batch in proposals.inflight.values():
-            inflight += not batch.is_recall
+            inflight += not (batch.is_recall or batch.awaits_lock)
         if inflight >= config.inflight_parts_max:
             return True
         if proposals.pending_bytes >= config.entry_bytes_max // EAGER_DIVISOR:

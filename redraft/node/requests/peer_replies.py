@@ -34,7 +34,7 @@ class ForwardedRead(Request):
         self.group, self.data, self.write, self.submitted_ms = group.group_id, message.data, False, 0.0
         self.count, self.proto = message.mark >> 1, 2 + (message.mark & 1)
         self.is_search = message.data[: len(SEARCH_HEAD)] == SEARCH_HEAD
-        self._queue = group.read_queue
+        self._queue, self._replica = group.read_queue, group.replica
         self._submit = submit
         self._links = links
         self._peer = peer
@@ -64,6 +64,8 @@ class ForwardedRead(Request):
         """Send the replies to the peer that forwarded the reads."""
         self._queue.from_peers -= 1
         self._queue.awaited.pop((self._peer, self._request_id), None)
+        if self._replica is not None and replies[-1] == REFUSED:
+            self._replica.await_unlock.add(self._peer)
         reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable([*self._replies, *replies]))
         self._links.send(self._peer, self.group, reply)
 

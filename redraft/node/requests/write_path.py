@@ -5,8 +5,8 @@ Requests that are waiting together become a request batch with a sequence number
 to it.  A write leaves this node only as part of a batch.  When the route to the leader changes, every
 unanswered batch is resent unchanged.
 
-Invariants: every batch enters the log through `enqueue`, and this node's own reach it through `_send`, which
-counts their attempts.  A write is rejected if the leader's disk is full, or if it is from before the cluster
+Invariants: every batch enters the log through `enqueue`, and this node's own count their attempts
+in `sends`.  A write is rejected if the leader's disk is full, or if it is from before the cluster
 changed its role (`redraft.node.control.role_fence`).
 
 This module doesn't decide when to propose or forward (`redraft.node.requests.holds`).
@@ -69,7 +69,8 @@ class WritePath:
             replica.wake_ahead([request.data for request in proposals.pending])
         # Always admit one local batch, however long the queue, or peers could starve local clients.
         while proposals.pending and (
-            replica.batches_bytes < config.entry_bytes_max or not proposals.inflight
+            replica.batches_bytes < config.entry_bytes_max
+            or all(each.is_recall for each in proposals.inflight.values())
         ):
             batch = proposals.next_batch(context.request_clock.now_ms())
             if health.has_room_for(batch.data):
@@ -130,16 +131,16 @@ class WritePath:
             self._gateway.replica.raft.send_deferred()
             self._node.work.touch(self._gateway)
 
-    def delegate(self, payload: bytes, recall: Request) -> None:
-        """Send the leader jobs to run.  `recall` gets its answer, and is sent if the route changes."""
+    def delegate(self, peer: int, payload: bytes, recall: Request) -> InflightBatch:
+        """Send a peer jobs to run.  `recall` gets its answer, and goes to the leader if the route changes."""
         gateway, context = self._gateway, self._node.context
-        assert gateway.route is not None
         recall.submitted_ms = context.request_clock.now_ms()
         batch = self.proposals.batch_of([recall], recall.submitted_ms)
         batch.sends, batch.is_recall = 1, True
         message = Delegate(context.incarnation, batch.sequence, self.proposals.acknowledged_below, payload)
-        self._node.links.send(gateway.route.leader, gateway.group_id, message)
+        self._node.links.send(peer, gateway.group_id, message)
         self._node.work.unanswered[gateway] = None
+        return batch
 
     def resend(self, route: Route) -> None:
         """Resend all unanswered batches after the route to the leader has changed."""
@@ -192,7 +193,7 @@ class WritePath:
         return False
 
     def resume(self, batch: bytes, epoch: int, *, keeps_pending: bool) -> None:
-        """Enqueue a peer's batch that was accepted in a role `epoch` and then held by a latch.
+        """Enqueue a peer's batch that was accepted in a role `epoch` and then held by a latch or a lock.
 
         It follows this node's pending writes, which have the awaited COMMIT, unless `keeps_pending` is set.
         """

@@ -18,7 +18,7 @@ from redraft.node.runtime.overload import Overload
 from redraft.node.runtime.pacer import Pacer
 from redraft.node.runtime.request_clock import RequestClock
 from redraft.node.runtime.scheduler import Scheduler
-from redraft.node.transport.node_messages import Delegate, Published
+from redraft.node.transport.node_messages import Delegate, Published, Unlocked
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request, not_executed
 from redraft.topology.role import ClusterRole
@@ -106,8 +106,11 @@ class Transactions(Protocol):
         """
         ...
 
+    def on_unlocked(self, group: int, message: Unlocked, /) -> None:
+        """Wake whatever waits for locks in a group of which this node has no replica."""
+
     def on_delegate(self, peer: int, group: int, message: Delegate, /) -> None:
-        """Run the jobs that a peer has sent to this node as the leader of a group."""
+        """Run the jobs that a peer has sent under its session with a group."""
 
 
 class NoTransactions:
@@ -120,6 +123,9 @@ class NoTransactions:
 
     def applied(self, _replica: Replica, /) -> Sequence[int]:
         return ()
+
+    def on_unlocked(self, _group: int, _message: Unlocked, /) -> None:
+        """Do nothing."""
 
     def on_delegate(self, _peer: int, _group: int, _message: Delegate, /) -> None:
         raise AssertionError("a node has its transaction layer before it leads a group")

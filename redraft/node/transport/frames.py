@@ -91,9 +91,11 @@ from redraft.node.transport.node_messages import (
     ReadReply,
     RoleEpoch,
     TimeReport,
+    Unlocked,
     VitalsReply,
     VitalsRequest,
     Wait,
+    WaitingBatch,
     Wake,
 )
 from redraft.node.transport.snapshot_messages import (
@@ -232,6 +234,8 @@ _PACKED: Final[dict[type[Any], int]] = {
     ProbeReply: 0x77,
     BrokenLinks: 0x78,
     Delegate: 0x79,
+    WaitingBatch: 0x7A,
+    Unlocked: 0x7B,
 }
 
 URGENT: Final = frozenset(

@@ -15,7 +15,7 @@ client:
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
 ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
 ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
-requires the version of 0.6, and TimeReport that of 0.7.
+requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch and Unlocked that of 0.8.
 """
 
 from __future__ import annotations
@@ -50,8 +50,23 @@ class ForwardBatch(msgspec.Struct, frozen=True, gc=False):
     batch: bytes
 
 
+class WaitingBatch(msgspec.Struct, array_like=True, gc=False):
+    """A `ForwardBatch` that the leader proposes when the locks on its keys end."""
+
+    batch: bytes
+
+
+class Unlocked(msgspec.Struct, array_like=True, gc=False):
+    """Tells a node without a replica that the group has released locks since it refused that node."""
+
+    next_in_queue: list[int]
+    """The numbers of that node's queued transactions that may now lock their keys."""
+    grants: int
+    """A count that grows whenever the lock queue advances."""
+
+
 class Delegate(msgspec.Struct, array_like=True, gc=False):
-    """Jobs for the group's leader to run and answer with a BatchReply (`transactions.requests.delegation`)."""
+    """Jobs for another node to run and answer with a BatchReply (`transactions.requests.delegation`)."""
 
     incarnation: int
     sequence: int
@@ -234,6 +249,8 @@ class VitalsReply(msgspec.Struct, array_like=True):
 
 NodeMessage: TypeAlias = (
     ForwardBatch
+    | WaitingBatch
+    | Unlocked
     | Delegate
     | BatchReply
     | ForwardRead

@@ -35,7 +35,8 @@ A transaction that must read before it knows what to write may lock its keys fir
 LOCK grants a lease, not a vote.  Any node may end the lease, and PREPARE then returns NO.  In mode LOCKED,
 the branches may have additional keys, which PREPARE checks and locks.  In mode WRITES, the transaction has
 already held all its locks at once, so the group unlocks the keys that were only read (two-phase locking).
-UNLOCK ends a read-only transaction.  WRITES and UNLOCK are sent since release 0.3.
+UNLOCK ends a read-only transaction.  WRITES and UNLOCK are sent since release 0.3.  Since 0.8, a mixed
+transaction may vote in mode LOCKED too, and then keeps only the keys of its writes.
 
 To prevent starvation, transactions queue for locked keys:
 
@@ -89,6 +90,7 @@ from redraft.storage.keyspace.group_votes import (
     Branch,
     GroupVotes,
     Locks,
+    Owners,
     Phase,
     Tally,
     TransactionId,
@@ -121,6 +123,8 @@ RESERVED: Final = simple(b"RESERVED")
 
 Runs = list[tuple[int, list[bytes]]]
 """Consecutive requests, grouped as (RESP version of the replies, requests)."""
+Carried = dict[int, list[receipts.Receipt]]
+"""The receipts of each write."""
 IsDenied = Callable[[Denial, bytes], bool]
 """A function that returns whether encoded requests may add data that a denial covers."""
 Admit = Callable[[Context, Sequence[bytes], Branch | None], None]
@@ -247,11 +251,23 @@ def _vote(
     for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
             check_size(ctx, on_slots[3:])
-    if (carried := receipts.in_branches(branches)) and not receipts.are_unused(transactions, carried):
+    vote, mode = transactions.votes.get(transaction_id), words[4]
+    groups, carried = list(map(int, words[5].split(b","))), receipts.by_write(branches)
+    recalled = {write for write, own in carried.items() if not receipts.are_unused(transactions, own)}
+    is_mixed = bool(branches) and branches[0].owners is not None
+    if recalled and not is_mixed:
         return CHANGED
-    reply = _prepare(ctx, transaction_id, words[4], list(map(int, words[5].split(b","))), branches, admit)
+    has_lease = vote is not None and vote.phase is Phase.LOCKED
+    if not has_lease and (vote is not None or mode in {LOCKED, WRITES}):
+        reached("PREPARE comes after a no")
+        return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
+    if is_mixed:
+        reply = _prepare_writes(ctx, transaction_id, groups, branches[0], recalled, admit)
+    else:
+        reply = _prepare(ctx, transaction_id, mode, groups, branches, admit)
     if carried and is_yes(reply):
-        receipts.store(transactions, carried, is_decided=False)
+        for own in _undecided(transactions.votes[transaction_id], carried).values():
+            receipts.store(transactions, own, is_decided=False)
     return reply
 
 
@@ -283,16 +299,6 @@ def _prepare(
             if objection := _check(ctx, branches):
                 return objection
             slots, keys = [*slots, *more_slots], keys + more
-    elif vote is not None or mode in {LOCKED, WRITES}:
-        reached("PREPARE comes after a no")
-        return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
-    elif branches and branches[0].owners is not None:
-        left_out = _left_out(ctx, transaction_id, branches[0])
-        (rest,) = tallies.without(branches, left_out)
-        slots, keys, clock_ms = rest.slots, rest.keys, ctx.now_ms
-        if not slots:
-            return REFUSED
-        admit(ctx, rest.requests, rest)
     else:
         (slots, keys), clock_ms = locks_of(branches), ctx.now_ms
         taken = branches
@@ -316,6 +322,32 @@ def _prepare(
             return objection
         admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))), None)
     vote = Vote(Phase.PREPARED, stored_slots(slots), keys, groups, branches, left_out, clock_ms)
+    return _vote_yes(ctx, transaction_id, vote)
+
+
+def _prepare_writes(
+    ctx: Context,
+    transaction_id: TransactionId,
+    groups: list[int],
+    branch: Branch,
+    recalled: set[int],
+    admit: Admit,
+) -> bytes:
+    """Vote on a mixed branch.  This ends the transaction's lease, whose keys pass on to the writes."""
+    lease = ctx.keyspace.transactions.votes.get(transaction_id)
+    leased, clock_ms = (lease.keys or [], lease.clock_ms) if lease else ([], ctx.now_ms)
+    if lease is not None:
+        _end(ctx, transaction_id)
+    left_out = sorted(recalled.union(_left_out(ctx, transaction_id, branch, leased)))
+    (rest,) = tallies.without([branch], left_out)
+    if not rest.slots:
+        return REFUSED
+    admit(ctx, rest.requests, rest)
+    vote = Vote(Phase.PREPARED, rest.slots, rest.keys, groups, [branch], left_out, clock_ms)
+    return _vote_yes(ctx, transaction_id, vote)
+
+
+def _vote_yes(ctx: Context, transaction_id: TransactionId, vote: Vote) -> bytes:
     if ctx.semantics >= PREDICTED_REPLIES:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
         ctx.keyspace.transactions.new_votes[transaction_id.origin] = vote
@@ -323,7 +355,7 @@ def _prepare(
     return _yes(vote)
 
 
-def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch) -> list[int]:
+def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch, leased: list[bytes]) -> set[int]:
     """Return the writes of a mixed branch that can't lock their keys now, or that use a changed key."""
     keyspace, owners, slots, keys = ctx.keyspace, branch.owners, branch.slots, branch.keys
     assert owners is not None
@@ -331,7 +363,7 @@ def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch) -> li
     contested = keyspace.transactions.contested(slots, keys)
     if keyspace.reserved is not None:
         contested |= set(filter(keyspace.reserved.__contains__, keys))
-    if contested:
+    if contested and (contested := contested - set(leased)):
         shared = SharedLocks(keyspace)
         for write in sorted(set(compress(owners.keys, map(contested.__contains__, keys))) - left_out):
             own = tallies.branch_of(branch, write)
@@ -344,7 +376,7 @@ def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch) -> li
         if transaction.has_changed(ctx, watched):
             changed = {each[0] for each in watched if transaction.has_changed(ctx, [each])}
             left_out.update(compress(owners.keys, map(changed.__contains__, keys)))
-    return sorted(left_out)
+    return left_out
 
 
 def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], execute: Execute) -> bytes:
@@ -376,7 +408,7 @@ def _commit(ctx: Context, transaction_id: TransactionId, tally: Tally, execute: 
     else:
         ended.reply = _execute_branches(ctx, runs_of(vote.branches, tally.left_out), vote, execute)
     if carried:
-        receipts.close(transactions, carried)
+        _settle_receipts(transactions, carried, vote.branches[0].owners, ended.tally)
     if ended.phase is Phase.PREPARED:
         _keep_locked(ctx, transaction_id, ended)
     else:
@@ -385,6 +417,16 @@ def _commit(ctx: Context, transaction_id: TransactionId, tally: Tally, execute: 
     for watcher in ctx.keyspace.changes.watchers if ctx.keyspace.changes is not None else ():
         watcher.on_transaction(vote)
     return ended.reply
+
+
+def _settle_receipts(votes: GroupVotes, carried: Carried, owners: Owners | None, tally: Tally | None) -> None:
+    """After COMMIT, use up the released sequence numbers again, except those of aborted writes."""
+    aborted, undecided = tallies.decide_own(owners, tally) if owners and tally else ((), ())
+    for write, own in carried.items():
+        if write in undecided:
+            receipts.store(votes, own, is_decided=False)
+        elif write not in aborted:
+            receipts.close(votes, own)
 
 
 def _commit_writes(ctx: Context, vote: Vote, tally: Tally, ended: Vote, execute: Execute) -> Vote:
@@ -493,15 +535,24 @@ def _keep_locked(ctx: Context, transaction_id: TransactionId, vote: Vote) -> Non
     ctx.keyspace.keys_locked(vote.slot_set)
 
 
-def _end(ctx: Context, transaction_id: TransactionId) -> Sequence[receipts.Receipt]:
-    """Forget a transaction, unlock its keys, and release and return its receipts."""
+def _end(ctx: Context, transaction_id: TransactionId) -> Carried:
+    """Forget a transaction, unlock its keys, and release and return the receipts of its undecided writes."""
     vote = ctx.keyspace.transactions.remove(transaction_id)
     if vote is None or vote.phase is Phase.COMMITTED:
-        return ()
+        return {}
     ctx.keyspace.keys_unlocked(vote.slot_set)
-    if carried := receipts.in_branches(vote.branches):
-        receipts.release(ctx.keyspace.transactions, carried)
+    carried = _undecided(vote, receipts.by_write(vote.branches))
+    for own in carried.values():
+        receipts.release(ctx.keyspace.transactions, own)
     return carried
+
+
+def _undecided(vote: Vote, carried: Carried) -> Carried:
+    """Return the receipts whose numbers a vote holds.  A recall or a retry may have used the others."""
+    if not carried or (owners := vote.branches[0].owners) is None:
+        return carried
+    writes = tallies.decide_own(owners, vote.tally)[1] if vote.tally else carried.keys() - vote.left_out
+    return {write: own for write, own in carried.items() if write in writes}
 
 
 def _execute_branches(ctx: Context, runs: Runs, vote: Vote, execute: Execute) -> bytes:

@@ -1,14 +1,15 @@
-"""Receipts, with which jobs that a node has delegated to a leader take effect at most once.
+"""Receipts, with which jobs that a node has delegated to another take effect at most once.
 
 The origin gives its jobs a sequence number in its session with a group (`redraft.replica.sessions`).  The
 write set that commits them carries a *receipt*: that number and the jobs' results.  It is applied only if the
 number is unused, and stores the results as the reply to that number.
 
-An origin that loses its route to the leader *recalls* the jobs, by sending a batch with the same number and a
-command that does nothing.  If the jobs were committed, that batch is a duplicate and gets their results.
+An origin that loses its route to the delegate *recalls* the jobs, by sending a batch with the same number and
+a command that does nothing.  If the jobs were committed, that batch is a duplicate and gets their results.
 Otherwise it uses up the number, so that they never will be.
 
 In a transaction over several groups, the vote checks the number, and its reply is UNDECIDED until the end.
+In a mixed one, this holds write by write: the vote leaves a write out if any of its numbers is used.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ UNDECIDED: Final = [b"!undecided\r\n"]
 
 RECEIPTS_AT: Final[Format] = 7
 """The position of the receipts among the words of a write set."""
-_WITH_RECEIPTS: Final = b"*%d\r\n$7\r\nREDRAFT\r\n$8\r\nWRITESET\r\n" % (RECEIPTS_AT + 1)
+_WRITE_SET: Final = b"\r\n$7\r\nREDRAFT\r\n$8\r\nWRITESET\r\n"
+_WITH_RECEIPTS: Final = b"*%d%b" % (RECEIPTS_AT + 1, _WRITE_SET)
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
@@ -45,11 +47,17 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
 decode: Final = msgspec.msgpack.Decoder(list[Receipt]).decode
 
 
-def in_branches(branches: Sequence[Branch]) -> Sequence[Receipt]:
-    """Return the receipts of a group's part of a transaction, which end its last request."""
-    if branches and (requests := branches[-1].requests) and requests[-1].startswith(_WITH_RECEIPTS):
-        return decode(split_request(requests[-1])[RECEIPTS_AT])
-    return ()
+def by_write(branches: Sequence[Branch]) -> dict[int, list[Receipt]]:
+    """Return the receipts in a group's part of a transaction.  Unless that is mixed, their write is 0."""
+    requests = branches[-1].requests if branches else []
+    if not (requests and requests[-1].startswith(_WRITE_SET, 2)):
+        return {}
+    writes = branches[-1].owners.requests if branches[-1].owners else [0] * len(requests)
+    return {
+        write: decode(split_request(request)[RECEIPTS_AT])
+        for write, request in zip(writes, requests, strict=True)
+        if request.startswith(_WITH_RECEIPTS)
+    }
 
 
 def are_unused(votes: GroupVotes, receipts: Sequence[Receipt]) -> bool:

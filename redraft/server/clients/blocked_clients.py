@@ -287,7 +287,7 @@ class BlockedClient(LightTask):
         first = self._likely_key(woken_at)
         while first and groups[first - 1] == groups[first]:
             first -= 1
-        contended = self._coordinator.steps.contended
+        contended = self._coordinator.contended
         if first and contended.among(command.keys):
             # Tries with and without priority would compete in separate batches, so only woken ones go.
             if self._waker is None:
@@ -462,7 +462,7 @@ class BlockedClient(LightTask):
 
     def try_instead(self) -> None:
         if self.is_overdue() and len(set(self._groups)) > 1:
-            self._coordinator.steps.contended.add(self.command.keys)
+            self._coordinator.contended.add(self.command.keys)
         self._is_probed = False
         self._leave_probe()
         self.resume()

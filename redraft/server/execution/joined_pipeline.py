@@ -27,7 +27,7 @@ from zlib import crc32
 
 from redraft.accel.multiplexer import ANSWERED, JOINED, LOCAL, SCRIPTS
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX
+from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX, SHARED_OUTCOME_OPERATIONS_MAX
 from redraft.base.long_reply import Reply, head_of, whole
 from redraft.base.resp import error, split_replies
 from redraft.commands.errors import NOT_EXECUTED, READ_ONLY
@@ -47,8 +47,6 @@ from redraft.server.sessions.session import Session
 from redraft.transactions.requests.outcomes import Outcome
 from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
 
-STEP_SCRIPTS_MAX: Final = 64
-"""The most script calls in a step.  They share its errors, such as that of a key that stays locked."""
 STEP_COST: Final = 4
 ROUND_COST: Final = 32
 """What a step costs its connection, and what its round costs all pipelines that share it.
@@ -144,8 +142,11 @@ class JoinedPipeline(LightTask):
     def _run(self) -> Pausing[None]:
         connection, steps = self._connection, deque(self._steps_of(self._undelivered))
         connection.front.joined_pipelines += 1
+        was_paused = connection.front.pause.is_on  # The commands have then been checked against that pause.
         while steps and not connection.closed and connection.user is not None:
-            if connection.is_fenced and not self._was_fenced:
+            if connection.front.pause.is_on and not was_paused and self._is_paused():
+                yield 0
+            elif connection.is_fenced and not self._was_fenced:
                 self._refuse_writes()
                 steps = deque(self._steps_of(self._undelivered))
             else:
@@ -171,6 +172,10 @@ class JoinedPipeline(LightTask):
             yield from self._send(operations, is_divided=False)
         return operations
 
+    def _is_paused(self) -> bool:
+        may_write = any(each.writes or each.group in {SCRIPTS, LOCAL} for each in self._undelivered)
+        return may_write or self._connection.front.pause.includes_reads
+
     def _refuse_writes(self) -> None:
         """Fail the remaining writes, because the cluster has become a standby.  Scripts check that anyway."""
         self._was_fenced, self._may_use_workspace = True, False
@@ -190,7 +195,7 @@ class JoinedPipeline(LightTask):
                 continue
             group = each.group
             if group in {SCRIPTS, JOINED} or last in {SCRIPTS, JOINED}:
-                continues = group == last == SCRIPTS and len(steps[-1]) < STEP_SCRIPTS_MAX
+                continues = group == last == SCRIPTS and len(steps[-1]) < SHARED_OUTCOME_OPERATIONS_MAX
             else:
                 continues = not is_ordered or group == last or LOCAL in {group, last}
             if continues:

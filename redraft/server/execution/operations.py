@@ -24,11 +24,12 @@ MESSAGES: Final = ids_of(lambda row: bool(row.channels) and row.may_replicate)
 SPUBLISH: Final = COMMAND_IDS[b"spublish"]
 """On a cluster port, this command may be redirected, and so shares no batch."""
 BATCHED: Final = (
-    ids_of(lambda row: row.kind is not CommandKind.LOCAL and bool(row.key_specs) and not row.has_patterns)
+    ids_of(lambda row: row.kind is not CommandKind.LOCAL and bool(row.key_specs))
+    | ids_of(lambda row: row.group == "stream")
     | CALLS
     | MESSAGES
 )
-"""The commands that may share a batch with their neighbors.  The others need more than the keys they name."""
+"""The commands that may share a batch with their neighbors.  The others need the node or all keys."""
 _NUMBER, _REQUEST = attrgetter("number"), attrgetter("request")
 _BY_KEY: Final = ids_of(lambda row: row.divides_by_key)
 _WRITES: Final = ids_of(lambda row: row.kind is CommandKind.WRITE)
@@ -63,7 +64,9 @@ class Operation(Struct, gc=False):
 def operation_of(command: ScannedCommand) -> Operation:
     """Describe a command or an EXEC that the planner has routed."""
     numbers = list(map(_NUMBER, command.block)) or [command.number]
-    if not COMMANDS[command.number].accepts(command.argc):
+    row = COMMANDS[command.number]
+    row = row.resolve(split_request(command.request)) if row.subcommands else row
+    if row.subcommands or not row.accepts(command.argc):
         numbers = [EXEC]  # Only a group can reply to it.
     block = list(map(_REQUEST, command.block))
     return Operation(

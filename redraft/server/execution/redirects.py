@@ -57,6 +57,9 @@ LOCKS_MS_MAX: Final = 100.0
 LOCKED_RETRY_MS_MAX: Final = KEPT_FREE_MS / 2
 """The longest backoff behind a lock.  The retry must come while the slots are still kept free of locks."""
 
+WAITS_AT_LEADER_MAX: Final = 3
+"""How often a refused write is resent at once, to wait at the leader (`node.requests.waiting_writes`)."""
+
 _UNSENT: Final = b""
 Condition = Callable[[], bool]
 
@@ -76,6 +79,11 @@ class _Command:
         return number, words, slots_of_request(number, slot, words)
 
 
+class _WaitingPart(Part):
+    __slots__ = ()
+    awaits_lock = True
+
+
 class Redirects:
     """Handles refused requests on behalf of `redraft.node.runtime.context.Clients`."""
 
@@ -85,6 +93,7 @@ class Redirects:
         """Maps each waiting request to two tests: whether its slots have moved, and its keys are free."""
         self._to_keep_free: dict[int, set[int]] = {}
         self.buffered_bytes = 0
+        coordinator.lock_waits.resend_refused = self.retry
 
     @property
     def waiting(self) -> bool:
@@ -124,6 +133,7 @@ class _Redirection(LightTask):
         self._node = redirects.coordinator.node
         self._locks = redirects.coordinator.lock_waits
         self._request = request
+        self._waits_at_leader = 0
         self._failure, self._failed_ms = b"", 0.0
         """The error for the remaining multi-group commands, and the time spent on failed ones.
 
@@ -162,7 +172,11 @@ class _Redirection(LightTask):
         keys = keys_of_request(number, words)
         is_locked = first.reply == REFUSED and self._locks.is_locked(first.group, slots, keys)
         may_be_reserved = node.reservations.has_waiters(slots)
-        if first.reply == REFUSED:
+        awaits_lock = first.reply == REFUSED and not may_be_reserved and self._may_wait_at(first.group, slots)
+        if awaits_lock:
+            self._waits_at_leader += 1
+            self._locks.contend(first.group)
+        elif first.reply == REFUSED:
             yield from self._wait(
                 first.group, slots, keys, is_locked=is_locked, may_be_reserved=may_be_reserved
             )
@@ -178,7 +192,8 @@ class _Redirection(LightTask):
         for command in pending:
             command.reply = _UNSENT
         if by_group := self._route(pending, self._request.proto):
-            yield from self._send(by_group, has_priority=may_be_reserved and waited_ms > RESERVED_MS_MAX)
+            has_priority = may_be_reserved and waited_ms > RESERVED_MS_MAX
+            yield from self._send(by_group, _WaitingPart if awaits_lock else Part, has_priority=has_priority)
         elif first.reply == _UNSENT:
             first.reply = self._failure or (
                 yield from self._execute_in_several_groups(ClientCommand(first.data, self._request.proto))
@@ -187,6 +202,15 @@ class _Redirection(LightTask):
                 self._failed_ms += self._waited_ms()
                 self._failure = first.reply if self._failed_ms >= node.config.capped_leader_wait_ms else b""
             self._request.submitted_ms = node.request_clock_ms()
+
+    def _may_wait_at(self, group: int, slots: Collection[int]) -> bool:
+        """Return whether the leader should keep a refused write.  A lagging replica may not show the lock."""
+        if not self._request.write or self._waits_at_leader >= WAITS_AT_LEADER_MAX:
+            return False
+        if any(group in (each.source, each.target) for each in self._node.migrations):
+            return False
+        gateway = self._node.gateways.get(group)
+        return gateway is not None and gateway.holds.waiting.is_available and self._locks.owns(group, slots)
 
     def _waited_ms(self) -> float:
         return self._node.request_clock_ms() - self._request.submitted_ms
@@ -201,11 +225,14 @@ class _Redirection(LightTask):
         may_be_reserved: bool,
     ) -> Pausing[None]:
         locks, reservations = self._locks, self._node.reservations
+        notices = locks.notices[group]
 
         def has_moved() -> bool:
             return not locks.owns(group, slots)
 
         def is_released() -> bool:
+            if group not in self._node.replicas and not may_be_reserved:
+                return locks.notices[group] > notices and self._waited_ms() <= LOCKS_MS_MAX
             if is_locked:
                 return not locks.is_locked(group, slots, keys)
             return self._waited_ms() <= RESERVED_MS_MAX and reservations.is_released(keys or ())
@@ -247,11 +274,13 @@ class _Redirection(LightTask):
                 by_group.setdefault(groups.pop(), []).append(command)
         return by_group
 
-    def _send(self, by_group: dict[int, list[_Command]], *, has_priority: bool) -> Pausing[None]:
+    def _send(
+        self, by_group: dict[int, list[_Command]], kind: type[Part], *, has_priority: bool
+    ) -> Pausing[None]:
         answered: dict[int, list[Part]] = {group: [] for group in by_group}
         for group, commands in by_group.items():
             data = b"".join([command.data for command in commands])
-            part = Part(
+            part = kind(
                 (group, data, len(commands), self._request.write),
                 self._request.proto,
                 reroutes=False,

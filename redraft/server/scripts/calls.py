@@ -17,6 +17,7 @@ from redraft.server.protocol.selected_database import Databases
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import Outcome
 from redraft.transactions.requests.plan import ClientCommand, WatchedKey
+from redraft.transactions.requests.transaction import Sharing
 from redraft.transactions.scripting.programs import NO_WRITES, Program
 
 FIRST_KEY: Final = 3
@@ -86,21 +87,21 @@ class Caller(Protocol):
 class _Job:
     __slots__ = (
         "caller",
-        "chance_conflicts",
+        "conflicts",
         "delegation",
         "is_withdrawn",
         "keys",
-        "may_mix",
         "pipeline",
         "queued_ms",
+        "sharing",
         "then",
     )
     has_fallback = has_priority = False
     writes = True
     is_wanted = None
     is_withdrawn: bool
-    may_mix: bool
-    chance_conflicts: int
+    sharing: Sharing
+    conflicts: int
     queued_ms: float
     pipeline: object
     caller: Caller
@@ -126,7 +127,7 @@ class Call(_Job):
     __slots__ = ("database", "failure", "is_unavailable", "name", "program", "proto", "request", "words")
 
     def __init__(self, caller: Caller, request: bytes, proto: int, database: int = 0) -> None:
-        self.caller, self.delegation, self.may_mix, self.chance_conflicts = caller, None, True, 0
+        self.caller, self.delegation, self.sharing, self.conflicts = caller, None, Sharing.ANYWHERE, 0
         self.database = database
         self.request = request
         self.proto = proto
@@ -176,7 +177,7 @@ class ScriptedExec(_Job):
     def __init__(
         self, caller: Caller, commands: Sequence[Call | ClientCommand], watched: Sequence[WatchedKey]
     ) -> None:
-        self.caller, self.delegation, self.may_mix, self.chance_conflicts = caller, None, True, 0
+        self.caller, self.delegation, self.sharing, self.conflicts = caller, None, Sharing.ANYWHERE, 0
         self.commands = commands
         self.calls = [command for command in commands if isinstance(command, Call)]
         self.watched, self.is_withdrawn = watched, False

@@ -141,7 +141,9 @@ def received_jobs(delegation: Delegation, count_receivers: CountReceivers) -> li
 
 
 def _is_plain(command: Call | ClientCommand) -> bool:
-    return isinstance(command, ClientCommand) and not command.row.subcommands
+    return isinstance(command, ClientCommand) and (
+        not command.row.subcommands or command.row.group == "stream"
+    )
 
 
 class _RemoteCaller:

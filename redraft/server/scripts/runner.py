@@ -38,7 +38,6 @@ class ScriptRunner:
 
     too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
     member_bytes = WRITE_BYTES
-    has_queue_per_group = True
 
     def __init__(
         self,

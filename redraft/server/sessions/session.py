@@ -425,7 +425,7 @@ class Services:
         self.command_logs = CommandLogs(node)
         self.latency_events, self.monitors = LatencyEvents(node), Monitors(node)
         self.stats = CommandStats(node, self.command_logs, self.latency_events, self.key_events.missed)
-        coordinator.count_workspace = self.stats.count_workspace
+        coordinator.jobs.count = self.stats.count_workspace
         coordinator.lookups.count = self.stats.count_lookups
         node.controller.take_traffic = self.stats.traffic.take
 

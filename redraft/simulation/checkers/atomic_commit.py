@@ -86,7 +86,7 @@ class AtomicCommit:
     def _verdicts(
         self, verdicts: Callable[..., Iterator[Verdict]], commit: MixedCommit, *rest: Any, **more: Any
     ) -> Iterator[Verdict]:
-        name = commit._id
+        name = commit._commit.id
         for verdict in verdicts(commit, *rest, **more):
             if isinstance(verdict.outcome, ConflictError):
                 self._report(name, self.mixed[name].failed(verdict.writes))
@@ -158,7 +158,7 @@ class AtomicCommit:
     def _removed(self, group: int, name: TransactionId, phase: Phase) -> None:
         known = self._transactions[name]
         if name in self.mixed:
-            is_over = phase is Phase.REFUSED or self.mixed[name].is_over
+            is_over = phase in {Phase.REFUSED, Phase.LOCKED} or self.mixed[name].is_over
             self._require(is_over, name, f"group {group} has forgotten it too early")
         elif group in known.committed and phase is not Phase.REFUSED:
             self._require(known.committed == known.groups, name, f"group {group} has forgotten it too early")
@@ -187,7 +187,7 @@ class AtomicCommit:
             if not keyspace.foreign.isdisjoint(vote.slot_set):
                 raise ViolationError(Checker.LOCK_RULES, f"group {group} has given up slots of {name}")
             taken = [branch for at, branch in enumerate(vote.branches) if at not in vote.left_out]
-            if name in self.mixed and vote.phase is not Phase.REFUSED:
+            if name in self.mixed and vote.phase in {Phase.PREPARED, Phase.COMMITTED}:
                 taken, due = [], self.mixed[name].locked_keys(group)
                 if set(vote.keys or ()) != due or bool(due) != (vote.phase is Phase.PREPARED):
                     raise ViolationError(Checker.LOCK_RULES, f"{name} locks {vote.keys} instead of {due}")

@@ -41,6 +41,8 @@ class ReadSets:
             for group, view in views.items()
             for key in reads.unlocked(view.records)
             if group in self._newest
+            # A state that has forgotten its older writes takes all keys of their slots for changed.
+            and self._newest[group].keyspace.recent_writes.forgotten_index <= view.index
             and self._newest[group].keyspace.has_changed(key_slot(key), key, view.index)
         ]
         is_one_instant = len(views) == 1 and all(view.taken_ms is None for view in views.values())

@@ -21,7 +21,10 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.transactions.jobs import attempt
 from redraft.transactions.jobs.batch import Batch
+from redraft.transactions.jobs.shared_batch import SharedBatch
+from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Payload
+from redraft.transactions.requests.transaction import Sharing
 from redraft.transactions.workspace.workspace import Workspace
 
 
@@ -100,9 +103,9 @@ def session_group_left_out_of_commit() -> Iterator[None]:
 def returned_jobs_overtaken() -> Iterator[None]:
     delegate = Batch._delegate
 
-    def delegate_and_requeue(self: Batch[Any], payload: Payload) -> None:
+    def delegate_and_requeue(self: Batch[Any], group: int, payload: Payload) -> None:
         sent = self._jobs[: len(payload.jobs)]
-        delegate(self, payload)
+        delegate(self, group, payload)
         self._jobs.sort(key=sent.__contains__)
 
     with replaced(Batch, _delegate=delegate_and_requeue):
@@ -138,8 +141,38 @@ def returned_jobs_sent_again() -> Iterator[None]:
     conflict = Batch._conflict
 
     def conflict_and_forget(self: Batch[Any], *arguments: Any) -> None:
-        self._stays = False
+        for job in self._jobs:
+            job.sharing = Sharing.ANYWHERE
         conflict(self, *arguments)
 
     with replaced(Batch, _conflict=conflict_and_forget):
+        yield
+
+
+@mutation("an origin recalls its jobs when it loses the sequencer")
+def lost_sequencer_awaited() -> Iterator[None]:
+    with replaced(delegation, wait=lambda *_: True):
+        yield
+
+
+@mutation("the sequencer's jobs have separate outcomes if they need different quorums")
+def sequenced_jobs_commit_together() -> Iterator[None]:
+    with replaced(SharedBatch, _tracks=_nothing):
+        yield
+
+
+@mutation("a mixed vote leaves out the writes whose jobs were recalled")
+def mixed_vote_ignores_recall() -> Iterator[None]:
+    prepare = group_transactions._prepare_writes
+
+    def prepare_all(ctx: Any, name: Any, groups: Any, branch: Any, _recalled: Any, admit: Any) -> bytes:
+        return prepare(ctx, name, groups, branch, set(), admit)
+
+    with replaced(group_transactions, _prepare_writes=prepare_all):
+        yield
+
+
+@mutation("a COMMIT that leaves a write undecided keeps its recall undecided too")
+def partial_commit_frees_receipt() -> Iterator[None]:
+    with replaced(group_transactions, _settle_receipts=_nothing):
         yield

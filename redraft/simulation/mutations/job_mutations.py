@@ -52,13 +52,13 @@ def guessed_time_stored() -> Iterator[None]:
 
 @mutation("jobs that touch a common key have one outcome")
 def dependent_jobs_apart() -> Iterator[None]:
-    with replaced(mixed_jobs, _connected=lambda links: list(range(len(links)))):
+    with replaced(mixed_jobs, connected=lambda links: list(range(len(links)))):
         yield
 
 
 @mutation("the votes on mixed jobs check what these have read")
 def mixed_jobs_unwatched() -> Iterator[None]:
-    make_branches = mixed_jobs._branches
+    make_branches = mixed_jobs.MixedJobs.plan
 
     def unwatched(*arguments: Any) -> object:
         branches, needs = make_branches(*arguments)
@@ -66,5 +66,5 @@ def mixed_jobs_unwatched() -> Iterator[None]:
             branch.watched = ()
         return branches, needs
 
-    with replaced(mixed_jobs, _branches=unwatched):
+    with replaced(mixed_jobs.MixedJobs, plan=unwatched):
         yield

@@ -111,7 +111,7 @@ def answered_before_votes() -> Iterator[None]:
     def ask_first(commit: Commit, steps: Any) -> dict[int, StepAnswer]:
         if not commit._is_voting:
             return ask(commit, steps)
-        commit._steps.send_all(steps)
+        commit.steps.send_all(steps)
         return dict.fromkeys(steps, StepAnswer(Result.YES, YES))
 
     class EarlyCommit(Commit):

@@ -38,8 +38,10 @@ START_MS = 2000
 """The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
 CALM_SHARE = 0.3
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
-PIPELINING_CLIENTS = (0, 0, 4, 10)
+PIPELINING_CLIENTS = (0, 0, 4, 10, 16)
 """The possible numbers of clients that send drawn pipelines beside races."""
+PROBES_SHARE = 0.4
+"""The fraction of runs with races that also have blocked clients, whose queues are mostly empty."""
 SCRIPTS_SHARE = 0.7
 """The fraction of transactions that are sent as Lua scripts in a `Kind.SCRIPTS` run."""
 SPLITS_SHARE = 0.3
@@ -260,6 +262,8 @@ class RandomRun(Run):
         if self.kind is Kind.RACES:
             clients = 0 if self.shape.all_slots else self.rng_of("pipelining").choice(PIPELINING_CLIENTS)
             self.pipelines.start(clients)
+            if not self.shape.all_slots and self.rng_of("probes").random() < PROBES_SHARE:
+                self.queues.start(workers=3, push_ms=20, disturbers=1)
             self.races.start(at_once=1 if clients else rng.choice((2, 4)))
             return
         if self.kind is Kind.SCRIPTS:

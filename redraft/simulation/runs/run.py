@@ -35,6 +35,7 @@ from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.power_cuts import PowerCuts
 from redraft.simulation.checkers.probes import ProbedQueues
 from redraft.simulation.checkers.read_sets import ReadSets
+from redraft.simulation.checkers.read_values import ReadValues
 from redraft.simulation.checkers.reads import Reads
 from redraft.simulation.checkers.states import States
 from redraft.simulation.checkers.true_time import TrueTime
@@ -68,7 +69,7 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import drawn_thresholds
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
-from redraft.transactions import coordinator
+from redraft.transactions.divided import ways
 from redraft.transactions.requests import delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
@@ -282,7 +283,7 @@ class Run(ABC):
             stack.enter_context(capture_logs(self.cluster.trace))
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), probes)
-            for watcher in (self.points, self._applies, *checkers):
+            for watcher in (self.points, self._applies, *checkers, ReadValues(self.cluster)):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
             # are too short to leave gaps in the change feed.
@@ -293,7 +294,7 @@ class Run(ABC):
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
             if not self.shape.mixes_writes:
-                stack.enter_context(replaced(coordinator, MIXED_WRITES=semantics.NEWEST + 1))
+                stack.enter_context(replaced(ways, MIXED_WRITES=semantics.NEWEST + 1))
             stack.enter_context(self.batch_faults.installed())
             if self.shape.delivery_ms:
                 stack.enter_context(replaced(change_delivery, PERIOD_MS=self.shape.delivery_ms))

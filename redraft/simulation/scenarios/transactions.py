@@ -23,6 +23,7 @@ from redraft.topology.group_changes import CreateGroup
 from redraft.transactions.reads import lookups
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
+UNMIXED = replace(TWO_GROUPS, mixes_writes=False)
 RECOVERED_MS = 800
 """The time within which leaders resolve a transaction that its coordinator seems to have abandoned."""
 
@@ -80,7 +81,7 @@ def _load(stage: Stage, kinds: Sequence[Kind], duration_ms: int) -> None:
 # ---- steps that come late ----
 
 
-@scenario(TWO_GROUPS)
+@scenario(UNMIXED)
 def late_prepare(stage: Stage) -> None:
     """PREPARE reaches a group after recovery has aborted the transaction."""
     _write_until(stage, b"PREPARE")
@@ -88,7 +89,7 @@ def late_prepare(stage: Stage) -> None:
     stage.reconnect()
 
 
-@scenario(TWO_GROUPS)
+@scenario(UNMIXED)
 def late_commit(stage: Stage) -> None:
     """One group has committed a transaction, and clients use the other group while its COMMIT is delayed."""
     of, (first, second) = stage.transactions, lists_of(stage)
@@ -148,7 +149,7 @@ def node_dies_on_workspace(stage: Stage) -> None:
     stage.restart(3)
 
 
-@scenario(TWO_GROUPS)
+@scenario(UNMIXED)
 def lost_vote(stage: Stage) -> None:
     """A coordinator times out waiting for a vote, while recovery commits the transaction."""
     stage.transactions.write_some(stage.process(3), lists_of(stage), lists_of(stage))
@@ -463,6 +464,7 @@ def competing_writers(stage: Stage) -> None:
 def _lock_both_groups(stage: Stage, written: Sequence[bytes]) -> None:
     """Start a transaction that reads both groups, and spoil its optimistic attempt so that it takes locks."""
     of, names = stage.transactions, lists_of(stage)
+    stage.process(3).server.front.coordinator.contended.add(names)
     of.write_some(stage.process(3), names, written, [[b"SUNION", *(b"set" + each for each in names)]])
     stage.stall_at(step(b"PREPARE"))
     of.append(stage.process(2), names[1:])
@@ -498,6 +500,7 @@ def lock_is_ended_early(stage: Stage) -> None:
     """Recovery releases a stalled read's lock in its first group, and then both groups are written."""
     stage.transactions.count_all(stage.process(3), ())
     stage.stall_at(step(b"LOCK"))
+    stage.wait(20)
     stage.network.block([(3, 1)])
     await_unlocked(stage, 1)
     stage.transactions.write_some(stage.process(1), lists_of(stage), lists_of(stage))

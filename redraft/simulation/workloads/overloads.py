@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from redraft.node.runtime.overload import Overload
 from redraft.server.execution import waves
 from redraft.simulation.world.patching import replaced
-from redraft.transactions import coordinator
+from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.reads import late_groups
 
 WAVES_MS = (0.0, 3.0, 12.0, 12.0)
@@ -40,6 +40,6 @@ def overloaded_nodes(rng: random.Random, counts: Counter[str]) -> Iterator[None]
         replaced(waves.Waves, _end_wait=counted),
         replaced(waves, CLIENTS_MIN=1),
         replaced(late_groups, LEFT_OUT_MS=50.0),
-        replaced(coordinator, SHARED_QUEUE_GROUPS_MAX=0),
+        replaced(Quorums, review=lambda _quorums: None),
     ):
         yield

@@ -31,6 +31,8 @@ from redraft.tools.consistency.history import Outcome
 FORMS = ("plain", "plain", "multi", "script", "script in multi", "message", "message in multi")
 LENGTHS = (1, 2, 3, 4, 6, 10, 20)
 PIPELINES_PER_SHAPE = 4
+LISTING_SHARE = 0.04
+"""The fraction of scripts that list their client's keys, for which they lock all keys."""
 MESSAGE = [b"PUBLISH", b"unheard", b""]
 SHARED = b"shared counter"
 
@@ -50,6 +52,7 @@ class _Client:
     forms: list[str]
     counters: list[bytes]
     scripts: Scripts
+    lengths: tuple[int, ...]
     latest: Counter[bytes] = field(default_factory=Counter)
     """The last value that the client has given each shared counter."""
     is_certain: bool = True
@@ -86,6 +89,7 @@ class Pipelines:
             rng.sample(FORMS, rng.randint(1, 4)),
             [SHARED + tag for tag in rng.sample(self._tags, rng.choice((0, 0, 1, 2)))],
             Scripts(rng, rng.choice((0.0, 0.5, 1.0, 1.0))),
+            rng.choice((LENGTHS, LENGTHS[:2])),
         )
         self._clients.append(client)
         return client
@@ -98,7 +102,7 @@ class Pipelines:
         rng, cluster = self._rng, self._cluster
         if alive := [each for each in cluster.processes if each.node.context.semantics == NEWEST]:
             templates = rng.choice([client.templates] * 4 + [client.reads])
-            operations = [self._draw(client, templates) for _ in range(rng.choice(LENGTHS))]
+            operations = [self._draw(client, templates) for _ in range(rng.choice(client.lengths))]
             # The first node is preferred, so that pipelines share batches.
             self._send(rng.choice((alive[0], rng.choice(alive))), client, operations, turns - 1)
         else:
@@ -112,6 +116,8 @@ class Pipelines:
         commands = [filled(each, client.keys, rng, self._numbers) for each in chosen]
         if form != "plain" and client.counters and templates is not client.reads:
             commands.append([b"INCR", rng.choice(client.counters)])
+        if form == "script" and 0 not in self._cluster.map.group_of_slot and rng.random() < LISTING_SHARE:
+            commands.insert(rng.randint(0, 1), [b"KEYS", client.keys[0].partition(b".")[0] + b".*"])
         if form == "message in multi":
             commands.insert(rng.randint(0, len(commands)), MESSAGE)
         sent = [client.scripts.call(commands)] if form.startswith("script") else commands

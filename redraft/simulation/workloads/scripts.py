@@ -21,20 +21,31 @@ local function encode(value)
   for at, item in ipairs(value) do value[at] = encode(item) end
   return "*" .. #value .. "\r\n" .. table.concat(value)
 end
+local function call(name, ...)
+  if name ~= "KEYS" or #ARGV % 3 == 0 then return redis.call(name, ...) end
+  local keys, cursor = {}, "0"
+  repeat
+    local page = redis.call("SCAN", cursor, "MATCH", (...), "COUNT", #ARGV % 3)
+    for _, key in ipairs(page[2]) do keys[#keys + 1] = key end
+    cursor = page[1]
+  until cursor == "0"
+  return keys
+end
 if ARGV[1] ~= "" then
   local bit = redis.call("INCR", ARGV[1]) % 2
   for at = 2, #ARGV do ARGV[at] = string.gsub(ARGV[at], "#$", bit) end
 end
 local replies, at = {}, 2
 while ARGV[at] do
-  replies[#replies + 1] = encode(redis.call(unpack(ARGV, at + 1, at + ARGV[at])))
+  replies[#replies + 1] = encode(call(unpack(ARGV, at + 1, at + ARGV[at])))
   at = at + ARGV[at] + 1
 end
 return replies
 """
 """A script that runs the commands in ARGV, each prefixed by its length, and returns their RESP replies.
 
-ARGV begins with the name of a counter that chooses among keys, or with an empty string.
+ARGV begins with the name of a counter that chooses among keys, or with an empty string.  KEYS is mostly
+replaced by a loop of SCAN.
 """
 VERSIONS = (SCRIPT, b"#!lua flags=allow-cross-slot-keys" + SCRIPT)
 LIBRARY = b"#!lua name=simulated\nredis.register_function('run', function(KEYS, ARGV)%bend)" % SCRIPT

@@ -13,8 +13,8 @@ _TEXTS = (
     ),
     ("GET $k; MGET $k $k", "INCRBY $k $v; INCR $k; MSET $k $v $k $v"),
     (
-        "LRANGE $k 0 -1; LLEN $k; LINDEX $k -1",
-        "RPUSH $k $v $v $v; LMOVE $k $k LEFT RIGHT; LPOP $k; LMPOP 2 $k $k LEFT; SORT $k STORE $k",
+        "LRANGE $k 0 -1; LLEN $k; LINDEX $k -1; LRANGE $k $m 4",
+        "RPUSH $k $v $v $v; LMOVE $k $k LEFT RIGHT; LPOP $k; RPOP $k; LMPOP 2 $k $k LEFT; SORT $k STORE $k",
     ),
     (
         "SMEMBERS $k; SUNION $k $k; SINTERCARD 2 $k $k; SISMEMBER $k $m",
@@ -22,10 +22,13 @@ _TEXTS = (
     ),
     ("HMGET $k 1 2 3; HLEN $k", "HSET $k $m $v; HDEL $k $m; HSET $k $m $v $m $v; HINCRBY $k $m $v"),
     (
-        "ZRANGE $k 0 -1 WITHSCORES; ZUNION 2 $k $k; ZCOUNT $k 0 +inf",
+        "ZRANGE $k 0 -1 WITHSCORES; ZUNION 2 $k $k; ZCOUNT $k 0 +inf; ZREVRANGE $k 1 $m; ZRANK $k $m",
         "ZADD $k $v $m; ZREM $k $m; ZUNIONSTORE $k 2 $k $k; ZPOPMIN $k; ZRANGESTORE $k $k 0 1",
     ),
-    ("XRANGE $k - +; XLEN $k", "XADD $k 1-* field $v; XDEL $k 1-$m; XTRIM $k MAXLEN 2"),
+    (
+        "XRANGE $k - +; XLEN $k; XREVRANGE $k 1-$m - COUNT 2",
+        "XADD $k 1-* field $v; XDEL $k 1-$m; XTRIM $k MAXLEN 2",
+    ),
 )
 FAMILIES = [(reads.split("; "), writes.split("; ")) for reads, writes in _TEXTS]
 """The reads and writes of each type.  The first read shows a whole value, and the first write creates one.

@@ -41,6 +41,6 @@ def bare_coordinator(node: NodeApi) -> Coordinator:
     """Return a coordinator that runs without a front end, so it counts nothing and declines scripts."""
     coordinator = Coordinator(node)
     coordinator.lookups.count = lambda _hits, _missed: None
-    coordinator.count_workspace = lambda _workspace: None
+    coordinator.jobs.count = lambda _workspace: None
     coordinator.run_scripts = Delegation.decline
     return coordinator

@@ -89,7 +89,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.batching.batches": {
             "BATCH_BYTES_MAX": 60, "BATCH_CLIENTS_MAX": 2, "READ_BATCH_CLIENTS_MAX": 2,
         },
-        "server.execution.joined_pipeline": {"ROUND_COST": 1, "STEP_COST": 1, "STEP_SCRIPTS_MAX": 2},
+        "server.execution.joined_pipeline": {"ROUND_COST": 1, "STEP_COST": 1},
         "transactions.batching.returning_jobs": {"PROMPT_SHARE_MIN": 0.0},
     },
     "guesses": {
@@ -97,11 +97,12 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.workspace.fetched_members": {"AHEAD_PER_MISS": 2},
         "transactions.workspace.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
     },
+    "shared outcomes": {"base.limits": {"SHARED_OUTCOME_OPERATIONS_MAX": 2}},
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
         "transactions.workspace.workspace": {"SMALL_BYTES_MAX": 200, "SMALL_STEPS_MAX": 8},
-        "transactions.divided.writes": {"CONTENDED_KEYS_MAX": 2},
+        "transactions.batching.contended_keys": {"SEQUENCED_KEYS_MAX": 2},
     },
     "optimistic reads": {
         "transactions.reads.lookups": {"LOOKUP_TRIES": 1},

@@ -233,6 +233,7 @@ class GroupVotes:
         "claims",
         "commits",
         "contended_until_ms",
+        "grants",
         "has_ended",
         "locked",
         "new_votes",
@@ -249,6 +250,8 @@ class GroupVotes:
         """The number of cross-group transactions that the group has executed."""
         self.releases = 0
         """Counts how often keys were unlocked or the lock queue advanced.  It is not replicated."""
+        self.grants = 0
+        """Counts the transactions that have got their locks from the queue.  It is not replicated."""
         self.contended_until_ms = 0
         """The group time until which commands may be waiting for locks.  It is not replicated."""
         self.new_votes: dict[int, Vote] = {}
@@ -308,7 +311,9 @@ class GroupVotes:
         self.votes[transaction_id] = vote
         if vote.phase in LOCKING:
             # Leaving the queue counts as a release, since the next waiter may be able to share the locks.
-            self.releases += self.claims.pop(transaction_id, None) is not None
+            if self.claims.pop(transaction_id, None) is not None:
+                self.releases += 1
+                self.grants += 1
             self._lock(vote)
 
     def remove(self, transaction_id: TransactionId) -> Vote | None:

@@ -42,7 +42,7 @@ Done = Callable[[int], None]
 
 
 class QueueHistory(Struct):
-    """What a queue's batches of jobs have learned, as it will probably hold for the next one too."""
+    """What a queue's batches have learned, as it will probably hold for the next one too."""
 
     slowdown: float = 1.0
     """The node's slowdown when the last batch began, if that was on contended keys."""
@@ -51,8 +51,12 @@ class QueueHistory(Struct):
     commit_ms: float = 0.0
     """How long the last commit on contended keys took, with all its attempts."""
     locking_commits: int = 0
-    """How many more commits lock their contended keys at once, because optimistic attempts keep failing."""
+    """How many more commits lock their keys at once, because optimistic attempts keep failing."""
     backoff: int = 0
+    has_rivals: bool = False
+    """Whether the last batch that began with locks had to wait for them."""
+    keys_by_origin: dict[int, set[bytes]] = {}
+    """The keys that each node's jobs have declared in the last batch on contended keys."""
     guessing_debt_ms: float = 0.0
     """The time that wrong guesses have wasted (`redraft.transactions.workspace.guesses`)."""
 

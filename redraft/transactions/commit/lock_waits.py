@@ -1,7 +1,7 @@
 """Lets a node's transactions wait for locked keys, and tracks which keys and groups are contended.
 
 A waiting transaction holds a place in the group's lock queue (CLAIM), which expires unless it is renewed.
-The local replica shows when it may lock the keys.  A node without a replica polls the group instead.
+The local replica shows when it may lock the keys.  The leader tells a node without one, which also polls.
 
 A coordinator may keep keys locked a little longer to save log entries, by delaying COMMIT or by sending its
 next PREPARE directly behind it.  It does neither while a group is *contended* (`are_contended`), or while it
@@ -10,17 +10,18 @@ records changes for a listener.  These rules affect only speed and fairness.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
-from redraft.commands.gates import CONTENTION_NOTICES, CROSS_GROUP_TRANSACTIONS
+from redraft.commands.gates import CONTENTION_NOTICES, CROSS_GROUP_TRANSACTIONS, LOCK_NOTICES
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
+from redraft.node.transport.node_messages import Unlocked
 from redraft.replica import direct_reads
 from redraft.replica.replica import Replica
 from redraft.replica.state.group_transactions import YES
@@ -64,6 +65,16 @@ class LockWaits:
         """Maps each group to the earliest time at which this node may send it another CONTEND."""
         self._expires_at_ms: dict[int, float] = {}
         """Maps each group to the earliest time at which a lock release may trigger key expiry again."""
+        self.resend_refused: Callable[[], object] = lambda: None
+        """Called when locks end at a leader, so that its own clients' commands reach the next entry."""
+        self.queued = Counter[int]()
+        """How often a transaction has had to wait after it joined each group's lock queue."""
+        self.notices = Counter[int]()
+        """How often each group's leader has reported the end of locks."""
+        self.grants = Counter[int]()
+        """For each group, a number that changes whenever its lock queue advances."""
+        self._granted: dict[int, list[int]] = {}
+        """The numbers of this node's transactions that may lock, while a group's report wakes them."""
         self.voted: Event[None] = Event()
         """The event notified when a local replica applies a yes vote for one of this node's transactions."""
 
@@ -148,6 +159,8 @@ class LockWaits:
             needs_answer = False
             if is_granted := answer.reply == YES:
                 released.notify()
+            else:
+                self.queued[group] += 1
 
         claim = [b"CLAIM", transaction_id.encode(), encode_ranges(ranges_of(set(slots)))]
         self._send_step(group, [*claim, *dict.fromkeys(keys or ())], claimed)
@@ -158,6 +171,7 @@ class LockWaits:
             and self.owns(group, slots)
         ):
             wait(released, 0)
+            is_granted |= transaction_id.number in self._granted.get(group, ())
             if (
                 (replica := node.replicas.get(group)) is not None
                 and (shares or not replica.transactions.locks(slots, keys))
@@ -176,19 +190,43 @@ class LockWaits:
         peers = self._take_new_votes(replica) if has_locked else []
         if votes.releases != self._releases.get(group, 0):
             self._releases[group] = votes.releases
+            self.grants[group] = votes.grants
             if not has_locked and replica.leads and self._node.now_ms() >= self._expires_at_ms.get(group, 0):
                 self._expires_at_ms[group] = self._node.now_ms() + BREAK_MS
                 # Expire keys now, because the slots may be locked again by the next tick.
                 self._node.expire_keys(group)
+            if replica.leads:
+                self.resend_refused()
             if group in self._released:
                 self._released[group].notify()
             if (votes.claims or replica.await_unlock) and replica.leads:
                 peers += sorted(replica.await_unlock.union([each.origin for each in votes.claims]))
+                self._tell_others(replica, peers)
                 if not votes.locked:
                     replica.await_unlock.clear()
         if votes.locked and self._node.latches.next_write.waiters and self.are_contended((group,)):
             self._node.latches.send_commits()
         return peers
+
+    def _tell_others(self, replica: Replica, peers: list[int]) -> None:
+        """Report the end of locks to those waiting peers that don't follow the group's log."""
+        node, votes = self._node, replica.transactions
+        others = set(peers).difference(replica.group.voters, (NOBODY, node.node_id))
+        for peer in sorted(others) if node.semantics >= LOCK_NOTICES else ():
+            granted = [
+                name.number
+                for name, claim in votes.claims.items()
+                if name.origin == peer and not votes.locks(claim.slots, claim.keys)
+                if direct_reads.is_next_to_lock(replica, name)
+            ]
+            replica.await_unlock.discard(peer)
+            node.send(peer, replica.group.group_id, Unlocked(granted, votes.grants))
+
+    def on_unlocked(self, group: int, message: Unlocked) -> None:
+        self.notices[group] += 1
+        self._granted[group], self.grants[group] = message.next_in_queue, message.grants
+        self._released[group].notify()
+        del self._granted[group]
 
     def _take_new_votes(self, replica: Replica) -> list[int]:
         """Notify local waiters of newly applied votes, and return the followers that will predict replies."""

@@ -20,14 +20,12 @@ from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands.errors import NO_QUORUM
 from redraft.commands.reply import OK
-from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica.state import tallies
-from redraft.replica.state.group_transactions import SOME, decode_replies
-from redraft.replica.state.stored_reads import ConflictError
+from redraft.replica.state.group_transactions import decode_replies
 from redraft.storage.keyspace.group_votes import Branch, Tally
-from redraft.transactions.commit.protocol import Commit, CommitPhase, Replies
+from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.commit.step_results import (
     LOST,
     NOT_FORWARDED,
@@ -38,9 +36,8 @@ from redraft.transactions.commit.step_results import (
     result_of,
     tally_of,
 )
-from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.outcomes import AbortError
-from redraft.transactions.requests.transaction import LockedError, Retries
+from redraft.transactions.requests.transaction import LockedError
 
 COMMIT_WAVE_SHARE: Final = 0.25
 """The part of a wave for which an overloaded node keeps COMMIT back, to send it with the next PREPARE."""
@@ -52,25 +49,34 @@ class Verdict(NamedTuple):
     """The outcome of some writes."""
 
     writes: set[int]
-    outcome: Replies | ConflictError | AbortError
+    outcome: Replies | LockedError | AbortError
     """Each group's reply to each of its requests, of which only those of `writes` count, or the failure.
 
-    After a ConflictError, the writes have had no effect and never will.
+    After a LockedError, the writes have had no effect and never will.
     """
 
 
-class MixedCommit(Commit):
-    """One attempt to commit many writes.  Its only entry point is `verdicts`."""
+class MixedCommit:
+    """Ends an attempt by committing many writes.  It may have locked keys, but must not have voted."""
 
     def __init__(
-        self, steps: Steps, latch: Latch, branches: Mapping[int, Branch], needs: Sequence[Needs]
+        self,
+        commit: Commit,
+        branches: Mapping[int, Branch],
+        needs: Sequence[Needs],
+        latest_ms: Mapping[int, int] | None = None,
     ) -> None:
-        """Each branch must have `owners`, and `needs` must have an item for each write."""
-        super().__init__(steps, Retries(steps.node), latch)
+        """Each branch must have `owners`, and `needs` an item for each write.  `latest_ms` is as for `vote`.
+
+        Raises LockedError if the attempt has given up its leases.
+        """
+        self._commit, self._steps, self._latch = commit, commit.steps, commit.latch
+        self._node, self._word = commit.steps.node, commit.id.encode()
+        self._until_ms = self._node.request_clock_ms() + self._node.config.capped_request_timeout_ms
         self._branches = {group: [branch] for group, branch in branches.items()}
         self._owners = {group: branch.owners for group, branch in branches.items() if branch.owners}
         assert len(self._owners) == len(branches)
-        self._needs = needs
+        self._needs, self._prepares = needs, commit.begin_mixed_vote(self._branches, latest_ms)
         self._open = set(range(len(needs)))
         """The writes that have no verdict yet."""
         self._votes: dict[int, StepAnswer] = {}
@@ -84,31 +90,22 @@ class MixedCommit(Commit):
         self._news = Event[None]()
 
     def verdicts(
-        self,
-        done: Callable[[int], None],
-        *,
-        reply_ok: bool,
-        takes_turn: bool = False,
-        latest_ms: Mapping[int, int] | None = None,
+        self, done: Callable[[int], None], *, reply_ok: bool, when_late: Callable[[], None] | None = None
     ) -> Iterator[Verdict]:
         """Commit the writes, and yield one verdict on each.  The caller must take all without waiting.
 
         `reply_ok` says that every request will reply OK.  `done` is called at least once, when the next batch
-        may start, with the number of writes that are about to be answered.  `latest_ms` is as for `vote`.
-        With `takes_turn`, the transaction first waits in the lock queue of its lowest group.
+        may start, with the number of writes that are about to be answered.  `when_late` is called before each
+        wait for a late group.
         """
-        self._enter(CommitPhase.VOTING)
-        self._steps.active.add(self._id)
         self._node.latches.send_commits(with_write=True)
-        if takes_turn:
-            patience_ms = self._node.config.capped_leader_wait_ms / 2
-            self._wait_in_queue(min(self._branches), self._node.request_clock_ms() + patience_ms)
-        for group, step in self._prepare_steps(SOME, SOME, latest_ms).items():
-            self._send(group, step, None)
+        has_priority, goes_first = self._commit.retries.has_priority, self._commit.goes_first
+        for group in self._branches:
+            self._awaited.add(group)
+            step, then = self._prepares.pop(group), partial(self._take, group, None)
+            self._steps.send(group, step, then, has_priority, goes_first)
         self._wait()
         tally = tally_of(self._branches, self._votes)
-        for group in self._claimed.intersection(tally.refused):
-            self._steps.send(group, [b"UNCLAIM", self._word])
         yield from self._aborted(tally)
         if self._open and not (tally.refused or tally.unknown):
             yield from self._early(tally, done, reply_ok=reply_ok)
@@ -123,10 +120,12 @@ class MixedCommit(Commit):
             if self._has_ended(tally):
                 break
             reached("a mixed transaction waits for a late group")
+            if when_late is not None:
+                when_late()
             wait(self._news, 0)
             self._send_steps(tally)
             self._wait()
-        self._steps.active.remove(self._id)
+        self._steps.active.remove(self._commit.id)
         yield from self._verdict(self._open, AbortError(error(NO_QUORUM)))
 
     # ---- steps ----
@@ -156,11 +155,14 @@ class MixedCommit(Commit):
     def _take(self, group: int, tally: Tally | None, answer: Answer) -> None:
         """Note the answer to the COMMIT with `tally`, or else to PREPARE or ASK."""
         result = result_of(answer)
+        is_vote = result in _VOTES if group in self._lost else result not in LOST
         if tally is not None:
             if result not in UNFINISHED:
                 self._commits[group] = tally, StepAnswer(result, answer.reply)
-        elif result in _VOTES if group in self._lost else result not in LOST:
+        elif is_vote:
             self._votes[group] = StepAnswer(result, answer.reply)
+            if result is not Result.YES:
+                self._commit.leave([group])
         else:
             self._lost.add(group)
         if group in self._late:
@@ -183,15 +185,16 @@ class MixedCommit(Commit):
     def _has_ended(self, tally: Tally) -> bool:
         """End the transaction if all groups have done so or the time is up, and return whether it has."""
         if tally.unknown or self._behind(tally):
-            return self._retries.waited_ms > self._node.config.capped_request_timeout_ms
+            return self._node.request_clock_ms() > self._until_ms
         # A no must be kept while PREPARE may still arrive.
         answered = [group for group in groups_with(self._votes, Result.NO) if group not in self._lost]
-        self._steps.forget([*self._commits, *answered], self._word)
+        only_leased = [group for group in self._commit.leased if group not in self._branches]
+        self._steps.forget([*self._commits, *answered, *only_leased], self._word)
         return True
 
     # ---- verdicts ----
 
-    def _verdict(self, writes: Iterable[int], outcome: Replies | ConflictError | AbortError) -> list[Verdict]:
+    def _verdict(self, writes: Iterable[int], outcome: Replies | LockedError | AbortError) -> list[Verdict]:
         own = self._open.intersection(writes)
         self._open -= own
         return [Verdict(own, outcome)] if own else []
@@ -211,11 +214,11 @@ class MixedCommit(Commit):
 
     def _early(self, tally: Tally, done: Callable[[int], None], *, reply_ok: bool) -> Iterator[Verdict]:
         """Answer before COMMIT if the replies are known.  All groups must have voted yes."""
-        self._decide([b"%d" % write for write in tally.left_out])
-        if reply_ok and self.may_answer_early:
+        self._commit.decide([b"%d" % write for write in tally.left_out])
+        if reply_ok and self._commit.may_answer_early:
             replies: Replies | None = {group: [OK] * len(own.requests) for group, own in self._owners.items()}
         else:
-            replies = self.predict()
+            replies = self._commit.predict()
         if replies is not None:
             # Under contention the next batch waits for COMMIT, which leaves the keys unlocked in between.
             # At an overloaded node, the latch makes it wait only if it has one of the same keys.
@@ -225,7 +228,7 @@ class MixedCommit(Commit):
             yield from self._verdict(self._open, replies)
             if wave_ms:
                 self._node.latches.wait_for_write(COMMIT_WAVE_SHARE * wave_ms)
-            elif self._latch.keys and self.may_be_delayed:
+            elif self._latch.keys and self._commit.may_be_delayed:
                 self._node.latches.wait_for_write()
 
     def _executed(self, tally: Tally, done: Callable[[int], None]) -> Iterator[Verdict]:

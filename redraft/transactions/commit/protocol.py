@@ -7,11 +7,13 @@ of three sequences of calls:
     lock, vote, commit    the writes depend on what is read under the locks
     lock, unlock          only reads; no group votes, so no lock depends on another group
 
-If the replies are known after `vote`, the clients are answered then, and `finish` replaces `commit`.
+If the replies are known after `vote`, the clients are answered then, and `finish` replaces `commit`.  For
+writes with separate outcomes, `redraft.transactions.commit.mixed_commit` replaces `vote` and `commit`, and
+has rules of its own.
 
-An attempt that waits for locks visits the groups in id order, which prevents deadlock.  It locks nothing
-while one of its groups has no leader.  Locks without a vote are leases, which are renewed periodically and
-given up as soon as the attempt waits for a leaderless group.
+An attempt that waits for locks in a group holds none in a higher one, which prevents deadlock.  It locks
+nothing while one of its groups has no leader.  Locks without a vote are leases, which are renewed
+periodically and given up as soon as the attempt waits for a leaderless group.
 
 COMMIT is sent only when all groups have voted yes, and ABORT only when some group never will.  If the votes
 remain unknown, the groups' leaders finish the transaction (`redraft.transactions.commit.recovery`).
@@ -23,11 +25,14 @@ exception ends the attempt.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
+from itertools import filterfalse
 from typing import Final, NoReturn
 
+from redraft.accel.words import slots_of_keys
 from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands.errors import (
@@ -83,6 +88,19 @@ Replies = Mapping[int, Sequence[bytes]]
 """Maps each group to the replies to the requests that it executed."""
 
 
+def locks_on(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branches:
+    """Return the branches that lock `keys`, or all keys if that is None."""
+    branches: dict[int, list[Branch]] = defaultdict(lambda: [Branch([], [], [], whole_slots=keys is None)])
+    if keys is None:
+        for slot, group in enumerate(slot_map):
+            branches[group][0].slots.append(slot)
+    for key, slot in zip(keys or (), slots_of_keys(list(keys or ())), strict=True):
+        (branch,) = branches[slot_map[slot]]
+        branch.slots.append(slot)
+        branch.keys.append(key)
+    return dict(branches)
+
+
 class CommitPhase(Enum):
     """How far an attempt has come, as its coordinator sees it."""
 
@@ -114,15 +132,15 @@ class Commit:
     """One attempt at an atomic commit across groups.  Its methods block, so it must be used in a task."""
 
     def __init__(self, steps: Steps, retries: Retries, latch: Latch | None = None) -> None:
-        self._steps = steps
+        self.steps = steps
         self._node = node = steps.node
-        self._latch = latch or Latch(node.latches, node.scheduler)
-        self._retries = retries
-        self._id = TransactionId(node.node_id, node.incarnation, next(steps.numbers))
-        self._word = self._id.encode()
+        self.latch = latch or Latch(node.latches, node.scheduler)
+        self.retries = retries
+        self.id = TransactionId(node.node_id, node.incarnation, next(steps.numbers))
+        self._word = self.id.encode()
         self._branches: Branches = {}
-        self._leased: list[int] = []
-        """The groups that have executed LOCK."""
+        self.leased: list[int] = []
+        """The groups that may have executed LOCK."""
         self._claimed: set[int] = set()
         """The groups in whose lock queues this attempt may still have a place."""
         self._keeper: Task | None = None
@@ -132,8 +150,8 @@ class Commit:
         """Whether PREPARE is sent at an open barrier (`redraft.node.requests.barriers`)."""
         self.until_ms = math.inf
         """The time on the request clock at which the attempt stops waiting for locks."""
-        self.locked: set[int] = set()
-        """The groups that have granted their locks so far, when the attempt locks them one by one."""
+        self.has_rivals = False
+        """Whether others have locks that the attempt wants.  If that is known, `lock` queues at once."""
 
     def _enter(self, phase: CommitPhase) -> None:
         assert phase in _NEXT_PHASES.get(self._phase, ()), f"{phase} can't follow {self._phase}"
@@ -156,15 +174,68 @@ class Commit:
         self._enter(CommitPhase.LOCKING)
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
-        answers = self._ask_in_order(
+        answers = self._lease(
             {group: [b"LOCK", self._word, self._encoded(own)] for group, own in branches.items()}
         )
         if refused := other_than(answers, Result.REPLIES):
-            self._leased += groups_with(refused, Result.NO, *LOST)
             self.release()
             self._raise(refused)
         self._enter(CommitPhase.LOCKED)
         return {group: decode_replies(answer.reply) for group, answer in answers.items()}
+
+    def take_turn(self, branches: Branches) -> None:
+        """Wait in the lowest group's lock queue.  Rivals that do so too don't meet in the other groups."""
+        self._branches, group, waits = branches, min(branches), self.steps.lock_waits
+        self.steps.active.add(self.id)
+        queued = waits.queued[group]
+        self._wait_in_queue(group, math.inf)
+        self.has_rivals = waits.queued[group] > queued
+
+    def give_up_turn(self) -> None:
+        self.leave(self._claimed)
+        self.steps.active.discard(self.id)
+
+    def _lease(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
+        """Ask all groups at once.  Wait at the lowest that refuses, and unlock the higher ones meanwhile."""
+        answers: dict[int, StepAnswer] = {}
+        pending, until_ms = sorted(steps), math.inf
+        if self.has_rivals:
+            self.take_turn(self._branches)
+        while pending:
+            held = list(answers.keys() - pending)
+            asked = pending if self._node.semantics >= EARLY_UNLOCK else pending[:1]
+            self.leased = held + asked
+            sent = self.steps.send_all({group: steps[group] for group in asked}, self.retries.has_priority)
+            answers |= (given := self._await(sent))
+            self.leased = held + sorted(set(asked).difference(groups_with(given, *_WORTH_WAITING)))
+            if not (refused := other_than(answers, Result.REPLIES)):
+                pending = pending[len(asked) :]
+                continue
+            del pending[: pending.index(min(refused))]
+            self.has_rivals = True
+            if other_than(refused, *_WORTH_WAITING):
+                break
+            if len(pending) < len(steps):
+                until_ms = min(until_ms, self._node.request_clock_ms() + LOCK_WAIT_MS_MAX)
+            higher = [group for group in pending if group in self.leased]
+            unlocked = self.steps.send_all(dict.fromkeys(higher, (b"UNLOCK", self._word)))
+            # An UNLOCK without an answer could end the next lease.
+            if not self._wait_in_queue(pending[0], until_ms) or other_than(self._await(unlocked), Result.YES):
+                break
+        self._claimed.difference_update(groups_with(answers, Result.REPLIES))
+        return answers
+
+    def _await(self, sent: Round) -> dict[int, StepAnswer]:
+        """Wait for answers.  Give up on a group without a leader, and after `until_ms` on a late one."""
+        node = self._node
+        due_ms = max(self.until_ms, node.request_clock_ms() + node.overload.late_ms)
+        while missing := sent.value.keys() - (answers := sent.answers_within(0)).keys():
+            is_late = bool(answers) and node.request_clock_ms() > due_ms
+            if lost := sorted(missing if is_late else filterfalse(node.has_leader, missing)):
+                for group in lost:
+                    node.scheduler.spawn(self.steps.await_overdue, sent, group)
+                return decode_steps(answers) | dict.fromkeys(lost, StepAnswer(Result.UNKNOWN, b""))
+        return decode_steps(answers)
 
     def unlock(self) -> None:
         """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
@@ -174,31 +245,31 @@ class Commit:
             self.vote({})
             self.commit()
             return
-        refused = other_than(self._steps.ask_all(self._leased, b"UNLOCK", self._word), Result.YES)
-        self._leased = list(refused)
+        refused = other_than(self.steps.ask_all(self.leased, b"UNLOCK", self._word), Result.YES)
+        self.leased = list(refused)
         self.release()
         if refused:
             self._raise(refused)
 
     def release(self) -> None:
         """Abort an attempt that has not asked for votes.  Do nothing if the attempt has already ended."""
-        if self._id in self._steps.active:
+        if self.id in self.steps.active:
             assert self._phase in (CommitPhase.LOCKING, CommitPhase.LOCKED)
             self._end_aborted(())
             # A group whose leader ended the lease has recorded a no vote, which must be forgotten.
-            self._steps.forget(self._leased, self._word)
+            self.steps.forget(self.leased, self._word)
 
     def _keep_leases(self, owner: Task) -> None:
         """Renew the leases, and give them up if their owner waits for a group without a leader."""
 
         def is_stalled() -> bool:
             asked = owner.event.value if isinstance(owner.event, Round) else ()
-            return bool(self._leased) and not self._is_voting and not all(map(self._node.has_leader, asked))
+            return self._phase is CommitPhase.LOCKED and not all(map(self._node.has_leader, asked))
 
         while not wait_until(is_stalled, RENEW_MS):
-            self._steps.send_all(dict.fromkeys(self._leased, (b"RENEW", self._word)))
+            self.steps.send_all(dict.fromkeys(self.leased, (b"RENEW", self._word)))
         self._keeper = None
-        self._abort(self._leased)
+        self._abort(self.leased)
 
     # ---- votes ----
 
@@ -216,35 +287,51 @@ class Commit:
         the branches don't name, and the branches must then name only keys that are already locked.  A group
         refuses if its clock has passed its time in `latest_ms`.
         """
-        leased = self._leased
-        mode = ALL if in_order or leased else SOME
+        leased = self.leased
         if not leased:
             self._begin(branches, in_order=in_order)
-        # The leases were given up with ABORT, which could arrive after a yes vote and undo it.
-        elif self._keeper is None:
-            reached("a coordinator has given up its lock leases")
-            self.release()
-            raise LockedError(error(NO_LEADER))
-        self._enter(CommitPhase.VOTING)
-        if not self._latch.keys:
-            self._latch_keys(branches)
-        self._latch.delays_peers = self.goes_first
-        self._branches = branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
+        branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
         leased_mode = WRITES if frees_reads and self._node.semantics >= EARLY_UNLOCK else LOCKED
-        steps = self._prepare_steps(mode, leased_mode, latest_ms)
+        steps = self._begin_vote(branches, ALL if in_order or leased else SOME, leased_mode, latest_ms)
         votes = self._ask_in_order(steps) if in_order else self._ask(steps)
         if self._keeper is not None:
             self._keeper.cancel()
         if other_than(votes, Result.YES):
             self._settle(votes)
         assert len(votes) == len(branches), "every group must have voted"
-        self._decide(left_out_by([vote.reply for vote in votes.values()]))
+        self.decide(left_out_by([vote.reply for vote in votes.values()]))
         return set(map(int, self._left_out))
 
-    def _prepare_steps(
-        self, mode: bytes, leased_mode: bytes, latest_ms: Mapping[int, int] | None
+    def begin_mixed_vote(
+        self, branches: Branches, latest_ms: Mapping[int, int] | None
     ) -> dict[int, list[bytes]]:
-        branches, leased = self._branches, self._leased
+        """Return each group's PREPARE for a `MixedCommit`, which then ends the attempt."""
+        self.steps.active.add(self.id)
+        steps = self._begin_vote(branches, SOME, LOCKED, latest_ms)
+        if self._keeper is not None:
+            self._keeper.cancel()
+        self.leave(self._claimed.union(self.leased).difference(branches))
+        return steps
+
+    def leave(self, groups: Iterable[int]) -> None:
+        """Give up any leases and places in the lock queues of groups that will never vote yes."""
+        for group in sorted(groups):
+            if group in self.leased or group in self._claimed:
+                self.steps.send(group, [b"UNLOCK" if group in self.leased else b"UNCLAIM", self._word])
+
+    def _begin_vote(
+        self, branches: Branches, mode: bytes, leased_mode: bytes, latest_ms: Mapping[int, int] | None
+    ) -> dict[int, list[bytes]]:
+        leased = self.leased
+        # The leases were given up with ABORT, which could arrive after a yes vote and undo it.
+        if self.leased and self._keeper is None:
+            reached("a coordinator has given up its lock leases")
+            self.release()
+            raise LockedError(error(NO_LEADER))
+        self._enter(CommitPhase.VOTING)
+        if not self.latch.keys:
+            self._latch_keys(branches)
+        self.latch.delays_peers, self._branches = self.goes_first, branches
         groups = b",".join([b"%d" % group for group in branches])
         return {
             group: [
@@ -258,14 +345,14 @@ class Commit:
             for group, own in branches.items()
         }
 
-    def _decide(self, left_out: list[bytes]) -> None:
+    def decide(self, left_out: list[bytes]) -> None:
         """Note that all groups have voted yes."""
         self._enter(CommitPhase.DECIDED)
         self._left_out = left_out
-        self._latch.is_uncontended = self.may_answer_early and not (
+        self.latch.is_uncontended = self.may_answer_early and not (
             self.goes_first
             or self._node.change_feed.is_recording
-            or self._steps.lock_waits.are_contended(self._branches)
+            or self.steps.lock_waits.are_contended(self._branches)
         )
 
     def _settle(self, votes: dict[int, StepAnswer]) -> None:
@@ -278,14 +365,14 @@ class Commit:
             if cannot_commit:
                 self._end_aborted(votes.keys() - refused.keys() | set(lost))
                 if groups_with(refused, Result.NO) and not (lost or was_lost):  # No PREPARE is in flight.
-                    self._steps.forget(self._branches, self._word)
+                    self.steps.forget(self._branches, self._word)
                 self._raise(other_than(refused, *LOST) or refused)
             if not lost:
                 reached("a lost vote turns out to be yes")
                 return
             self._wait_for_groups(pauses=was_lost)
             was_lost = True
-            answers = self._steps.ask_all(lost, b"ASK", self._word)
+            answers = self.steps.ask_all(lost, b"ASK", self._word)
             votes |= {group: answer for group, answer in answers.items() if answer.result is Result.YES}
             # REFUSED means that the group no longer exists, so it holds no yes vote.
             if groups_with(answers, Result.NO, Result.REFUSED):
@@ -309,7 +396,7 @@ class Commit:
     def predict(self) -> Replies | None:
         """Return the replies that COMMIT will give, or None if they are uncertain or can't be sent yet."""
         assert self._phase is CommitPhase.DECIDED
-        node, voted, replies = self._node, self._steps.lock_waits.voted, {}
+        node, voted, replies = self._node, self.steps.lock_waits.voted, {}
         may_predict = (
             node.semantics >= PREDICTED_REPLIES
             and self._branches.keys() <= node.replicas.keys()
@@ -321,7 +408,7 @@ class Commit:
         until_ms, left_out = node.now_ms() + VOTE_APPLIED_MS_MAX, set(map(int, self._left_out))
         for group in self._branches:
             while not (
-                (replica := node.replicas.get(group)) and (vote := replica.transactions.votes.get(self._id))
+                (replica := node.replicas.get(group)) and (vote := replica.transactions.votes.get(self.id))
             ):
                 if node.now_ms() >= until_ms:
                     return None
@@ -336,12 +423,12 @@ class Commit:
     @property
     def may_be_delayed(self) -> bool:
         """Whether COMMIT may be held back briefly to share a log entry with the node's next write."""
-        return self._latch.is_unwanted and self._node.now_ms() >= self._node.latches.paused_until_ms
+        return self.latch.is_unwanted and self._node.now_ms() >= self._node.latches.paused_until_ms
 
     def finish(self, *, delays: bool = True) -> None:
         """Commit a transaction whose clients have already been answered."""
         assert self._phase is CommitPhase.DECIDED
-        if delays and self._latch.keys and self.may_be_delayed:
+        if delays and self.latch.keys and self.may_be_delayed:
             self._node.latches.wait_for_write()
         with suppress(AbortError):  # The groups' leaders will finish the transaction.
             self.commit()
@@ -349,19 +436,19 @@ class Commit:
     def commit(self) -> Replies:
         """Send COMMIT, wait until all groups have executed it, and return the replies."""
         self._enter(CommitPhase.COMMITTING)
-        assert self._id in self._steps.active, "recovery must leave a running attempt alone"
+        assert self.id in self.steps.active, "recovery must leave a running attempt alone"
         step = (b"COMMIT", self._word, *self._left_out)
-        sent = self._steps.send_all(dict.fromkeys(self._branches, step))
-        self._latch.end()
+        sent = self.steps.send_all(dict.fromkeys(self._branches, step))
+        self.latch.end()
         answers = decode_steps(sent.result())
-        self._latch.release()
+        self.latch.release()
         while pending := groups_with(answers, *UNFINISHED):
             reached("a coordinator repeats COMMIT")
             self._wait_for_groups(pauses=True)
-            answers |= self._steps.ask_all(pending, *step)
+            answers |= self.steps.ask_all(pending, *step)
         self._enter(CommitPhase.COMMITTED)
-        self._steps.forget(self._branches, self._word)
-        self._steps.active.remove(self._id)
+        self.steps.forget(self._branches, self._word)
+        self.steps.active.remove(self.id)
         if other_than(answers, Result.REPLIES):
             raise AbortError(
                 NOT_FORWARDED if groups_with(answers, Result.NOT_FORWARDED) else error(NO_QUORUM)
@@ -373,10 +460,10 @@ class Commit:
 
         The groups' leaders then finish the transaction.
         """
-        if self._retries.waited_ms > self._node.config.capped_request_timeout_ms:
+        if self.retries.waited_ms > self._node.config.capped_request_timeout_ms:
             reached("a coordinator abandons a transaction")
             self._enter(CommitPhase.ABANDONED)
-            self._steps.active.remove(self._id)
+            self.steps.active.remove(self.id)
             raise AbortError(error(NO_QUORUM))
         if pauses:
             sleep()
@@ -390,9 +477,9 @@ class Commit:
         node, self._branches = self._node, branches
         slot_map = node.group_of_slot
         while obstacle := self._obstacle(in_order=in_order):
-            if self._retries.is_late or node.request_clock_ms() >= self.until_ms:
+            if self.retries.is_late or node.request_clock_ms() >= self.until_ms:
                 raise LockedError(obstacle)
-            self._latch.release()
+            self.latch.release()
             sleep()
             if node.group_of_slot is not slot_map:
                 raise LockedError(obstacle)
@@ -402,13 +489,13 @@ class Commit:
             answers = send_all(node.submit, dict.fromkeys(branches, INDEX_REQUEST)).result()
             if failed := other_than(decode_steps(answers), Result.REPLIES):
                 self._raise(failed)
-        assert not self._leased, "an attempt holds nothing while it waits for leaders"
-        self._steps.active.add(self._id)
+        assert not self.leased, "an attempt holds nothing while it waits for leaders"
+        self.steps.active.add(self.id)
 
     def _latch_keys(self, branches: Branches) -> None:
         """Latch the keys, so that this node's other requests wait locally instead of being refused."""
         keys = [key for own in branches.values() for branch in own for key in branch.keys]
-        self._latch.take(keys)
+        self.latch.take(keys)
 
     def _obstacle(self, *, in_order: bool) -> bytes | None:
         if leaderless := [group for group in self._branches if not self._node.has_leader(group)]:
@@ -418,65 +505,73 @@ class Commit:
         if not in_order:
             return None
         for group, own in self._branches.items():
-            if stalled_by := self._steps.lock_waits.stalled_by(group, *locks_of(own)):
+            if stalled_by := self.steps.lock_waits.stalled_by(group, *locks_of(own)):
                 return error(locked_for_group(stalled_by))
         return None
 
     def _ask(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
-        answers = self._steps.send_all(steps, self._retries.has_priority, self.goes_first)
+        answers = self.steps.send_all(steps, self.retries.has_priority, self.goes_first)
         steps.clear()  # They may be large, and the requests have their own copies.
         return decode_steps(answers.result())
 
     def _ask_in_order(self, steps: dict[int, list[bytes]]) -> dict[int, StepAnswer]:
-        """Send the steps in order of group id, waiting for locks, and stop at the first refusal."""
+        """Ask for the votes in order of group id, waiting for locks, and stop at the first refusal."""
         answers: dict[int, StepAnswer] = {}
-        until_ms = self.until_ms
+        until_ms = math.inf
         for group in sorted(steps):
-            assert group > max(self.locked, default=0), "waiting for locks out of order could deadlock"
             answers |= self._ask({group: steps[group]})
             while answers[group].result in _WORTH_WAITING and self._wait_in_queue(group, until_ms):
                 answers |= self._ask({group: steps[group]})
-            if answers[group].result not in (Result.REPLIES, Result.YES):
+            if answers[group].result is not Result.YES:
                 break
             self._claimed.discard(group)
-            self.locked.add(group)
-            if not self._is_voting:
-                self._leased.append(group)
             if len(answers) == 1:
                 until_ms = min(until_ms, self._node.request_clock_ms() + LOCK_WAIT_MS_MAX)
         return answers
 
     def _wait_in_queue(self, group: int, until_ms: float) -> bool:
         """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
-        assert self._phase in (CommitPhase.LOCKING, CommitPhase.VOTING)
-        waits, branches = self._steps.lock_waits, self._branches[group]
+        waits, branches = self.steps.lock_waits, self._branches[group]
         slots, keys = locks_of(branches)
         while (
-            self._node.request_clock_ms() < until_ms
-            and not self._retries.is_late
+            self._node.request_clock_ms() < min(until_ms, self.until_ms)
+            and not self.retries.is_late
             and waits.owns(group, slots)
+            and (self._is_voting or all(map(self._node.has_leader, self._branches)))
             and not waits.stalled_by(group, slots, keys)
         ):
             # Only the first wait counts on a shared lock, because a later wait may mean that sharing was
             # refused.
             shares = self._is_voting and group not in self._claimed and all(map(may_share, branches))
             self._claimed.add(group)
-            if waits.wait_in_queue(group, self._id, slots, keys, shares=shares):
+            grants = waits.grants[group]
+            is_next = waits.wait_in_queue(group, self.id, slots, keys, shares=shares)
+            if waits.grants[group] != grants:
+                self._extend_patience()
+            if is_next:
                 return True
         return False
+
+    def _extend_patience(self) -> None:
+        """Wait longer, because the queue is long rather than stuck."""
+        if (
+            2 * self.retries.waited_ms < self._node.config.capped_leader_wait_ms
+            and not self.steps.has_lost_group
+        ):
+            self.until_ms = max(self.until_ms, self._node.request_clock_ms() + self.steps.lock_patience_ms())
 
     def _abort(self, groups: Iterable[int]) -> None:
         assert self._phase in (CommitPhase.LOCKING, CommitPhase.LOCKED, CommitPhase.ABORTED)
         for group in sorted(groups):
-            self._steps.send(group, [b"ABORT", self._word])
+            self.steps.send(group, [b"ABORT", self._word])
 
     def _end_aborted(self, groups: Iterable[int]) -> None:
         self._enter(CommitPhase.ABORTED)
         if self._keeper is not None:
             self._keeper.cancel()
-        self._abort(self._claimed.union(self._leased, groups))
-        self._steps.active.remove(self._id)
-        self._latch.release()
+        self._abort(self._claimed.union(self.leased, groups))
+        self.steps.active.remove(self.id)
+        self.latch.release()
 
     def _raise(self, refused: Mapping[int, StepAnswer]) -> NoReturn:
         """Raise the exception that matches the groups' refusals.  Errors take precedence over conflicts."""
@@ -491,4 +586,4 @@ class Commit:
             raise ReservedError
         group = min(refused)
         locks = locks_of(self._branches[group])
-        raise LockedError(self._steps.lock_waits.cause(group, *locks, KEYS_KEPT_LOCKED))
+        raise LockedError(self.steps.lock_waits.cause(group, *locks, KEYS_KEPT_LOCKED))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain, count, filterfalse
@@ -10,14 +9,14 @@ from typing import Final
 
 from redraft.base.resp import encode_request
 from redraft.node.node_api import NodeApi
+from redraft.node.runtime.overload import STARVED_SLOWDOWN
 from redraft.node.runtime.questions import Answer, Question, Round, Status
 from redraft.replica.proposals import FENCED
 from redraft.replica.state.group_transactions import (
     NAME,
 )
 from redraft.storage.keyspace.group_votes import TransactionId
-from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.commit.lock_waits import LockWaits
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX, LockWaits
 from redraft.transactions.commit.step_results import (
     StepAnswer,
     decode_steps,
@@ -43,33 +42,32 @@ class Steps:
     def __init__(self, node: NodeApi) -> None:
         self.node = node
         self.lock_waits = LockWaits(node, self.send)
-        self.contended = ContendedKeys(node.scheduler)
-        self.conflicted_ms = -math.inf
-        """When a batch of divided writes last met a conflict."""
-        self.turns_until_ms = 0.0
-        """Until this time, the node's batches of mixed writes take turns with those of other nodes."""
-        self.delegated_jobs = self.returned_jobs = 0
-        """How many of this node's jobs a leader has answered, and how many were declined or recalled."""
-        self.has_one_quorum = False
-        """Whether there are few groups, all with the same voters, which thus lose their quorums together."""
         self.lined_up = 0
         """The number of batches that wait to begin an attempt."""
         self.numbers = count(1)
         self.active: set[TransactionId] = set()
         """The ids of this node's transaction attempts that may hold locks."""
         self.overdue: list[int] = []
-        """The group of each unanswered step for which a mixed transaction has stopped waiting."""
+        """The group of each unanswered step for which a transaction has stopped waiting."""
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
         self._forget_ms, self._forget_timer = FORGET_MS, 0
 
     @property
-    def takes_turns(self) -> bool:
-        return self.turns_until_ms > 0 and self.turns_until_ms > self.node.now_ms()
-
-    @property
     def has_lost_group(self) -> bool:
         return not all(self.node.has_leader(each.group_id) for each in self.node.groups)
+
+    def lock_patience_ms(self) -> float:
+        """Return how long a batch of many clients waits for locks, before it looks for the one that lasts."""
+        slowdown = min(self.node.overload.slowdown, STARVED_SLOWDOWN)
+        return LOCK_WAIT_MS_MAX * slowdown + self.node.latches.patience_ms()
+
+    def await_overdue(self, answers: Round, group: int) -> None:
+        """Count a group as overdue until its answer has come."""
+        self.overdue.append(group)
+        while group not in answers.answers_within(0):
+            pass
+        self.overdue.remove(group)
 
     def first_silent(self, groups: Collection[int]) -> int:
         """Return one of these groups that has no leader or is overdue with an answer, or 0."""

@@ -3,65 +3,75 @@
 Each client has one write: its command, MULTI block or pipeline.  One native call divides the whole batch, and
 another merges the replies.  A bundle is split only by outcome, so no Python code runs per client.
 
+A batch that has locked its keys meets no conflicts, and needs no retry that could change a pipeline's order.
+Each operation of a long pipeline is then a write of its own.  If a lease is lost after all, its writes get
+-TRYAGAIN.
+
 A write takes no locks while one of its groups has no leader or is overdue with an answer, because it might
 have to keep them for long.  Nor does it once its time is up.
-
-Writes on a hot key go to its leader.  If most writes conflict but no key is hot, the nodes' batches *take
-turns* in the lock queue of their lowest group, because the writes of one batch never conflict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, compress, count, islice, repeat
 from operator import not_
-from typing import Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
+from redraft.commands.gates import SEQUENCER
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
-from redraft.transactions.batching.batches import RunningBatch
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.transactions.batching.batches import Done, RunningBatch
 from redraft.transactions.commit.mixed_commit import MixedCommit
+from redraft.transactions.commit.protocol import Commit, locks_on
 from redraft.transactions.commit.steps import Steps
+from redraft.transactions.divided.ways import Way, has_long_pipeline, is_cheap, needs_all_locks
 from redraft.transactions.requests.outcomes import AbortError, Executed, Refused, outcome_of_error
 from redraft.transactions.requests.plan import Plan, plan_writes
-from redraft.transactions.requests.transaction import LockedError, Transaction
-
-CHANCE_CONFLICTS_MAX: Final = 8
-"""How often a write may conflict by chance without using up its optimistic attempts."""
-CHANCE_SHARE: Final = 0.8
-"""Conflicts count as chance if less than this share of a batch's writes has met one."""
-COLLIDING_WRITES_MIN: Final = 8
-TURNS_MS: Final = 5000.0
-"""How long a node's batches take turns after most writes of one have conflicted, but on no hot key."""
+from redraft.transactions.requests.transaction import (
+    LockedError,
+    Retries,
+    Sharing,
+    Transaction,
+    may_be_retried,
+)
 
 
-def _plan_of(batch: Sequence[Transaction]) -> tuple[Plan, list[int]]:
-    """Divide writes as one transaction.  Also return the number of each client's requests."""
+def _plan_of(batch: Sequence[Transaction], pipelines: Sequence[Transaction] = ()) -> tuple[Plan, list[int]]:
+    """Divide writes as one transaction.  Also return the number of each write's requests."""
     counts, is_resp3 = [], []
-    for each in batch:
+    for at, each in enumerate([*batch, *pipelines]):
         assert each.plan is not None
-        counts += each.counts
-        is_resp3 += [each.plan.proto == 3] * each.clients
-    return plan_writes(b"".join([each.data for each in batch]), batch[0].slot_map, counts, is_resp3), counts
+        counts += (own := each.counts if at < len(batch) else [1] * each.count)
+        is_resp3 += [each.plan.proto == 3] * len(own)
+    data = b"".join([each.data for each in (*batch, *pipelines)])
+    return plan_writes(data, each.slot_map, counts, is_resp3), counts
 
 
-def users_of(write: Transaction, group: int, keys: Iterable[bytes]) -> list[bool]:
-    """Return for each client of a divided write whether it uses any of these keys of a group."""
-    if write.clients == 1:
-        return [True]
-    branch = _plan_of([write])[0].by_group[group]
-    assert branch.owners is not None
-    users = set(compress(branch.owners.keys, map(set(keys).__contains__, branch.keys)))
-    return list(map(users.__contains__, range(write.clients)))
+def keys_by_client(request: Transaction) -> list[list[bytes]]:
+    """Return the keys of each client of a divided request."""
+    if request.clients == 1:
+        return [request.divided_keys]
+    keys: list[list[bytes]] = [[] for _ in range(request.clients)]
+    for branch in _plan_of([request])[0].by_group.values():
+        assert branch.owners is not None
+        for client, key in zip(branch.owners.keys, branch.keys, strict=True):
+            keys[client].append(key)
+    return keys
+
+
+def split_off(request: Transaction, keys: list[bytes]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
+    """Return the clients of a divided request that use none of these keys, and those that do."""
+    return request.split(list(map(not_, map(set(keys).isdisjoint, keys_by_client(request)))))
 
 
 def is_held(steps: Steps, write: Transaction) -> bool:
     """If a write needs a group that doesn't answer, hold its clients that do, and restart the others."""
     if not (group := steps.first_silent(write.branches)):
         return False
-    others, held = write.split(users_of(write, group, write.branches[group].keys))
+    others, held = split_off(write, write.branches[group].keys)
     steps.node.scheduler.spawn(_hold, steps, group, held, may_write=True)
     for each in others:
         each.start(each)
@@ -95,99 +105,132 @@ def _may_begin(steps: Steps, write: Transaction) -> bool:
     return False
 
 
-def execute(latch: Latch, steps: Steps, batch: list[Transaction], done: RunningBatch[Transaction]) -> None:
-    """Make one attempt, and answer or retry each client.  The writes' keys must be latched."""
-    batch = [each for each in batch if _may_begin(steps, each)]
-    if not batch:
-        done(0)
-        return
-    if batch[0].watched:
-        batch = _independent(batch)
-    plan, counts = _plan_of(batch)
+class MixedWrites:
+    """One attempt of a batch, whose keys must be latched."""
+
+    def __init__(self, steps: Steps, latch: Latch, running: RunningBatch[Transaction]) -> None:
+        self._steps, self._node, self._running = steps, steps.node, running
+        self._commit = Commit(steps, Retries(steps.node), latch)
+
+    def execute(self, batch: list[Transaction]) -> None:
+        """Answer or retry each client."""
+        batch, pipelines = self._ready(batch), []
+        if batch and self._running.name.way is Way.QUEUED:
+            batch = self._queue_up(batch)
+        # A group that lacks memory or budget refuses all its writes, and they must then be retried in order.
+        if self._commit.leased and not self._node.denial and all(map(is_cheap, batch)):
+            pipelines = [client for each in filter(has_long_pipeline, batch) for client in each.by_client()]
+            batch = [each for each in batch if not has_long_pipeline(each)]
+        if self._running.name.watches:
+            batch = _independent(batch)
+        if batch or pipelines:
+            _commit(self._commit, batch, pipelines, self._running)
+        else:
+            self._commit.give_up_turn()
+            self._running(0)
+
+    def _ready(self, batch: list[Transaction]) -> list[Transaction]:
+        return [each for each in batch if _may_begin(self._steps, each)]
+
+    def _queue_up(self, batch: list[Transaction]) -> list[Transaction]:
+        """Wait for the batch's turn or for all its locks, and return the writes that can then go ahead."""
+        steps, commit, history = self._steps, self._commit, self._running.history
+        keys = chain.from_iterable([each.divided_keys for each in batch])
+        locks = locks_on(dict.fromkeys(keys), self._node.group_of_slot)
+        self._running.keep_turn()
+        commit.until_ms = self._node.request_clock_ms() + steps.lock_patience_ms()
+        if self._node.semantics >= SEQUENCER and any(map(needs_all_locks, batch)):
+            commit.has_rivals = history.has_rivals
+            try:
+                commit.lock(locks)
+            except (AbortError, ConflictError):
+                self._commit, batch = Commit(steps, commit.retries, commit.latch), self._ready(batch)
+                # The votes will show whose keys stay locked.  Those writes must not hold up another batch.
+                for each in batch:
+                    each.sharing = Sharing.ALONE if steps.has_lost_group else Sharing.SAME_QUORUMS
+        elif not steps.has_lost_group:
+            commit.take_turn(locks)
+            batch = self._ready(batch)
+        history.has_rivals = commit.has_rivals
+        return batch
+
+
+def _commit(commit: Commit, batch: list[Transaction], pipelines: list[Transaction], done: Done) -> None:
+    plan, counts = _plan_of(batch, pipelines)
     for each in batch:
         for key, group, since in each.watched:
             plan.by_group[group].watched += ((key, since),)
-    unanswered, commit = _Unanswered(batch), MixedCommit(steps, latch, plan.by_group, plan.needs)
-    if takes_turn := steps.takes_turns and not steps.has_lost_group:
-        done.keep_turn()
-    for writes, outcome in commit.verdicts(
-        done, reply_ok=all(each.is_early for each in batch), takes_turn=takes_turn
-    ):
-        parts = unanswered.take(writes)
-        if isinstance(outcome, AbortError):
-            for client in [client for part in parts for client in part.by_client()]:
-                client.fail(outcome.reply, is_alone=False)
-        elif isinstance(outcome, Exception):
-            is_by_chance = _note_conflicts(steps, plan, writes)
-            for part in parts:
-                _retry(part, is_by_chance=is_by_chance)
-        else:
-            replies = plan.merge({group: iter(own) for group, own in outcome.items()})
-            own = compress(
-                replies, chain.from_iterable(map(repeat, map(writes.__contains__, count()), counts))
-            )
-            for part in parts:
-                part.then(Executed(list(islice(own, sum(part.counts)))))
+    numbers = count()
+    clients = NumberedClients(batch, numbers)
+    open_pipelines = [_Pipeline(each, list(islice(numbers, each.count))) for each in pipelines]
+    reply_ok = all(each.is_early for each in batch + pipelines)
+    for writes, outcome in MixedCommit(commit, plan.by_group, plan.needs).verdicts(done, reply_ok=reply_ok):
+        if isinstance(outcome, Exception):
+            for part in clients.take(writes):
+                _fail(part, outcome)
+            for pipeline in open_pipelines:
+                pipeline.take(writes, repeat(outcome))
+            continue
+        is_answered = chain.from_iterable(map(repeat, map(writes.__contains__, count()), counts))
+        replies = compress(plan.merge({group: iter(own) for group, own in outcome.items()}), is_answered)
+        for part in clients.take(writes):
+            part.then(Executed(list(islice(replies, sum(part.counts)))))
+        for pipeline in open_pipelines:
+            pipeline.take(writes, replies)
 
 
-def _note_conflicts(steps: Steps, plan: Plan, writes: set[int]) -> bool:
-    """Find hot keys or begin to take turns, and return whether the writes have conflicted by chance."""
-    node, contended, share = steps.node, steps.contended, len(writes) / len(plan.needs)
-    steps.conflicted_ms = node.now_ms()
-    if steps.has_one_quorum or contended.add_shared(_uses_of(plan, writes), have_conflicted=True):
-        if len(writes) >= COLLIDING_WRITES_MIN:
-            steps.turns_until_ms = 0  # Only the leader of the hot keys can order these writes.
-        return steps.takes_turns or share < CHANCE_SHARE
-    has_collided = 2 * share > 1 and (
-        len(writes) >= COLLIDING_WRITES_MIN or not contended.stand_out(contended.keys)
-    )
-    # A lock that waits for a lost group would hold up all turns.
-    if has_collided and not steps.first_silent([each.group_id for each in node.groups]):
-        steps.turns_until_ms = node.now_ms() + TURNS_MS
-    return steps.takes_turns or share < CHANCE_SHARE
-
-
-def _uses_of(plan: Plan, writes: set[int]) -> Iterator[tuple[int, bytes]]:
-    for branch in plan.by_group.values():
-        assert branch.owners is not None
-        owners = branch.owners.keys
-        yield from compress(zip(owners, branch.keys, strict=True), map(writes.__contains__, owners))
+def _fail(write: Transaction, failure: LockedError | AbortError) -> None:
+    if isinstance(failure, LockedError):
+        write.retry(failure)
+    else:
+        for client in write.by_client():
+            client.fail(failure.reply, is_alone=False)
 
 
 def _independent(batch: list[Transaction]) -> list[Transaction]:
-    """Restart the writes that share a key with an earlier one, whose change their WATCH would miss."""
+    """Retry the writes that share a key with an earlier one, whose change their WATCH would miss."""
     kept, used = [], set[bytes]()
     for each in batch:
         if used.isdisjoint(keys := each.keys):
             kept.append(each)
             used.update(keys)
         else:
-            each.start_alone()
+            each.retry(LockedError())
     return kept
 
 
-def _retry(write: Transaction, *, is_by_chance: bool) -> None:
-    if write.watched:  # Only a vote of its own tells a changed key from a locked one.
-        write.start_alone()
-    elif is_by_chance and write.chance_conflicts < CHANCE_CONFLICTS_MAX:
-        write.chance_conflicts += 1
-        write.start(write)
-    else:
-        write.retry(LockedError())
+class _Pipeline:
+    """Collects the outcomes of a pipeline's operations.  It may be retried only if none has had an effect."""
+
+    def __init__(self, write: Transaction, numbers: list[int]) -> None:
+        self._write, self._numbers = write, numbers
+        self._outcomes: dict[int, bytes | LockedError | AbortError] = {}
+
+    def take(self, writes: set[int], outcomes: Iterator[bytes | LockedError | AbortError]) -> None:
+        own = list(filter(writes.__contains__, self._numbers))
+        self._outcomes.update(zip(own, outcomes, strict=False))
+        if not own or len(self._outcomes) < len(self._numbers):
+            return
+        ended = list(map(self._outcomes.__getitem__, self._numbers))
+        failures = [each for each in ended if not isinstance(each, bytes) and may_be_retried(each)]
+        if len(failures) == len(ended):
+            _fail(self._write, failures[0])
+        else:
+            self._write.then(Executed([each if isinstance(each, bytes) else each.reply for each in ended]))
 
 
-class _Unanswered:
-    """The transactions of a batch that have no outcome yet, with the numbers of their clients' writes."""
+class NumberedClients:
+    """The clients of some transactions, which can be taken out by their numbers."""
 
-    def __init__(self, batch: Sequence[Transaction]) -> None:
-        self._parts = _numbered(batch, count())
+    def __init__(self, batch: Sequence[Transaction], numbers: Iterator[int]) -> None:
+        self._parts = _numbered(batch, numbers)
 
-    def take(self, writes: set[int]) -> list[Transaction]:
-        """Remove the clients of some writes, and return them in order."""
+    def take(self, wanted: set[int]) -> list[Transaction]:
+        """Remove some clients, and return them in order, in as few transactions as possible."""
         taken: list[Transaction] = []
         parts, self._parts = self._parts, []
         for part, numbers in parts:
-            rest, own = part.split(is_taken := list(map(writes.__contains__, numbers)))
+            rest, own = part.split(is_taken := list(map(wanted.__contains__, numbers)))
             taken += own
             if rest:
                 self._parts += _numbered(rest, compress(numbers, map(not_, is_taken)))

@@ -13,14 +13,12 @@ that the outcome is unknown.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import repeat
 from math import inf
 from operator import attrgetter
 from typing import Final
 
-from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
 from redraft.commands.gates import PREPARE_TIME_LIMITS
@@ -30,7 +28,7 @@ from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.commit.protocol import Branches, Commit
+from redraft.transactions.commit.protocol import Branches, Commit, locks_on
 from redraft.transactions.commit.step_results import Result, result_of
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.delegation import Delegation
@@ -69,17 +67,22 @@ class Attempt:
         self.on_sent: Callable[[], None] | None = None
         """Called once a write set that needs no votes is on its way."""
 
-    def _new_commit(self) -> Commit:
+    def open_commit(self) -> Commit:
+        """Return the transaction that holds the attempt's locks, or else a new one."""
+        if self._locks is not None:
+            return self._locks
         commit = Commit(self._steps, self._retries, self._latch)
         commit.until_ms, commit.goes_first = self.until_ms, self.has_barrier
         return commit
 
-    def lock(self, keys: Collection[bytes] | None) -> None:
-        """Lock `keys`, or the whole keyspace if `keys` is None, waiting for other holders if necessary."""
+    def lock(self, keys: Collection[bytes] | None, *, has_rivals: bool = False) -> bool:
+        """Lock `keys`, or the whole keyspace if that is None.  Return whether it had to wait for rivals."""
         assert self._locks is None, "an attempt takes all its locks at once"
-        commit = self._new_commit()
-        commit.lock(_locks(keys, self.slot_map))
+        commit = self.open_commit()
+        commit.has_rivals = has_rivals
+        commit.lock(locks_on(keys, self.slot_map))
         self._locks = commit
+        return commit.has_rivals
 
     def release(self) -> None:
         """Finish any decided commit and release all locks.  Later attempts see this attempt's writes."""
@@ -130,7 +133,7 @@ class Attempt:
             if latest_ms and self._steps.node.semantics < PREPARE_TIME_LIMITS:
                 _confirm(reads)
                 latest_ms = {}
-            commit = locks or self._new_commit()
+            commit = self.open_commit()
             has_all_locks = locks is not None and not any(
                 reads.unlocked(view.records) for view in views.values()
             )
@@ -185,15 +188,6 @@ def _check(answers: Iterable[Answer]) -> None:
             raise ConflictError
 
 
-def _locks(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branches:
-    branches: dict[int, list[Branch]] = defaultdict(lambda: [Branch([], [], [], whole_slots=keys is None)])
-    for slot in range(len(slot_map)) if keys is None else map(key_slot, keys):
-        branches[slot_map[slot]][0].slots.append(slot)
-    for key in keys or ():
-        branches[slot_map[key_slot(key)]][0].keys.append(key)
-    return dict(branches)
-
-
 def _branches(
     workspace: Workspace, writes: Mapping[int, Sequence[KeyWrite]], delegated: Delegated
 ) -> Branches:
@@ -204,7 +198,7 @@ def _branches(
         flush = [encode_request([b"FLUSHALL"])]
         branches = {
             group: [Branch(own.slots, [], flush, whole_slots=True)]
-            for group, (own,) in _locks(None, reads.slot_map).items()
+            for group, (own,) in locks_on(None, reads.slot_map).items()
         }
     for group in dict.fromkeys([*reads.views, *delegated]):
         view, written, delegations = reads.views.get(group), writes.get(group, ()), delegated.get(group, ())

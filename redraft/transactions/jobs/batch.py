@@ -4,10 +4,10 @@ A job is a script, or a transaction whose commands combine keys from several gro
 in order and commit together, so they never conflict with each other, however hot their keys are.  If a job
 aborts, it gets its error and the others run again without it.
 
-A batch that writes goes to the leader of its keys if it can (`redraft.transactions.requests.delegation`), so
-the leader's batches have the jobs of all nodes.  After a conflict the keys count as contended, and the leader
-runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  If the groups have different
-leaders, it locks the contended keys instead.  Locking all keys is the last resort.
+A batch that writes goes to a delegate if it can (`redraft.transactions.requests.delegation`), whose batches
+thus have the jobs of all nodes.  After a conflict the keys count as contended.  A node that leads all their
+groups then runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  Any other locks
+them.
 
 A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
 commit.
@@ -26,16 +26,18 @@ import random
 import sys
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from enum import Enum, auto
 from functools import partial
-from itertools import accumulate, groupby, takewhile
+from itertools import accumulate, compress, groupby, takewhile
 from math import inf
-from operator import attrgetter
+from operator import attrgetter, not_
 from typing import Final, Generic
 
-from redraft.accel.words import slots_of_keys
+from msgspec import Struct
+
+from redraft.accel.scan import key_slot
 from redraft.base.limits import (
     DELEGATED_BYTES_MAX,
     SCRIPT_BATCH_BYTES,
@@ -44,15 +46,22 @@ from redraft.base.resp import error
 from redraft.commands.errors import LEADER_WENT_SILENT
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.requests.latches import Latch
-from redraft.node.runtime.overload import STARVED_SLOWDOWN
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import RunningBatch
-from redraft.transactions.batching.contended_keys import most_used
-from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.batching.quorums import Quorums, groups_of
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs.attempt import Attempt, UnconfirmedError
-from redraft.transactions.jobs.job import UNWANTED, Job, JobKind, JobT, is_unwanted, keys_of, most_share_keys
+from redraft.transactions.jobs.job import (
+    UNWANTED,
+    JobKind,
+    JobT,
+    delegations_of,
+    is_unwanted,
+    keys_of,
+    most_share_keys,
+)
 from redraft.transactions.jobs.job_runs import JOB_FAILURES, Run
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Delegation, Payload
@@ -69,6 +78,7 @@ from redraft.transactions.requests.transaction import (
     WORKSPACE_WRITE_TRIES,
     LockedError,
     Retries,
+    Sharing,
 )
 from redraft.transactions.workspace.guesses import GuessingReads, WrongGuessError
 from redraft.transactions.workspace.read_set import SilentGroupError
@@ -77,16 +87,20 @@ from redraft.transactions.workspace.workspace import AllKeysNeededError, Workspa
 _DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
 UNDECLARED_MAX: Final = 64
 """The most keys that one conflict marks as contended although no job has declared them."""
-HOT_LOCK_TRIES: Final = 2
-"""The attempts that lock only the contended keys.  Locking all keys takes a round per group."""
 LOCKING_COMMITS_MAX: Final = 31
-JOINING_SHARE: Final = 0.25
-"""A batch on hot keys begins anew if it can grow by this share after its first reads."""
-MIXED_RERUNS_MAX: Final = 2
-"""How often a mixed batch runs again without a job that has met a conflict, before all its jobs leave."""
 
-CountWorkspace = Callable[[Workspace], None]
-"""A callback that adds a committed workspace to the node's statistics."""
+
+class JobContext(Struct):
+    """What all batches of a node share."""
+
+    steps: Steps
+    contended: ContendedKeys
+    quorums: Quorums
+    count: Callable[[Workspace], None]
+    """Adds a committed workspace to the node's statistics."""
+    delegated_jobs: int = 0
+    returned_jobs: int = 0
+    """How many of this node's jobs a delegate has answered, and how many were declined or recalled."""
 
 
 class BatchPhase(Enum):
@@ -114,7 +128,7 @@ _NEXT_PHASES: Final = {
 class Tries(Retries):
     """What all attempts to commit the same leading jobs share."""
 
-    __slots__ = ("hot_locks", "jobs_max", "patient_until_ms", "seed", "uses")
+    __slots__ = ("has_lost_jobs", "jobs_max", "patient_until_ms", "seed")
 
     jobs_max: int
     """The most jobs that this commit may include, for its size or so as not to overtake a blocked client."""
@@ -122,10 +136,8 @@ class Tries(Retries):
     """The time on the request clock after which jobs that can run in another way leave the batch."""
     seed: int
     """All attempts share it, so that a retry picks the same random keys that were locked for it."""
-    hot_locks: int
-    """The number of attempts that have held locks."""
-    uses: Mapping[bytes, int]
-    """How often the scripts of the last run have used each key."""
+    has_lost_jobs: bool
+    """Whether a mixed commit has left out jobs for a conflict."""
 
     @property
     def elapsed_ms(self) -> float:
@@ -135,22 +147,18 @@ class Tries(Retries):
 class Batch(Generic[JobT]):
     """Runs and commits jobs of one kind that agree in whether they have priority."""
 
-    is_mixed = False
+    is_shared = False
 
     def __init__(
         self,
-        steps: Steps,
-        count: CountWorkspace,
+        context: JobContext,
         kind: JobKind[JobT],
         jobs: list[JobT],
         running: RunningBatch[JobT],
-        requeue: Callable[[list[JobT]], None] | None,
+        requeue: Callable[[list[JobT]], None],
     ) -> None:
-        """`requeue` takes the pipelines that leave a shared batch (`transactions.jobs.job_queues`)."""
-        self._requeue = requeue
-        self._steps = steps
-        self._node = node = steps.node
-        self._count = count
+        self._context, self._steps, self._requeue = context, context.steps, requeue
+        self._node = node = context.steps.node
         self._kind = kind
         self._running = running
         self._optimistic_tries = WORKSPACE_WRITE_TRIES if jobs[0].writes else WORKSPACE_READ_TRIES
@@ -160,18 +168,14 @@ class Batch(Generic[JobT]):
         self._jobs = jobs
         """The jobs that are not answered yet."""
         self._phase = BatchPhase.ROUTING
-        self._hot: list[bytes] = []
-        """The contended keys of a batch that writes, unless its queue is also that of uncontended jobs."""
-        self._stays = False
-        """Whether the jobs must run here, because they have come back from the leader."""
+        self._contended: list[bytes] = []
+        """The contended keys of a batch that writes."""
         self._returned: delegation.PendingDelegation | None = None
-        """Their delegation, if they are contended and have done the leader no harm."""
+        """The delegation from which contended jobs have come back, without having done the delegate harm."""
 
         # What the batch has learned.  Each of these changes at most once.
         self._has_begun = False
-        """Whether an attempt has begun, after which jobs join only through `_gather`."""
-        self._has_gathered = False
-        self._has_conflicted = jobs[0].chance_conflicts > 0
+        self._has_conflicted = jobs[0].conflicts > 0
         self._expects_writes = False
         """Whether a job is likely to write, so that an attempt may skip the initial linearizable read."""
         self._needs_round = False
@@ -187,58 +191,70 @@ class Batch(Generic[JobT]):
         """Run the batch until all its jobs are answered."""
         while self._jobs:
             assert not self._latch.keys
-            if (payload := self._payload()) is None:
+            if (message := self._message()) is None:
                 self._commit_first_jobs()
             else:
-                self._delegate(payload)
+                self._delegate(*message)
             self._enter(BatchPhase.ROUTING)
-        self._steps.contended.in_flight.pop(self, None)
         self._running(0)
 
     # ---- where and when the jobs run ----
 
-    def _groups_of(self, keys: list[bytes]) -> set[int]:
-        return set(map(self._node.group_of_slot.__getitem__, slots_of_keys(keys)))
+    def _contended_among(self, keys: list[bytes]) -> list[bytes]:
+        return self._context.contended.among(keys)
 
-    def _payload(self) -> Payload | None:
-        """Return the leading jobs that should go to another node, or None if they should run here."""
+    def _may_go(self, job: JobT) -> bool:
+        has_successor = self._returned is not None and self._returned.has_successor
+        return job.delegation is None and job.sharing <= (
+            Sharing.AT_ORIGIN if has_successor else Sharing.ANYWHERE
+        )
+
+    def _message(self) -> tuple[int, Payload] | None:
+        """Return a group and the leading jobs that its leader should run, or None to run them here."""
         node, kind, jobs = self._node, self._kind, self._jobs
-        if self._returned and self._returned.has_successor:
-            self._stays = False
-        if self._stays or jobs[0].delegation is not None:
+        if not self._may_go(jobs[0]):
             return None
         keys = keys_of(jobs)
-        contended = self._steps.contended.among(keys or self._running.history.undeclared)
-        contended = contended and self._steps.contended.with_anchors(contended)
-        slot = delegation.session_slot_of(node, keys, contended)
-        if slot is None or not kind.favors_leader(jobs, bool(contended), self._has_conflicted):
+        contended = self._contended_among(keys or self._running.history.undeclared)
+        find_destination = partial(
+            delegation.destination_of, node, keys or contended, is_contended=bool(contended)
+        )
+        if not (find_destination() and kind.favors_leader(jobs, bool(contended), self._has_conflicted)):
             return None
+        if self._split_for_delegate():
+            return self._message()
         kind.prepare_to_send(jobs)
-        if slot != delegation.session_slot_of(node, keys, contended):  # The route changed during a wait.
+        if (destination := find_destination()) is None:  # The route has changed during a wait.
             return None
-        payload, size = Payload([], slot, contended, self._has_priority, node.change_feed.is_listening), 0
-        for job in jobs:
-            sent = kind.to_send(job) if job.delegation is None and job.may_mix else None
-            if sent is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
+        group, key, spans_groups = destination
+        is_listening, size = node.change_feed.is_listening, 0
+        payload = Payload([], key_slot(key), contended, self._has_priority, is_listening, key, spans_groups)
+        for job in takewhile(self._may_go, jobs):
+            if (sent := kind.to_send(job)) is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
                 break
             payload.jobs.append(sent)
-        return payload if payload.jobs else None
+        return (group, payload) if payload.jobs else None
 
-    def _delegate(self, payload: Payload) -> None:
-        """Have the leader run as many of the leading jobs as it can."""
+    def _split_for_delegate(self) -> bool:
+        """Start other batches for jobs that may not share the first one's outcome.  Return True if any."""
+        return False
+
+    def _delegate(self, led_group: int, payload: Payload) -> None:
+        """Have a group's leader run as many of the leading jobs as it can."""
         self._enter(BatchPhase.DELEGATED)
-        self._steps.contended.in_flight[self] = payload.contended
-        sent = delegation.PendingDelegation(self._node, payload)
+        sent = delegation.PendingDelegation(self._node, led_group, payload)
         self._running(0)  # The leader forms the batches, and may itself have sent jobs to this queue.
         results = sent.results()
+        self._context.contended.add(results.contended)
         for effect in results.effects:
             self._kind.take_effect(self._jobs[effect.position], effect)
         if results.outcomes:
-            self._steps.delegated_jobs += len(results.outcomes)
+            self._context.delegated_jobs += len(results.outcomes)
             self._answer(0, results.outcomes)
         else:
-            self._stays = True
-            self._steps.returned_jobs += len(payload.jobs)
+            for job in self._jobs:
+                job.sharing = max(job.sharing, Sharing.AT_ORIGIN)
+            self._context.returned_jobs += len(payload.jobs)
             suspects = sent.suspects()
             self._returned = sent if payload.contended and not suspects else None
             for answered, position in enumerate(suspects):
@@ -252,17 +268,21 @@ class Batch(Generic[JobT]):
         """
         node, latch, running = self._node, self._latch, self._running
         latches, keys = node.latches, keys_of(self._jobs) + (read or running.history.undeclared)
-        contended = self._steps.contended.among(keys) if self._expects_writes else []
-        self._steps.contended.in_flight[self] = contended
-        self._hot = [] if self._steps.has_one_quorum or self.is_mixed else contended
-        if self._hot:
+        self._contended = contended = self._contended_among(keys) if self._expects_writes else []
+        if contended or self._begins_with_locks:
             running.keep_turn()
             running.history.slowdown = node.overload.slowdown
-            if running.history.locking_commits and not (tries.conflicts or self._steps.has_lost_group):
-                tries.optimistic_tries = 0
-        if locks_all or tries.waits_for_locks:
+        # While a group is lost, an optimistic attempt must first find the jobs whose keys stay locked.
+        if self._begins_with_locks and not (tries.conflicts or self._steps.has_lost_group):
+            tries.optimistic_tries = 0
+        if locks_all:
             return False
-        groups = self._groups_of(keys)
+        if tries.waits_for_locks:
+            if self.is_shared and tries.patient_until_ms == inf:
+                latch.acquire(keys, follows_commit=True)
+                self._take_waiting()
+            return False
+        groups = groups_of(node, keys)
         is_latched = len(groups) > 1 or bool(latches.by_key and latches.holder(keys))
         if is_latched:
             latch.acquire(keys)
@@ -278,16 +298,24 @@ class Batch(Generic[JobT]):
         else:
             latch.take(keys)
             latch.settle(groups, node.has_leader)
-        if not self._has_begun and (late := running.take_waiting()):
-            self._jobs += late
+        was_open = barrier is not None and not barrier.is_over
+        if not self._has_begun and (late := self._take_waiting()):
             keys = keys + keys_of(late)
-            was_open = barrier is not None and not barrier.is_over
-            self._expects_writes |= self._kind.prepare(late)
             if was_open and barrier is not None and barrier.is_over:
                 barrier.wait_until_open(latches.patience_ms())
         if is_latched:
             latch.take(keys)
         return barrier is not None and not barrier.is_over
+
+    @property
+    def _begins_with_locks(self) -> bool:
+        return bool(self._contended and self._running.history.locking_commits)
+
+    def _take_waiting(self) -> list[JobT]:
+        if late := self._running.take_waiting():
+            self._jobs += late
+            self._expects_writes |= self._kind.prepare(late)
+        return late
 
     # ---- attempts ----
 
@@ -297,7 +325,7 @@ class Batch(Generic[JobT]):
         self._expects_writes |= kind.prepare(self._jobs)
         tries = Tries(node, self._optimistic_tries, self._has_priority)
         tries.jobs_max, tries.seed = self._jobs_max, random.getrandbits(63)
-        tries.patient_until_ms, tries.hot_locks, tries.uses = inf, 0, {}
+        tries.patient_until_ms, tries.has_lost_jobs = inf, False
         # A dict keeps the keys in a deterministic order.  None means all keys.
         to_lock: dict[bytes, None] | None = {}
         read: list[bytes] = []
@@ -307,9 +335,12 @@ class Batch(Generic[JobT]):
             steps.lined_up += 1
             has_barrier = self._line_up(tries, read, locks_all=to_lock is None)
             steps.lined_up -= 1
-            attempt = self._begin_attempt(tries, has_barrier=has_barrier)
+            count, takes_locks = len(self._jobs), to_lock is None or tries.waits_for_locks
+            attempt = self._begin_attempt(tries, has_barrier=has_barrier, takes_locks=takes_locks)
+            if to_lock is not None and len(self._jobs) < count:
+                to_lock, read = {}, []
             if to_lock is not None and tries.waits_for_locks:
-                to_lock |= dict.fromkeys(self._hot if self._locks_hot(tries) else read + keys_of(self._jobs))
+                to_lock |= dict.fromkeys(read + keys_of(self._jobs) + self._found_earlier())
             reads = self._new_reads(tries, attempt, to_lock)
             try:
                 has_ended = not self._jobs or self._try(tries, attempt, reads)
@@ -320,35 +351,37 @@ class Batch(Generic[JobT]):
             except ConflictError as conflict:
                 attempt.release()
                 read = reads.wanted
-                if has_barrier and self._hot and reads.has_guessed:  # Every fetch ends the barrier.
+                if has_barrier and self._contended and reads.has_guessed:  # Every fetch ends the barrier.
                     tries.optimistic_tries = 0
                 count = len(self._jobs)
                 self._conflict(tries, conflict, read)
                 if to_lock is not None and len(self._jobs) < count:  # The others may not need the locked key.
                     to_lock, read = {}, []
-                may_go = tries.conflicts == 1 or self._stays
-                has_ended = not self._jobs or (may_go and self._payload() is not None)
+                may_go = tries.conflicts == 1 or self._returned is not None
+                has_ended = not self._jobs or (may_go and self._message() is not None)
             except AbortError as failure:
-                self._fail_all(outcome_of_error(failure.reply))
+                self._abort(failure)
             assert has_ended or attempt.decided is None, "committed jobs must not run again"
             attempt.release()
-        if self._hot:
-            self._learn(tries)
+        if self._contended:
+            self._learn(tries, needs_locks=tries.waits_for_locks or (tries.has_lost_jobs and not has_barrier))
 
-    def _locks_hot(self, tries: Tries) -> bool:
-        return bool(self._hot) and tries.hot_locks < HOT_LOCK_TRIES
+    def _found_earlier(self) -> list[bytes]:
+        """Return the contended keys that the last batch found, unless they may be in a lost group."""
+        undeclared = self._running.history.undeclared
+        return undeclared if undeclared and self._contended and not self._steps.has_lost_group else []
 
-    def _learn(self, tries: Tries) -> None:
+    def _learn(self, tries: Tries, *, needs_locks: bool) -> None:
         """Have ever more commits begin with locks, for as long as the optimistic ones end up taking them."""
         history = self._running.history
         history.commit_ms = tries.elapsed_ms
         if history.locking_commits:
             history.locking_commits -= 1
-        elif tries.waits_for_locks:
-            history.locking_commits = history.backoff
+        elif needs_locks:
+            history.locking_commits = history.backoff + tries.has_lost_jobs
             history.backoff = min(4 * history.backoff + 3, LOCKING_COMMITS_MAX)
         else:
-            history.backoff = 0
+            history.backoff //= 2
 
     def _shed_late_jobs(self) -> None:
         """Drop the jobs that have queued for so long that a commit might not answer them in time.
@@ -362,27 +395,27 @@ class Batch(Generic[JobT]):
             return
         late = list(takewhile(lambda job: job.queued_ms < oldest_ms, self._jobs))
         if history.undeclared or most_share_keys(self._jobs):
-            self._hand_back(_delegations_of(late), partial(Delegation.refuse, outcome=TOO_LATE))
-            if self._hot and not self._has_begun:  # Once it has begun, a local pipeline may take long.
+            self._hand_back(delegations_of(late), partial(Delegation.refuse, outcome=TOO_LATE))
+            if self.is_shared and not self._has_begun:  # Once it has begun, a local pipeline may take long.
                 self._answer(0, [TOO_LATE] * sum(job.delegation is None for job in late))
         else:
-            self._hand_back(_delegations_of(late))
+            self._hand_back(delegations_of(late))
 
-    def _begin_attempt(self, tries: Tries, *, has_barrier: bool) -> Attempt:
+    def _begin_attempt(self, tries: Tries, *, has_barrier: bool, takes_locks: bool) -> Attempt:
         self._enter(BatchPhase.RUNNING)
-        if self._hot or self._jobs[0].delegation is not None:
+        if self._contended or self._jobs[0].delegation is not None:
             self._shed_late_jobs()
         node = self._node
         round_ms, self._has_begun = node.latches.round_ms, True
         attempt = Attempt(self._steps, tries, self._latch)
-        delegations = _delegations_of(self._jobs)
+        delegations = delegations_of(self._jobs)
         if delegations:
             self._hand_back([each for each in delegations if not each.is_wanted])
-        if delegations or self._requeue or any(map(_HAS_FALLBACK, self._jobs)):
-            if self._hot or tries.patient_until_ms == inf:
-                patience_ms = LOCK_WAIT_MS_MAX * min(node.overload.slowdown, STARVED_SLOWDOWN)
-                tries.patient_until_ms = node.request_clock_ms() + patience_ms + node.latches.patience_ms()
-            attempt.until_ms = tries.patient_until_ms
+        if delegations or self.is_shared or any(map(_HAS_FALLBACK, self._jobs)):
+            if takes_locks:
+                patience_ms = self._steps.lock_patience_ms()
+                tries.patient_until_ms = min(tries.patient_until_ms, node.request_clock_ms() + patience_ms)
+            attempt.until_ms = tries.patient_until_ms if takes_locks else node.request_clock_ms()
         attempt.has_barrier = has_barrier
         self._running.allow_for(round_ms if has_barrier else 0)
         if round_ms >= LONG_ROUND_MS and not tries.conflicts:  # The next batch may overlap with this one.
@@ -410,67 +443,79 @@ class Batch(Generic[JobT]):
         self._kind.conflicts += 1
         self._has_conflicted = True
         node = self._node
-        has_new_keys = self._expects_writes and self._mark_contended(tries, read)
+        has_new_keys = self._expects_writes and self._mark_contended(read)
         is_passing = delegation.is_possible(node) if has_new_keys else node.latches.holder(read)
         if is_passing and not (tries.conflicts or tries.waits_for_locks):
             tries.optimistic_tries += EXTRA_TRIES
-        is_stuck = self._is_stuck(tries, conflict)
-        leaving = {job.pipeline or job for job in self._jobs if is_stuck and job.has_fallback}
-        unwanted = [job for job in self._jobs if is_unwanted(job) or (job.pipeline or job) in leaving]
-        self._hand_back(_delegations_of(self._jobs if is_stuck else unwanted))
-        for job in unwanted:
-            if job.delegation is None:
-                self._answer(self._jobs.index(job), [UNWANTED])
-        if is_stuck and (self._hot or self._requeue):
-            self._running(0)
-            self._leave(self._jobs if self._requeue and not tries.is_late else [])
+        unwanted = list(filter(is_unwanted, self._jobs))
+        # Under locks, a vote fails for a recall that this node hasn't seen, or for an unlocked key.
+        is_recalled = type(conflict) is ConflictError and tries.conflicts > tries.optimistic_tries + 1
+        self._hand_back(delegations_of(self._jobs if is_recalled else unwanted))
+        self._refuse(unwanted)
+        is_overdue = isinstance(conflict, LockedError) and node.request_clock_ms() >= tries.patient_until_ms
         if (outcome := tries.give_up(conflict)) is not None:
             self._fail_all(outcome)
-        elif tries.should_pause:
+        elif is_overdue or isinstance(conflict, SilentGroupError):
+            self._stop_waiting()
+        if self._jobs and tries.should_pause:
             sleep()
 
-    def _is_stuck(self, tries: Tries, conflict: ConflictError) -> bool:
-        """Return whether the jobs should give up running together.  Being slow is no reason on hot keys."""
-        node = self._node
-        is_overdue = node.request_clock_ms() >= tries.patient_until_ms
-        if not self._hot:
-            return is_overdue or tries.is_late
-        if tries.is_late or isinstance(conflict, SilentGroupError):
-            return True
-        if not (is_overdue and isinstance(conflict, LockedError)):
-            return False
-        # Elsewhere the jobs would wait for the same hot keys.
-        return self._steps.has_lost_group or not self._locks_hot(tries)
+    def _stop_waiting(self) -> None:
+        """Let go of the jobs that can run in another way, because the batch is stuck."""
+        leaving = {job.pipeline or job for job in self._jobs if job.has_fallback}
+        self._running(0)
+        self._hand_back(delegations_of(self._jobs))
+        self._refuse([job for job in self._jobs if (job.pipeline or job) in leaving])
 
-    def _mark_contended(self, tries: Tries, read: list[bytes]) -> bool:
+    def _mark_contended(self, read: list[bytes]) -> bool:
         """Mark the keys of a conflict as contended.  Return True unless a declared key already was."""
-        contended, keys = self._steps.contended, keys_of(self._jobs)
-        suspects = most_used({key: tries.uses.get(key, 1) for key in read})
-        if undeclared := sorted(set(suspects).difference(keys)):
-            contended.add(undeclared[:UNDECLARED_MAX])
-            self._running.history.undeclared[:] = contended.among(undeclared)
-        are_new = not contended.among(keys)
-        if are_new or tries.hot_locks:
-            contended.add(keys)
+        contended, keys = self._context.contended, keys_of(self._jobs)
+        are_new, declared = not contended.among(keys), set(keys)
+        if undeclared := [key for key in dict.fromkeys(read) if key not in declared][:UNDECLARED_MAX]:
+            self._running.history.undeclared[:] = undeclared
+        contended.add(keys + undeclared)
         return are_new
+
+    def _report_shared_keys(self) -> None:
+        """Keep the keys contended that different nodes have used in this batch and the last."""
+        history, shared, by_origin = self._running.history, set[bytes](), defaultdict[int, set[bytes]](set)
+        answers: dict[int, Delegation | None] = {}
+        for each, jobs in groupby(self._jobs, _DELEGATION):
+            origin = each.receipt.origin if each else self._node.node_id
+            by_origin[origin].update(keys_of(list(jobs)), history.undeclared)
+            answers.setdefault(origin, each)
+        earlier, history.keys_by_origin, seen = history.keys_by_origin, by_origin, set[bytes]()
+        for origin in by_origin.keys() | earlier.keys():
+            keys = {*by_origin.get(origin, ()), *earlier.get(origin, ())}
+            shared |= seen & keys
+            seen |= keys
+        self._context.contended.add(shared)
+        for each in filter(None, answers.values()):
+            each.contended = shared
+
+    def _lock(self, attempt: Attempt, keys: Collection[bytes] | None) -> None:
+        attempt.lock(keys)
 
     def _fetch_declared(self, reads: GuessingReads) -> None:
         keys = list(dict.fromkeys(keys_of(self._jobs[: self._jobs_max])))
         del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
-        reads.waits_for_late_groups = not self.is_mixed
-        reads.prefetch(keys, needs_all=self._requeue is None)
-        if lost := reads.silent | self._failures.keys() if self._requeue else None:
-            self._leave([job for job in self._jobs if not lost.isdisjoint(self._groups_of(job.keys))])
+        reads.prefetch(keys, needs_all=not self.is_shared)
 
-    def _gather(self, tries: Tries) -> bool:
-        """Add the waiting jobs to a shared batch on hot keys, once, and return whether there were any."""
-        if self._has_gathered or tries.conflicts or not (self._hot and self._requeue):
-            return False
-        self._has_gathered = True
-        if late := self._running.take_waiting():
-            self._kind.prepare(late)
-            self._jobs += late
-        return bool(late)
+    def _grows(self, _tries: Tries, /) -> bool:
+        """Take in the jobs that have come during the first reads, and return whether there were any."""
+        return False
+
+    def _abort(self, failure: AbortError, /) -> None:
+        """Deal with a group's error, which has come before the commit."""
+        self._fail_all(outcome_of_error(failure.reply))
+
+    def _tracks(self, _jobs: list[JobT], /) -> bool:
+        """Return whether a run must record each job's keys, so that the jobs can have separate outcomes."""
+        return False
+
+    def _goes_on_without(self, _job: JobT, _conflict: ConflictError, _reruns: int, /) -> bool:
+        """Drop a job that has met a conflict, or return False if the whole attempt must fail."""
+        return False
 
     def _try(self, tries: Tries, attempt: Attempt, reads: GuessingReads) -> bool:
         """Run the leading jobs until no guess is wrong, and commit them.
@@ -480,43 +525,44 @@ class Batch(Generic[JobT]):
         node, kind, count, reruns = self._node, self._kind, tries.jobs_max, 0
         assert 0 < count <= self._jobs_max
         if reads.locked is None or reads.locked:
-            attempt.lock(reads.locked)
-            tries.hot_locks += 1
-            self._gather(tries)
+            self._lock(attempt, reads.locked)
         self._fetch_declared(reads)
-        # Otherwise the clients would alternate in two sets.  Those that join need views from after they came.
-        if reads.fetches and JOINING_SHARE * len(self._jobs) <= self._running.waiting and self._gather(tries):
+        if reads.fetches and self._grows(tries):  # The jobs that have joined need views from after they came.
             return False
         while jobs := self._jobs[:count]:
             for each in set(filter(None, map(_DELEGATION, jobs))):
                 each.effects.clear()
             with closing(Workspace(node, reads, tries.seed, kind.member_bytes)) as workspace:
-                if self.is_mixed and len(jobs) > 1:
+                if self._tracks(jobs):
                     workspace.track_jobs()
                 run = Run(node, workspace, kind.new_host(self._jobs, workspace, attempt.denial))
-                began_ms, tries.uses = node.now_ms(), workspace.usage.uses
+                began_ms = node.now_ms()
                 try:
                     run.execute(jobs, began_ms, has_barrier=attempt.has_barrier)
                 except WrongGuessError:
                     count = len(run.outcomes) if run.is_complete else count
                     continue
                 except ConflictError as conflict:
-                    is_lost = self._requeue and isinstance(conflict, SilentGroupError)
-                    if not (is_lost or (self.is_mixed and (reruns := reruns + 1) <= MIXED_RERUNS_MAX)):
+                    if not self._goes_on_without(jobs[len(run.outcomes)], conflict, reruns):
                         raise
-                    self._leave([jobs[len(run.outcomes)]])
+                    reruns += 1
                     continue
                 except JOB_FAILURES as failure:
                     self._set_aside(len(run.outcomes), failure)
                     return False
                 finally:
                     tries.ran(node.now_ms() - began_ms, is_rerun=reads.runs > 1)
-                    if self._hot:
+                    if self._contended:
                         self._running.keep_turn()
                 if workspace.has_seen_push:
                     tries.jobs_max = len(run.outcomes) - 1
                     return False
-                return self._commit(tries, attempt, workspace, run.outcomes)
+                if undeclared := self._running.history.undeclared:
+                    undeclared[:] = filter(set(reads.wanted).__contains__, undeclared)
+                if self._contended:
+                    self._report_shared_keys()
+                fits = self._fill_receipts(tries, reads, run.outcomes)
+                return fits and self._commit(tries, attempt, workspace, run.outcomes)
         return True
 
     def _set_aside(self, position: int, failure: Exception) -> None:
@@ -526,31 +572,32 @@ class Batch(Generic[JobT]):
         elif isinstance(failure, AbortError):
             self._answer(position, [outcome_of_error(failure.reply)])
         else:
-            self._hand_back(_delegations_of(self._jobs))
+            self._hand_back(delegations_of(self._jobs))
             if isinstance(failure, AllKeysNeededError):
                 raise failure
 
-    def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
-        """Commit and answer the jobs that have run.  Return False if they must run again, but fewer."""
-        reads = workspace.reads
-        by_origin: dict[Delegation | None, list[Outcome]] = {None: outcomes}
-        if delegations := _delegations_of(self._jobs[: len(outcomes)]):
-            by_origin = defaultdict(list)
-            for job, outcome in zip(self._jobs, outcomes, strict=False):
-                by_origin[job.delegation].append(outcome)
-        for each in delegations:
-            if each.payload.is_listening and not reads.leads(
-                group for group, view in reads.views.items() if view.records
-            ):
+    def _fill_receipts(self, tries: Tries, reads: GuessingReads, outcomes: list[Outcome]) -> bool:
+        """Put the outcomes of delegated jobs into their receipts.  Return False if fewer jobs must run."""
+        end = 0
+        for each, jobs in groupby(self._jobs[: len(outcomes)], _DELEGATION):
+            first, end = end, end + len(list(jobs))
+            if each is None:
+                continue
+            each.fill_receipt(outcomes[first:end])
+            is_large = len(each.receipt.reply) > DELEGATED_BYTES_MAX
+            if is_large and end - first > 1:
+                tries.jobs_max = len(outcomes) // 2
+                return False
+            groups = (group for group, view in reads.views.items() if view.records)
+            if is_large or (each.payload.is_listening and not reads.leads(groups)):
                 self._hand_back([each])
                 return False
-            each.fill_receipt(by_origin[each])
-            if len(each.receipt.reply) > DELEGATED_BYTES_MAX:
-                if len(by_origin[each]) > 1:
-                    tries.jobs_max = len(outcomes) // 2
-                else:
-                    self._hand_back([each])
-                return False
+        return True
+
+    def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
+        """Commit and answer the jobs that have run.  Return False if they must run again, but fewer."""
+        delegations = delegations_of(self._jobs[: len(outcomes)])
+        own = list(compress(outcomes, map(not_, map(_DELEGATION, self._jobs))))
         self._enter(BatchPhase.COMMITTING)
         sent_ms = self._node.now_ms()
         try:
@@ -561,16 +608,14 @@ class Batch(Generic[JobT]):
             if failure.reply == self._kind.too_large and len(outcomes) > 1:
                 self._jobs_max = tries.jobs_max = 1
                 return False
-            self._answer(0, [outcome_of_error(failure.reply)] * len(by_origin[None]))
+            self._answer(0, [outcome_of_error(failure.reply)] * len(own))
             return True
-        if undeclared := self._running.history.undeclared:
-            undeclared[:] = filter(set(workspace.reads.wanted).__contains__, undeclared)
         if delegations:
             self._hand_back(delegations, Delegation.confirm)
-        self._count(workspace)
+        self._context.count(workspace)
         for action in workspace.deferred:
             action()
-        own, decided = by_origin[None], attempt.decided
+        decided = attempt.decided
         if attempt.has_barrier and (round_ms := self._node.latches.round_ms) >= LONG_ROUND_MS:
             commit_ms = min(self._node.now_ms() - sent_ms, 2 * round_ms)  # A stall must not be repeated.
             self._running.returning.answered(len(outcomes) - len(own), len(own), commit_ms)
@@ -590,24 +635,10 @@ class Batch(Generic[JobT]):
         for each in delegations:
             (reply or Delegation.decline)(each)
 
-    def _leave(self, jobs: list[JobT]) -> None:
-        """Take jobs that have had no effect out of a shared batch, with the others of their pipelines."""
-        pipelines = {job.pipeline or job for job in jobs}
-        self._hand_back(_delegations_of(jobs))
-        if leaving := [job for job in self._jobs if (job.pipeline or job) in pipelines]:
-            self._jobs = [job for job in self._jobs if (job.pipeline or job) not in pipelines]
-            self._queue_again(leaving)
-
-    def _queue_again(self, jobs: list[JobT], *, may_mix: bool = False) -> None:
-        assert self._requeue is not None
+    def _refuse(self, jobs: list[JobT]) -> None:
         for job in jobs:
-            job.may_mix = may_mix
-            job.chance_conflicts += 1
-        for own in [list(own) for _, own in groupby(jobs, lambda job: job.pipeline or job)]:
-            if len(own) == 1 and own[0].has_fallback:
-                self._kind.deliver(own, [UNWANTED])
-            else:
-                self._requeue(own)
+            if job.delegation is None:
+                self._answer(self._jobs.index(job), [UNWANTED])
 
     def _answer(self, first: int, outcomes: Sequence[Outcome], *, next_may_start: bool = True) -> None:
         """Answer local jobs.  Without `next_may_start`, the queue's next batch waits for COMMIT."""
@@ -619,9 +650,5 @@ class Batch(Generic[JobT]):
         self._kind.deliver(jobs, outcomes)
 
     def _fail_all(self, outcome: Outcome) -> None:
-        self._hand_back(_delegations_of(self._jobs))
+        self._hand_back(delegations_of(self._jobs))
         self._answer(0, [outcome] * len(self._jobs))
-
-
-def _delegations_of(jobs: Sequence[Job]) -> list[Delegation]:
-    return list(dict.fromkeys(filter(None, map(_DELEGATION, jobs))))

@@ -28,11 +28,11 @@ from redraft.transactions.requests.outcomes import (
     WatchedKeyChanged,
 )
 from redraft.transactions.requests.plan import ClientCommand, WatchedKey
-from redraft.transactions.requests.transaction import Transaction
+from redraft.transactions.requests.transaction import Sharing, Transaction
 from redraft.transactions.workspace.workspace import Workspace
 
 UNWANTED: Final = Refused(error(KEYS_KEPT_LOCKED))
-_KEYS: Final = attrgetter("keys")
+_KEYS, _DELEGATION = attrgetter("keys"), attrgetter("delegation")
 
 
 class Job(Protocol):
@@ -45,9 +45,8 @@ class Job(Protocol):
     writes: bool
     """Whether the job may write."""
     has_priority: bool
-    may_mix: bool
-    """Whether the job may still join a shared batch, or be delegated."""
-    chance_conflicts: int
+    sharing: Sharing
+    conflicts: int
     """The number of shared batches that the job has had to leave."""
     queued_ms: float
     pipeline: object
@@ -80,8 +79,6 @@ class JobKind(Protocol[JobT]):
     """The error for a job that exceeds the transaction size limit."""
     member_bytes: int
     """The overhead that each written collection member counts toward that limit."""
-    has_queue_per_group: bool
-    """Whether jobs on a single group stay apart from others even if all groups have the same voters."""
     conflicts: int
     """The number of times that a batch has met a conflict."""
 
@@ -98,10 +95,10 @@ class JobKind(Protocol[JobT]):
         """Pass the outcomes to the jobs' local clients."""
 
     def favors_leader(self, jobs: list[JobT], is_contended: bool, has_conflicted: bool, /) -> bool:
-        """Return whether the jobs should run at the leader of their keys."""
+        """Return whether the jobs should run at a delegate."""
 
     def prepare_to_send(self, jobs: list[JobT], /) -> None:
-        """Get jobs ready to go to the leader.  This may wait."""
+        """Get jobs ready to go to a delegate.  This may wait."""
 
     def to_send(self, job: JobT, /) -> SentJob | None:
         """Describe a job for the delegate, or return None if only this node can run it."""
@@ -166,11 +163,10 @@ class _TransactionHost(Host[Transaction]):
 
 
 class TransactionKind:
-    """The `JobKind` of transactions.  Those of one batch either all write or all only read."""
+    """The `JobKind` of transactions.  Those of one batch agree in `writes`."""
 
     too_large = error(KEYS_TOO_LARGE)
     member_bytes = 4
-    has_queue_per_group = False
     conflicts = 0
 
     def prepare(self, jobs: list[Transaction]) -> bool:
@@ -202,6 +198,10 @@ class TransactionKind:
 
 def keys_of(jobs: Sequence[Job]) -> list[bytes]:
     return list(chain.from_iterable(map(_KEYS, jobs)))
+
+
+def delegations_of(jobs: Sequence[Job]) -> list[Delegation]:
+    return list(dict.fromkeys(filter(None, map(_DELEGATION, jobs))))
 
 
 def most_share_keys(jobs: Sequence[Job]) -> bool:

@@ -1,4 +1,4 @@
-"""Remembers the groups that have kept a mixed batch waiting, so that the next batches leave them out."""
+"""Remembers the groups that have kept a shared batch waiting, so that the next batches leave them out."""
 
 from __future__ import annotations
 

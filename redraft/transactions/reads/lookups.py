@@ -5,7 +5,7 @@ since a log index that this node knew beforehand.  Here it checks key by key, so
 changed or locked key try again.  The index is that of the local replica, or of the group's last answer.  An
 answer's index counts only while the route to the leader is the same, because a recovery may rewrite the log.
 
-A *mixed* batch has reads whose groups have different voters.  It doesn't wait long for any group: the clients
+A *shared* batch has the reads of all groups.  It therefore doesn't wait long for any of them: the clients
 that need a late group then continue in a queue for their own groups, and the others get their replies.
 """
 
@@ -27,7 +27,7 @@ from redraft.transactions.batching.batches import Done
 from redraft.transactions.reads.late_groups import LateGroups
 from redraft.transactions.requests.outcomes import Executed, outcome_of_error
 from redraft.transactions.requests.plan import Plan
-from redraft.transactions.requests.transaction import Transaction
+from redraft.transactions.requests.transaction import Sharing, Transaction
 
 LOOKUP_TRIES: Final = 3
 """The number of optimistic attempts that a cross-group read makes in a shared batch before going alone."""
@@ -56,18 +56,21 @@ class Lookups:
                 keys[group] += branch.keys
                 requests[group] += branch.requests
         node.latches.wait_for_commit(chain.from_iterable(keys.values()))
-        routes, is_mixed = {group: node.route_of(group) for group in keys}, batch[0].is_mixed
+        routes, is_shared = (
+            {group: node.route_of(group) for group in keys},
+            batch[0].sharing < Sharing.SAME_QUORUMS,
+        )
         known = {group: self._known_index(group, route) for group, route in routes.items()}
         lookups = {
             group: encode_lookup(known[group] or node.applied_index(group), requests[group], own)
             for group, own in keys.items()
-            if not is_mixed or self._late.is_prompt(group)
+            if not is_shared or self._late.is_prompt(group)
         }
         sent = send_all(node.submit, lookups, proto=plan.proto)
-        answers = self._late.answers_in_time(sent, lookups.keys()) if is_mixed else sent.result()
+        answers = self._late.answers_in_time(sent, lookups.keys()) if is_shared else sent.result()
         done(clients := sum([each.clients for each in batch]))
         failures = [answer for answer in answers.values() if not answer.is_bulk]
-        if failures and (clients == 1 or not is_mixed):
+        if failures and (clients == 1 or not is_shared):
             _fail(batch, keys, failures[0])
             return
         found = {group: decode_found(each.reply) for group, each in answers.items() if each.is_bulk}
@@ -131,7 +134,7 @@ def _retry(lookup: Transaction, found: Mapping[int, Found]) -> None:
     if cast("Plan", lookup.plan).by_group.keys() <= found.keys():
         lookup.retry(ConflictError())
     else:
-        lookup.may_mix = False
+        lookup.sharing = Sharing.SAME_QUORUMS
         lookup.start(lookup)
 
 

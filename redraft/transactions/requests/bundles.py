@@ -6,7 +6,7 @@ command: one native call divides them by group, and another merges the replies
 (`redraft.accel.request_division`).  If the attempt fails without any effect, the request *falls apart*:
 
 - A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
-  This happens after a group's error, or before it waits for locks.  A conflict only splits it in two.
+  This happens after a group's error, or if its clients must run alone.  A conflict only splits it in two.
 - A client's request goes back to its connection, which executes it in another way
   (`redraft.server.execution.joined_pipeline`).  This happens only if the request has failed or can't be
   batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
@@ -108,9 +108,7 @@ class BundleTransaction(Transaction):
     def _continue_with(self, request: Request) -> Transaction:
         part = BundleTransaction(self._node, self.start, request)
         part._since_ms, part.conflicts = self._since_ms, self.conflicts
-        part.optimistic_tries, part.is_batched = self.optimistic_tries, self.is_batched
-        part.stays_divided, part.may_mix = self.stays_divided, self.may_mix
-        part.chance_conflicts = self.chance_conflicts
+        part.optimistic_tries, part.sharing = self.optimistic_tries, self.sharing
         return part
 
     def fall_apart(self) -> None:

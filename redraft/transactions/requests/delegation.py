@@ -1,10 +1,12 @@
-"""Sends jobs to the leader of their keys, which runs them in one batch with those of all other nodes.
+"""Sends jobs to one node, the *delegate*, which runs them in one batch with those of all other nodes.
 
-The client's node is the *origin*.  It picks one of the jobs' groups as their *session group*, and that
-group's leader is the *delegate*.  These rules keep the promises of a job that runs at its origin:
+The client's node is the *origin*.  For contended jobs on several groups, the delegate is the *sequencer*: the
+leader of the lowest group that has one.  For other jobs, it is the leader of all their groups.  The lowest of
+the jobs' own groups is their *session group*, so they never depend on the sequencer's group.  These rules
+keep the promises of a job that runs at its origin:
 
-1. Jobs are sent once.  If the route to the leader changes, the origin recalls them through the session
-   group's log, and so gets their results or knows that they will never run
+1. Jobs are sent once.  If the route to the delegate or to the session group changes, the origin recalls them
+   through that group's log, and so gets their results or knows that they will never run
    (`redraft.replica.state.receipts`).
 2. The delegate commits the jobs of a message at most once, and the session group takes part in that commit.
    The commit may have only the first jobs.  The origin then sends the others anew, which keeps a
@@ -21,18 +23,19 @@ group's leader is the *delegate*.  These rules keep the promises of a job that r
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
 
 from msgspec import Struct, msgpack
 
 from redraft.accel.words import slots_of_keys
+from redraft.base.rare_states import reached
 from redraft.commands.blocking.reserved_keys import encode_priority
-from redraft.commands.gates import DELEGATION
+from redraft.commands.gates import DELEGATION, SEQUENCER
 from redraft.commands.reply import OK, bulk
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, Question
-from redraft.node.runtime.scheduler import Event
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.node.transport.node_messages import Delegate, ForwardStatus
 from redraft.replica.state.receipts import UNDECIDED, Receipt
 from redraft.transactions.requests.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
@@ -81,6 +84,9 @@ class Payload(Struct, array_like=True, gc=False):
 
     The delegate must then lead all groups, and answer after COMMIT.
     """
+    session_key: bytes = b""
+    """One of the jobs' keys in the session slot.  Releases before 0.8 omit it and the next field."""
+    spans_groups: bool = False
 
 
 class Effect(Struct, array_like=True, gc=False):
@@ -97,6 +103,8 @@ class Results(Struct, array_like=True, gc=False):
 
     outcomes: Sequence[Executed | Refused | Failed | WatchedKeyChanged] = ()
     effects: Sequence[Effect] = ()
+    contended: Sequence[bytes] = ()
+    """The keys that jobs of different nodes have shared.  Receipts omit them."""
 
 
 _decode_payload: Final = msgpack.Decoder(Payload).decode
@@ -111,39 +119,61 @@ def is_possible(node: NodeApi) -> bool:
     return node.semantics >= DELEGATION and not (node.role.is_standby or node.drains_writes)
 
 
-def session_slot_of(node: NodeApi, keys: Sequence[bytes], contended: Sequence[bytes]) -> int | None:
-    """Return a slot of the jobs' session group, or None unless another node leads it and should take them.
+def sequencer_group(node: NodeApi) -> int:
+    """Return the group whose leader is the sequencer, or 0."""
+    return next((each.group_id for each in node.groups if each.slots and node.has_leader(each.group_id)), 0)
 
-    It is the lowest group with contended keys, so all nodes choose alike.  Without contention, the
-    hop pays only if one node leads all groups.
-    """
-    slots, slot_map = slots_of_keys(contended or keys), node.group_of_slot
-    if not slots:
+
+class Destination(NamedTuple):
+    """Where some jobs go."""
+
+    led_group: int
+    """The group whose leader is the delegate."""
+    session_key: bytes
+    spans_groups: bool
+
+
+def destination_of(node: NodeApi, keys: Sequence[bytes], *, is_contended: bool) -> Destination | None:
+    """Return where jobs on these keys should go, or None if they run at this node."""
+    key_of = dict(zip(map(node.group_of_slot.__getitem__, slots_of_keys(keys)), keys, strict=True))
+    session_group = led_group = min(key_of, default=0)
+    if is_contended and len(key_of) > 1 and node.semantics >= SEQUENCER:
+        led_group = sequencer_group(node)
+    gateway = node.gateways.get(session_group)
+    if (
+        not (session_group and led_group and gateway)
+        or (delegate := node.leader_of(led_group)) == node.node_id
+    ):
         return None
-    slot = min(slots, key=slot_map.__getitem__)
-    gateway = node.gateways.get(slot_map[slot])
-    if not (slot_map[slot] and gateway and gateway.can_delegate() and is_possible(node)):
+    # Without contention, the hop pays only if the delegate leads all groups.
+    if (not is_contended or node.change_feed.is_listening) and set(map(node.leader_of, key_of)) != {delegate}:
         return None
-    if contended and not node.change_feed.is_listening:
-        return slot
-    groups = {slot_map[slot], *map(slot_map.__getitem__, slots_of_keys(keys))}
-    return slot if len(groups) == 1 or len(set(map(node.leader_of, groups))) == 1 else None
+    if not (gateway.can_delegate() and is_possible(node)):
+        return None
+    return Destination(led_group, key_of[session_group], len(key_of) > 1)
 
 
 class PendingDelegation:
-    """Jobs on their way to the leader of their session group, which `session_slot_of` has just returned."""
+    """Jobs on their way to the leader of a group that `destination_of` has just returned."""
 
-    def __init__(self, node: NodeApi, payload: Payload) -> None:
+    def __init__(self, node: NodeApi, led_group: int, payload: Payload) -> None:
         assert payload.jobs
         self._node, self._payload, self._answered = node, payload, Event[Answer]()
-        self._gateway = gateway = node.gateways[node.group_of_slot[payload.session_slot]]
-        self._route, self._sent_ms = gateway.route, node.now_ms()
-        self._link_id = node.questions.link_id(gateway.route.leader if gateway.route else 0)
-        recall = Question(gateway.group_id, _RECALL, self._answered.set, write=True, uses_reserve=True)
-        gateway.writes.delegate(msgpack.encode(payload), recall)
+        self._session = session = node.gateways[node.group_of_slot[payload.session_slot]]
+        self._led, self._session_route, self._sent_ms = node.gateways[led_group], session.route, node.now_ms()
+        route = self._led.find_route()
+        assert route is not None
+        self._route, self._is_recalled = route, False
+        recall = Question(session.group_id, _RECALL, self._answered.set, write=True, uses_reserve=True)
+        self._recall = session.writes.delegate(route.leader, msgpack.encode(payload), recall)
 
     def results(self) -> Results:
         """Wait for the answer.  If even the recall has timed out, that is every job's outcome."""
+        while self._led is not self._session and not (self._is_recalled or wait(self._answered, 0)):
+            self._node.heartbeat.watch(self._route.leader)
+            if self._led.find_route() != self._route or not self._node.has_leader(self._led.group_id):
+                reached("an origin loses its sequencer")
+                self._is_recalled = self._recall.is_undecided = True
         answer = self._answered.result()
         if not answer.is_done:
             return Results([Failed(answer.reply)] * len(self._payload.jobs))
@@ -151,21 +181,25 @@ class PendingDelegation:
 
     @property
     def has_successor(self) -> bool:
-        """Whether another node now leads the group, while the link to the delegate has stayed up."""
-        delegate = self._route.leader if self._route else 0
-        is_linked = self._node.questions.link_id(delegate) == self._link_id
-        return is_linked and self._node.leader_of(self._gateway.group_id) not in (0, delegate)
+        """Whether a leader has changed, while the link to the delegate has stayed up."""
+        delegate = self._route.leader
+        if self._node.questions.link_id(delegate) != self._route.link_id:
+            return False
+        if self._led is not self._session and self._session.route not in (None, self._session_route):
+            return True
+        is_sequenced = self._payload.spans_groups and self._node.semantics >= SEQUENCER
+        group = sequencer_group(self._node) if is_sequenced else self._led.group_id
+        return bool(group) and self._node.leader_of(group) not in (0, delegate)
 
     def suspects(self) -> list[int]:
         """Return the positions of the scripts that may have hung the delegate.  This may wait.
 
-        The jobs must have come back.  If the route is still the same, the delegate itself has answered.
+        The jobs must have come back.  Unless they were recalled, the delegate itself has answered.
         """
         scripts = [at for at, job in enumerate(self._payload.jobs) if job.has_script]
-        route = self._route
-        if not scripts or route is None or route == self._gateway.route:
+        if not scripts or (self._session.route == self._session_route and not self._is_recalled):
             return []
-        return scripts if self._node.reachability.may_have_hung(route.leader, self._sent_ms) else []
+        return scripts if self._node.reachability.may_have_hung(self._route.leader, self._sent_ms) else []
 
 
 # ---- at the delegate ----
@@ -181,36 +215,43 @@ class Delegation:
         self._writes = node.gateways[session_group].writes
         self._link_id = node.questions.link_id(origin)
         self.session_group, self.size = session_group, len(message.payload)
-        self.arrived_ms = node.request_clock_ms()
+        self.arrived_ms, self._session_leader = node.request_clock_ms(), node.leader_of(session_group)
         self.payload = _decode_payload(message.payload)
         self.receipt = Receipt(origin, message.incarnation, message.sequence, message.acknowledged_below)
         self.effects: list[Effect] = []
         """What the jobs have published or shown in the current attempt."""
+        self.contended: Collection[bytes] = ()
+        self._results = Results()
 
     @property
     def is_wanted(self) -> bool:
-        """Whether this node still leads the group, and the origin has neither left nor recalled the jobs."""
-        node, receipt = self._node, self.receipt
-        replica = node.replicas.get(self.session_group)
-        if (
-            replica is None
-            or not replica.can_propose
-            or node.group_of_slot[self.payload.session_slot] != self.session_group
-            or node.questions.link_id(receipt.origin) != self._link_id
-        ):
+        """Whether this node is still the delegate, and the origin isn't known to have recalled the jobs."""
+        node, receipt, group = self._node, self.receipt, self.session_group
+        if node.group_of_slot[self.payload.session_slot] != group:
             return False
+        if node.questions.link_id(receipt.origin) != self._link_id:
+            return False
+        replica = node.replicas.get(group)
+        if replica is None or not replica.can_propose:
+            is_sequencer = self.payload.spans_groups and node.leader_of(sequencer_group(node)) == node.node_id
+            if not (is_sequencer and node.leader_of(group) == self._session_leader):
+                return False
+        if replica is None:
+            return True
         session = replica.applier.sessions.awaiting(receipt.origin, receipt.incarnation, receipt.sequence)
         return session is not None and session.replies.get(receipt.sequence) in (None, UNDECIDED)
 
     def fill_receipt(self, outcomes: Sequence[Outcome]) -> None:
         """Put the outcomes of the first jobs into the receipt, before they are committed."""
         assert 0 < len(outcomes) <= len(self.payload.jobs)
-        self.receipt.reply = bulk(msgpack.encode(Results(outcomes, self.effects)))
+        self._results = Results(outcomes, self.effects)
+        self.receipt.reply = bulk(msgpack.encode(self._results))
 
     def confirm(self) -> None:
         """Tell the origin that the jobs in the receipt are committed."""
         assert self.receipt.reply
-        self._reply([self.receipt.reply])
+        self._results.contended = sorted(self.contended)
+        self._reply([bulk(msgpack.encode(self._results)) if self.contended else self.receipt.reply])
 
     def decline(self) -> None:
         """Tell the origin that none of its jobs will run here."""

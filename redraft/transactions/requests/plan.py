@@ -48,6 +48,7 @@ RULES: Final = {
     for row in COMMANDS
     if row.keys[0] and not (row.has_movable_keys or row.subcommands or row.has_patterns)
 }
+_KEY_SLICES: Final = {name: slice(rule[1], rule[2] + 1 or None, rule[3]) for name, rule in RULES.items()}
 SHORT_WRITES: Final = frozenset(
     row.name
     for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
@@ -100,7 +101,8 @@ class ClientCommand:
     def keys(self) -> list[bytes]:
         """The command's keys, or an empty list if it has the wrong number of arguments."""
         if not self._keys and self.row.accepts(len(words := self.words)):
-            self._keys = [words[at] for at in self.row.key_positions(words)]
+            fixed = _KEY_SLICES.get(self.row.name)
+            self._keys = words[fixed] if fixed else [words[at] for at in self.row.key_positions(words)]
         return self._keys.copy()
 
 

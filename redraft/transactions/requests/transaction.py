@@ -9,6 +9,8 @@ run for that long in total over at least SCRIPT_TRIES_MIN attempts.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from enum import IntEnum, auto
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
@@ -37,7 +39,7 @@ from redraft.transactions.requests.plan import ClientCommand, Plan, WatchedKey, 
 READ_TRIES: Final = 6
 """The number of optimistic attempts for a read divided among groups, which needs no log entry."""
 WRITE_TRIES: Final = 2
-"""The number of optimistic attempts for a write divided among groups, and for DBSIZE and KEYS."""
+"""The number of optimistic attempts for a write over several groups, and for DBSIZE and KEYS."""
 WORKSPACE_READ_TRIES: Final = 3
 WORKSPACE_WRITE_TRIES: Final = 1
 BARRIER_TRIES: Final = 3
@@ -49,7 +51,19 @@ That is so if its keys have only now become contended, or if it met a local tran
 """
 QUICK_TRIES_MAX: Final = 3
 """The number of locking attempts that are retried immediately.  Later retries wait for the next tick."""
-_KIND: Final = attrgetter("row.kind")
+_KIND, _KEYS = attrgetter("row.kind"), attrgetter("keys")
+
+
+class Sharing(IntEnum):
+    """With whom a request may share its next attempt.  Each kind of failure narrows this."""
+
+    ANYWHERE = auto()
+    AT_ORIGIN = auto()
+    """The request has come back from a delegate or a workspace."""
+    SAME_QUORUMS = auto()
+    """It has kept a shared batch waiting for a group or a lock."""
+    ALONE = auto()
+    """Its batch has failed, and any of the batch's requests may have caused that."""
 
 
 class LockedError(ConflictError):
@@ -61,6 +75,11 @@ class LockedError(ConflictError):
 
 class ReservedError(LockedError):
     """An attempt needed a key that is reserved for a blocked client, which has priority."""
+
+
+def may_be_retried(failure: LockedError | AbortError) -> bool:
+    """Return whether a write has had no effect, and may have failed only because of others."""
+    return isinstance(failure, LockedError) or lacks_room(failure.reply)
 
 
 class Retries:
@@ -137,27 +156,22 @@ class Transaction(Retries):
         "_keys",
         "absent",
         "branches",
-        "chance_conflicts",
         "client",
         "commands",
         "counted",
         "delegation",
         "has_fallback",
         "indexes",
-        "is_batched",
         "is_early",
         "is_keyspace_read",
-        "is_mixed",
-        "is_stuck",
         "is_wanted",
-        "may_mix",
         "pipeline",
         "plan",
         "queued_ms",
+        "sharing",
         "size",
         "slot_map",
         "start",
-        "stays_divided",
         "then",
         "watched",
         "writes",
@@ -166,7 +180,7 @@ class Transaction(Retries):
     author = 0
     """The connection id with which CLIENT TRACKING recognizes a client's own writes, or 0."""
     branches: Mapping[int, Branch]
-    """Maps each group to its part of a write that has been divided among groups."""
+    """Maps each group to its part of a transaction that has been divided among groups."""
     pipeline: object
     queued_ms: float
     clients = count = 1
@@ -197,22 +211,11 @@ class Transaction(Retries):
         self.plan: Plan | None = None
         self.is_early = False
         """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
-        self.chance_conflicts = 0
-        """The conflicts in mixed transactions that don't count as `conflicts`."""
-        self.is_batched = True
-        """Whether the next attempt may share a batch with other clients' transactions."""
-        self.is_mixed = False
-        """Whether this attempt may share a batch with others whose groups have other voters."""
-        self.may_mix = True
-        """Whether any attempt may do so.  It may not once a group has kept such a batch waiting."""
-        self.is_stuck: bool | None = None
-        """Whether this write's own keys were locked when its batch gave up waiting, or None until then."""
+        self.sharing = Sharing.ANYWHERE
         self.delegation: Delegation | None = None
         """The delegation with which another node has sent the transaction, or None if the client is local."""
         self.has_fallback = False
-        """Whether the transaction stands for a divided write, which runs instead if it is refused."""
-        self.stays_divided = False
-        """Whether this write was refused on a workspace, and must not be tried there again."""
+        """Whether the transaction stands for a divided one, which runs instead if it is refused."""
         self.client: Client | None = None
         self.is_keyspace_read = False
         """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
@@ -235,6 +238,11 @@ class Transaction(Retries):
     def counts(self) -> list[int]:
         """The number of each client's requests in `data`."""
         return [len(self.commands)]
+
+    @property
+    def divided_keys(self) -> list[bytes]:
+        """The keys of all branches, with repetitions."""
+        return list(chain.from_iterable(map(_KEYS, self.branches.values())))
 
     def make_plan(self) -> Plan | None:
         """Divide the commands among groups by `slot_map`, or return None if they can't be divided."""
@@ -267,7 +275,7 @@ class Transaction(Retries):
 
     def start_alone(self) -> None:
         """Retry outside any batch, because another client may have caused the last attempt to fail."""
-        self.is_batched = False
+        self.sharing = Sharing.ALONE
         self.start(self)
 
     def retry(self, conflict: ConflictError) -> None:

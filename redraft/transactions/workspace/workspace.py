@@ -227,6 +227,11 @@ class Workspace:
         kinds = (COMMANDS_BY_NAME[name].kind for name in self._calls_in_c)
         return self._has_written or CommandKind.WRITE in kinds
 
+    @property
+    def records_events(self) -> bool:
+        """Whether the writes may come with keyspace notifications, or with changes for change streams."""
+        return self._keyspace.changes is not None or self._keyspace.capture is not None
+
     def count_writes(self) -> int:
         """Return the number of write commands that scripts have called so far."""
         calls = [*self._calls_in_c.items(), *((name, count) for (name, _), count in self.calls.items())]
@@ -317,7 +322,7 @@ class Workspace:
 
     def execute_small(self, command: ClientCommand) -> bytes:
         """Execute a command like `execute`, but raise AbortError if it needs much data or work."""
-        row, words, size_max = command.row, command.words, self.size + SMALL_BYTES_MAX
+        row, words, size_max = command.row.resolve(command.words), command.words, self.size + SMALL_BYTES_MAX
         if row.name in _COPYING and self._member_bytes_of(words[1]) > SMALL_BYTES_MAX:
             raise AbortError(self.reads.too_large)
         if self.waited_slots and row.name in _SUPPLYING:

@@ -534,7 +534,7 @@ def test_a_guess_at_a_later_key_holds_only_if_the_earlier_ones_are_absent(client
 def test_workers_of_a_later_key_share_a_commit_and_read_nothing(site, clients, monkeypatch):
     """A read would conflict with every push."""
     clients[0].call("RPUSH", "b", *range(8))
-    while site.fronts[1].coordinator.steps.contended.keys:  # Earlier tests have competed for the keys.
+    while site.fronts[1].coordinator.contended.hashes:  # Earlier tests have competed for the keys.
         site.run(500)
     site.run(40)
     workers, votes = (

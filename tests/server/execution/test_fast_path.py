@@ -327,7 +327,7 @@ def random_run(seed: int) -> list[object]:
         for client, requests in zip(clients, unsent, strict=True):
             client.send(b"".join(requests) + request("UNWATCH") * 2 + request("ECHO", "end"))
             while not client.read().endswith(bulk(b"end")):
-                pass
+                site.tick()
         front = site.front
         messages = re.findall(rb"\$2\r\n(\w\d)\r\n\$\d+\r\n(\S+)", subscriber.read())
         return [

@@ -18,7 +18,7 @@ from redraft.transactions.workspace import workspace
 from tests.rules import checks, request_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.locks import lock
-from tests.support.server.lost_quorum import fail_group
+from tests.support.server.lost_quorum import fail_group, locks
 from tests.support.server.served_cluster import ServedCluster
 
 CALL = "EVAL return(redis.call(ARGV[1],KEYS[1],unpack(ARGV,2))) 1"
@@ -26,7 +26,8 @@ OPERATIONS = (
     "SET $ #", "GET $", "INCR $", "APPEND $ #", "GETDEL $", "SET $ # GET", "MSET $ # $ #", "MGET $ $",
     "RENAME $ $", "RPUSH $ # #", "LMOVE $ $ LEFT RIGHT", "LRANGE $ 0 -1", "MOVE $ 2", "PUBLISH news #",
     "GET", "MSET $ # $", "ZUNION 0 $", "OBJECT REFCOUNT $", "SORT $", "NONSENSE", "SELECT 1", "SCAN 0",
-    "DEL $ $", "PING", "DBSIZE",
+    "DEL $ $", "PING", "DBSIZE", "SORT $ BY * GET * STORE $", "XGROUP CREATE $ g 0 MKSTREAM",
+    "XINFO GROUPS $", "XGROUP DESTROY $ g", "XGROUP CREATE $", "XGROUP NONSENSE $", "XINFO HELP", "XINFO",
     f"{CALL} $ INCR", f"{CALL} news PUBLISH #", "EVALSHA unknown 0", "EVAL return(1) x",
     "MULTI; INCR $; PUBLISH news #; GET $; EXEC", f"MULTI; SET $ #; {CALL} $ GET; PUBLISH news #; EXEC",
     "MULTI; INCR $; INCR $; EXEC", "MULTI; INCR $; GET; EXEC", "MULTI; INCR $; PING; EXEC", "WATCH $",
@@ -96,6 +97,15 @@ def test_large_value_is_not_copied_into_the_log(site, command):
     assert sum(len(data) for _, data, _, _ in site.node.submitted) < 10_000
 
 
+@pytest.mark.parametrize(
+    "command", ["SORT {b}1", "XGROUP CREATE {b}1 g 0 MKSTREAM", "XINFO GROUPS {b}1", "PING"]
+)
+def test_command_does_not_end_its_batch(site, command):
+    site.node.submitted = []
+    assert ask_all(site, site.client(), ";".join([f"{command}; {CALL} b INCR"] * 20))[-1] == b":20\r\n"
+    assert len(site.node.submitted) < 10
+
+
 def test_large_replies_wait_for_their_client(site):
     client, value = site.client(), b"x" * 100_000
     client.ask("SET", "a", value)
@@ -115,6 +125,33 @@ def test_lost_group_fails_only_the_commands_that_need_it(site, neighbor):
     assert replies[::3] == [b":%d\r\n" % number for number in range(1, 31)]
     assert {each.split()[0] for each in replies[1::3]} == {b"-CLUSTERDOWN"}
     assert set(replies[2::3]) == {OK}
+
+
+@pytest.mark.parametrize("neighbor", ["INCR b", f"{CALL} b INCR"])
+def test_group_that_is_lost_during_the_commit_fails_only_the_commands_that_need_it(site, neighbor):
+    client = site.client()
+    fail_group(site, b"PREPARE")
+    count = post(client, ";".join([f"{neighbor}; MSET a 1 {{c}}1 1; MSET {{b}}1 1 c 1"] * 30))
+    let_time_pass(site, client, count)
+    replies = [client.reply() for _ in range(count)]
+    assert replies[::3] == [b":%d\r\n" % number for number in range(1, 31)]
+    assert {each.split()[0] for each in replies[1::3]} == {b"-TIMEOUT"}
+    assert set(replies[2::3]) == {OK}
+    assert (locks(site, 1), list(map(set, locks(site, 2)))) == ([], [{b"{c}1"}])
+
+
+def test_client_pause_holds_the_later_steps(site):
+    client, other = site.client(), site.client()
+    site.node.held = True
+    post(client, f"INCR b; {CALL} b INCR")
+    assert other.ask("CLIENT", "PAUSE", "60000", "WRITE") == OK
+    site.node.held = False
+    site.node.release()
+    site.tick(100)
+    assert other.ask("GET", "b") == bulk(b"1")
+    other.ask("CLIENT", "UNPAUSE")
+    site.tick(100)
+    client.expect(b":1\r\n:2\r\n")
 
 
 def test_reply_does_not_wait_for_a_later_step(site):

@@ -51,9 +51,11 @@ from redraft.node.transport.node_messages import (
     RoleEpoch,
     TimeBasis,
     TimeReport,
+    Unlocked,
     VitalsReply,
     VitalsRequest,
     Wait,
+    WaitingBatch,
     Wake,
 )
 from redraft.node.transport.snapshot_messages import (
@@ -176,6 +178,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (9, CancelRead(3), "2:4 68 00 9:2 91 03"),
     (9, DeferRead(3), "2:4 6a 00 9:2 91 03"),
     (9, ExpireUrgently(), "1:4 69 00 9:2 90"),
+    (9, WaitingBatch(b"k"), "4:4 7a 00 9:2 91 c4 01 6b"),
+    (9, Unlocked([5], 2), "4:4 7b 00 9:2 92 91 05 02"),
     (9, Delegate(1, 3, 2, b"k"), "7:4 79 00 9:2 94 01 03 02 c4 01 6b"),
     (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),
     (65535, VitalsReply(b"k"), "4:4 5f 00 65535:2 91 c4 01 6b"),

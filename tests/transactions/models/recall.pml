@@ -3,7 +3,7 @@
  *
  * Each attempt of the delegate commits the job with a receipt: as one write set in the session group, or as a
  * transaction with another group.  The attempts overlap, because their steps may be delayed for any time.
- * commit.pml shows that a transaction has one outcome, so here it ends as its votes say, whoever ends it.
+ * commit.pml shows that each write has one outcome, so here it ends as its votes say, whoever ends it.
  *
  * The environment variable BUG breaks one rule.  The comment on each bug names the check that finds it.
  */
@@ -16,6 +16,9 @@
 #define RERUN_WHILE_UNDECIDED (bug == 6) /* is_executed_once */
 #define RESULTS_KEPT_AFTER_ABORT (bug == 7) /* is_answered_truly */
 #define NUMBER_KEPT_AFTER_ABORT (bug == 8) /* is_decided */
+#define LEFT_OUT_WRITE_FREES_NUMBER (bug == 9) /* is_executed_once */
+#define PARTIAL_COMMIT_FREES_NUMBER (bug == 10) /* is_executed_once */
+#define LATER_COMMIT_FREES_NUMBER (bug == 11) /* is_executed_once */
 
 #define IS_UNUSED (number == unused || (number == acknowledged && ACKNOWLEDGED_IS_UNUSED))
 
@@ -39,6 +42,8 @@ inline store(reply) {
 proctype Attempt() {
     if
     :: skip /* The attempt is lost or refused. */
+    /* A mixed vote leaves the job's write out, and COMMIT comes for the other writes. */
+    :: atomic { LEFT_OUT_WRITE_FREES_NUMBER -> store(unused) }
     :: atomic {
             IS_UNUSED || (number == recalled && WRITE_SET_IGNORES_RECALL) ->
             take_effect();
@@ -49,6 +54,8 @@ proctype Attempt() {
             open_votes++;
             store((VOTE_LEAVES_NUMBER_UNUSED -> unused : undecided))
         }
+        /* A COMMIT of a mixed transaction decides only other writes, before or after this one. */
+        store((PARTIAL_COMMIT_FREES_NUMBER -> unused : number));
         if
         :: atomic { take_effect() } /* The other group votes yes, and may execute COMMIT first. */
             atomic { open_votes--; store(results) }
@@ -56,7 +63,8 @@ proctype Attempt() {
                 open_votes--;
                 store((RESULTS_KEPT_AFTER_ABORT -> results : (NUMBER_KEPT_AFTER_ABORT -> undecided : unused)))
             }
-        fi
+        fi;
+        store((LATER_COMMIT_FREES_NUMBER -> unused : number))
     fi
 }
 

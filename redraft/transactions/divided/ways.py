@@ -1,0 +1,148 @@
+"""Chooses how each attempt of a divided write runs, and in which queue it waits.
+
+A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
+client is blocked therefore never shares a batch with a write that could push it.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from itertools import chain, repeat
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from redraft.accel.words import slots_of_keys
+from redraft.base.limits import DELEGATED_BYTES_MAX, SHARED_OUTCOME_OPERATIONS_MAX
+from redraft.commands.gates import MIXED_WRITES, SEQUENCER
+from redraft.commands.table.all_commands import COMMANDS
+from redraft.node.node_api import NodeApi
+from redraft.storage.keyspace.group_votes import locks_of
+from redraft.transactions.batching.contended_keys import SEQUENCED_KEYS_MAX, ContendedKeys
+from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.requests import delegation
+from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand, Plan
+from redraft.transactions.requests.transaction import WRITE_TRIES, Sharing, Transaction
+
+_SEEING_ELEMENTS: Final = frozenset(
+    row.name
+    for row in COMMANDS
+    if row.group in {"list", "sorted-set", "stream", "generic"} and not row.only_adds
+)
+"""The names of the commands that may see or remove an element for which a client is blocked."""
+_EDITING: Final = frozenset(row.name for row in COMMANDS if row.edits_at or row.group == "bitmap")
+"""The names of the commands whose write sets can be far larger than their requests."""
+_SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in COMMANDS if row.trims}
+"""The names of the commands that are short on a busy key, from which a trim has little to remove."""
+_KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
+
+
+class Way(Enum):
+    OPTIMISTIC = auto()
+    """In a mixed transaction, which leaves the write out if its keys are locked."""
+    QUEUED = auto()
+    """In a mixed transaction that first waits in the lock queues."""
+    SEQUENCED = auto()
+    """As a job at the sequencer."""
+    BY_QUORUMS = auto()
+    """In an ordinary transaction, together with the writes that need the same quorums."""
+    ALONE = auto()
+
+
+class WriteQueue(NamedTuple):
+    """What the writes of a batch must have in common."""
+
+    way: Way
+    is_awaited: bool
+    """Whether clients are blocked in any of a write's slots."""
+    watches: bool = False
+    quorums: frozenset[int] = frozenset()
+    waits_for_locks: bool = False
+    has_priority: bool = False
+    absent: tuple[bytes, ...] = ()
+
+
+def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: Transaction) -> WriteQueue:
+    """Return the queue for a divided write's next attempt."""
+    plan = write.plan
+    assert plan is not None
+    if write.absent:
+        way = Way.ALONE if write.sharing is Sharing.ALONE else Way.BY_QUORUMS
+        return WriteQueue(
+            way, False, False, frozenset(write.branches), False, write.has_priority, write.absent
+        )
+    is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
+    way = _best_way(node, quorums, contended, write)
+    if way is not Way.SEQUENCED and not _may_share(write, plan, way):
+        way = Way.ALONE
+    # A workspace serves blocked clients between its jobs, but a whole bundle is one job.
+    if is_awaited and (way is not Way.SEQUENCED or write.count > 1) and _may_see_awaited_element(node, plan):
+        way = Way.ALONE
+    if way is Way.BY_QUORUMS:
+        needed = quorums.of_groups(write.branches)
+        return WriteQueue(way, is_awaited, False, needed, write.waits_for_locks, write.has_priority)
+    return WriteQueue(way, is_awaited, bool(write.watched))
+
+
+def _best_way(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: Transaction) -> Way:
+    can_lock = node.semantics >= SEQUENCER
+    needs_outcomes = can_lock and has_long_pipeline(write) and len(quorums.of_groups(write.branches)) > 1
+    must_queue = needs_outcomes or (contended.is_crowded and not write.watched)
+    if write.waits_for_locks and not must_queue and fits_sequencer(node, write):
+        return Way.SEQUENCED
+    if write.sharing >= Sharing.SAME_QUORUMS or write.has_priority or node.semantics < MIXED_WRITES:
+        return Way.BY_QUORUMS
+    if _has_lost_turns(write) and not can_lock:
+        return Way.BY_QUORUMS
+    return Way.QUEUED if must_queue or write.waits_for_locks else Way.OPTIMISTIC
+
+
+def _has_lost_turns(write: Transaction) -> bool:
+    return write.conflicts >= 2 * WRITE_TRIES
+
+
+def needs_all_locks(write: Transaction) -> bool:
+    """Return whether a queued write must not be left out, so that a turn in one group is not enough."""
+    return _has_lost_turns(write) or has_long_pipeline(write)
+
+
+def has_long_pipeline(write: Transaction) -> bool:
+    """Return whether a client has sent so many operations that they must have separate outcomes."""
+    return write.count > SHARED_OUTCOME_OPERATIONS_MAX and max(write.counts) > SHARED_OUTCOME_OPERATIONS_MAX
+
+
+def fits_sequencer(node: NodeApi, request: Transaction) -> bool:
+    """Return whether a divided read or write may become a job, and is cheap enough on a workspace."""
+    plan = request.plan
+    assert plan is not None
+    if request.sharing is not Sharing.ANYWHERE or not (plan.proto and delegation.is_possible(node)):
+        return False
+    is_small = request.size <= DELEGATED_BYTES_MAX and len(set(request.divided_keys)) <= SEQUENCED_KEYS_MAX
+    return is_small and is_cheap(request)
+
+
+def is_cheap(request: Transaction) -> bool:
+    """Return whether a divided request needs little work and memory, however large its values are."""
+    return request.plan is not None and request.plan.names <= _SHORT
+
+
+def _may_share(write: Transaction, plan: Plan, way: Way) -> bool:
+    if write.sharing is Sharing.ALONE:
+        return False
+    if not (plan.proto and plan.names <= (SHORT_WRITES if way is Way.BY_QUORUMS else MIXABLE)):
+        return False
+    if not write.watched:
+        return True
+    # After a conflict, only a vote of its own tells a changed key from a locked one.
+    used = set(chain.from_iterable(map(_KEYS, plan.by_group.values())))
+    return way is Way.OPTIMISTIC and not write.conflicts and all(each.key in used for each in write.watched)
+
+
+def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
+    """Return whether a planned command may see or remove elements in a slot where clients are blocked."""
+    has_waiters = node.reservations.has_waiters
+    return not _SEEING_ELEMENTS.isdisjoint(plan.names) and any(
+        command.row.name in _SEEING_ELEMENTS and has_waiters(slots_of_keys(command.keys))
+        for branch in plan.by_group.values()
+        if has_waiters(locks_of([branch])[0])
+        for command in map(ClientCommand, branch.requests, repeat(2))
+    )

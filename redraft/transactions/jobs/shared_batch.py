@@ -1,0 +1,295 @@
+"""Batches that are shared by jobs on any groups, in which neither a conflict nor a lost group spreads.
+
+A shared batch waits for no lost group, and commits as a mixed transaction if its jobs need separate outcomes
+(`redraft.transactions.jobs.mixed_jobs`).  A job that meets a conflict is queued again with the rest of its
+pipeline.  After WRITE_TRIES conflicts it goes to the sequencer.  After SHARED_TRIES, or if it needs a lost
+group, it gets a batch that waits for its locks and its groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from itertools import groupby
+from typing import Final
+
+from redraft.commands.gates import SEQUENCER
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.transactions.batching.batches import await_wave
+from redraft.transactions.batching.quorums import groups_of
+from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
+from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.jobs.batch import Batch, BatchPhase, Tries
+from redraft.transactions.jobs.job import UNWANTED, Job, JobT, delegations_of, keys_of
+from redraft.transactions.jobs.mixed_jobs import NO_WRITE, MixedJobs
+from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.outcomes import AbortError, Outcome, outcome_of_error
+from redraft.transactions.requests.transaction import WRITE_TRIES, LockedError, Sharing, may_be_retried
+from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.read_set import SilentGroupError
+from redraft.transactions.workspace.workspace import Footprint, Workspace
+
+SHARED_TRIES: Final = 5
+JOINING_SHARE: Final = 0.25
+"""A sequenced batch begins anew if it can grow by this share after its first reads."""
+RERUNS_MAX: Final = 2
+"""How often an optimistic batch runs again without a job that has met a conflict, before all jobs leave."""
+
+_Failure = LockedError | AbortError | None
+
+
+def _sender_of(job: Job) -> object:
+    """Return what a job has in common with the others of its pipeline or delegation."""
+    return job.pipeline or job
+
+
+def _by_sender(jobs: Sequence[JobT]) -> list[list[JobT]]:
+    return [list(own) for _, own in groupby(jobs, _sender_of)]
+
+
+class SharedBatch(Batch[JobT]):
+    is_shared = True
+
+    # ---- before the commit ----
+
+    def _split_for_delegate(self) -> bool:
+        """Delegated jobs share their outcome, so those that need other quorums go in batches of their own."""
+        senders = _by_sender(self._jobs)
+        parts = self._context.quorums.partition(list(map(keys_of, senders)))
+        self._jobs, *others = ([job for at in part for job in senders[at]] for part in parts)
+        for jobs in others:
+            batch = type(self)(self._context, self._kind, jobs, self._running, self._requeue)
+            self._node.scheduler.spawn(Batch.run, batch, may_write=True)
+        return bool(others)
+
+    def _begin_attempt(self, tries: Tries, *, has_barrier: bool, takes_locks: bool) -> Attempt:
+        attempt = super()._begin_attempt(tries, has_barrier=has_barrier, takes_locks=takes_locks)
+        if takes_locks and (self._steps.overdue or self._steps.has_lost_group):
+            self._leave(
+                [job for job in self._jobs if self._steps.first_silent(groups_of(self._node, job.keys))]
+            )
+        return attempt
+
+    def _fetch_declared(self, reads: GuessingReads) -> None:
+        super()._fetch_declared(reads)
+        if lost := reads.silent | self._failures.keys():
+            self._leave([job for job in self._jobs if not lost.isdisjoint(groups_of(self._node, job.keys))])
+        if self._drops_blocked_jobs and (blocked := reads.blocked(reads.unlocked(keys_of(self._jobs)))):
+            self._leave([job for job in self._jobs if not blocked.isdisjoint(job.keys)], is_conflict=True)
+
+    @property
+    def _drops_blocked_jobs(self) -> bool:
+        """Whether the batch goes on without the jobs whose keys are locked, instead of waiting for them."""
+        return self._steps.has_lost_group
+
+    def _goes_on_without(self, job: JobT, conflict: ConflictError, reruns: int) -> bool:
+        is_lost = isinstance(conflict, SilentGroupError)
+        if goes_on := is_lost or (reruns < RERUNS_MAX and self._drops_blocked_jobs):
+            self._leave([job], is_conflict=not is_lost)
+        return goes_on
+
+    def _stop_waiting(self) -> None:
+        self._running(0)
+        self._leave(self._jobs)
+
+    def _abort(self, _failure: AbortError) -> None:
+        self._leave(self._jobs)  # Not all jobs may need the group that has failed.
+
+    def _tracks(self, jobs: list[JobT]) -> bool:
+        return len(jobs) > 1 and len(self._context.quorums.of_keys(keys_of(jobs))) > 1
+
+    # ---- jobs that have had no effect ----
+
+    def _leave(self, jobs: list[JobT], *, is_conflict: bool = False) -> None:
+        """Take jobs out of the batch, together with the others of their pipelines."""
+        senders = set(map(_sender_of, jobs))
+        leaving = [job for job in self._jobs if _sender_of(job) in senders]
+        self._jobs = [job for job in self._jobs if _sender_of(job) not in senders]
+        for own in _by_sender(leaving):
+            self._retry(own, is_conflict=is_conflict)
+
+    def _retry(self, jobs: list[JobT], *, is_conflict: bool) -> None:
+        """Queue a pipeline again.  Only after a conflict may it join another shared batch."""
+        first = jobs[0]
+        first.conflicts = max(first.conflicts + 1, WRITE_TRIES if self._contended else 0)
+        self._kind.conflicts += is_conflict
+        if is_conflict and self._expects_writes:
+            self._context.contended.add(keys_of(jobs))
+        if is_conflict and first.conflicts < SHARED_TRIES:
+            self._requeue(jobs)
+        elif first.delegation is not None:
+            first.delegation.decline()
+        elif first.has_fallback and len(jobs) == 1:
+            self._kind.deliver(jobs, [UNWANTED])
+        else:
+            for job in jobs:
+                job.sharing = Sharing.SAME_QUORUMS
+            self._requeue(jobs)
+
+    def _pass_on(self) -> None:
+        """Give the jobs that have not run to the next batch, because this one waits for a late group."""
+        jobs, self._jobs = self._jobs, []
+        self._running(0)
+        for own in _by_sender(jobs):
+            self._requeue(own)
+
+    # ---- the commit ----
+
+    def _splits_pipelines(self, _workspace: Workspace) -> bool:
+        return False
+
+    def _may_mix(self, workspace: Workspace, delegations: Sequence[Delegation]) -> bool:
+        reads = workspace.reads
+        if workspace.footprints is None or reads.locked is None or reads.leased:
+            return False
+        if (reads.locked or delegations) and self._node.semantics < SEQUENCER:
+            return False
+        if any(each.payload.is_listening or not each.payload.spans_groups for each in delegations):
+            return False
+        return sum(bool(view.records) for view in reads.views.values()) > 1
+
+    def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
+        if not self._may_mix(workspace, delegations_of(self._jobs)):
+            return super()._commit(tries, attempt, workspace, outcomes)
+        reads = workspace.reads
+        mixed = MixedJobs(workspace, self._jobs, splits_pipelines=self._splits_pipelines(workspace))
+        try:
+            stored = workspace.write_sets() if mixed.count > 1 else None
+        except AbortError:
+            stored = None
+        if stored and workspace.has_written:
+            commit = MixedCommit(attempt.open_commit(), *mixed.plan(stored), reads.latest_clocks_ms())
+            verdicts = commit.verdicts(self._done, reply_ok=True, when_late=self._pass_on)
+        elif stored == {} and not reads.locked:
+            verdicts = mixed.validate(self._done)
+        else:
+            return super()._commit(tries, attempt, workspace, outcomes)
+        workspace.close()
+        self._enter(BatchPhase.COMMITTING)
+        self._context.count(workspace)
+        assert workspace.footprints is not None
+        tries.has_lost_jobs = self._take_verdicts(verdicts, mixed.writes, outcomes, workspace.footprints)
+        return True
+
+    def _done(self, answered: int) -> None:
+        if not self._jobs:
+            self._running(answered)
+
+    def _take_verdicts(
+        self,
+        verdicts: Iterable[Verdict],
+        writes: list[int],
+        outcomes: list[Outcome],
+        footprints: list[Footprint],
+    ) -> bool:
+        """End each pipeline once all its writes have verdicts.  Return whether any has met a conflict."""
+        waiting, end = [], 0
+        for own in _by_sender(self._jobs):
+            if end < len(outcomes):
+                waiting.append((end, own))
+                end += len(own)
+        del self._jobs[:end]
+        failures: dict[int, _Failure] = {NO_WRITE: None}
+        for decided, outcome in verdicts:
+            failures |= dict.fromkeys(decided, outcome if isinstance(outcome, Exception) else None)
+            senders, waiting, answered, results, unanswered = waiting, [], [], [], []
+            for first, jobs in senders:
+                own_writes = writes[first : first + len(jobs)]
+                if not all(map(failures.__contains__, own_writes)):
+                    waiting.append((first, jobs))
+                    continue
+                ended = list(map(failures.__getitem__, own_writes))
+                count = _count_final(own_writes, ended) if any(ended) else len(ended)
+                if count and (delegation := jobs[0].delegation) is not None:
+                    (delegation.ask_for_recall if any(ended) else delegation.confirm)()
+                    continue
+                for at, failure in enumerate(ended[:count], first):
+                    results.append(outcome_of_error(failure.reply) if failure else outcomes[at])
+                    for action in () if failure else footprints[at].deferred:
+                        action()
+                answered += jobs[:count]
+                if count < len(jobs):
+                    unanswered.append((jobs[count:], ended[count] if count < len(ended) else None))
+            self._kind.deliver(answered, results)
+            for jobs, failure in unanswered:
+                if failure is None:
+                    self._requeue(jobs)
+                else:
+                    self._retry(jobs, is_conflict=isinstance(failure, LockedError))
+        return any(isinstance(each, LockedError) for each in failures.values())
+
+
+def _count_final(writes: list[int], failures: list[_Failure]) -> int:
+    """Return how many of a pipeline's jobs are answered.  None is retried after a later one's effect."""
+    count = len(writes)
+    for at in reversed(range(count)):
+        failure = failures[at]
+        if failure is not None and may_be_retried(failure):
+            count = at
+        elif writes[at] != NO_WRITE:
+            break
+    return count
+
+
+class OptimisticBatch(SharedBatch[JobT]):
+    """Uncontended jobs, which get one attempt without locks."""
+
+    _drops_blocked_jobs = True
+
+    def run(self) -> None:
+        if self._node.overload.wave_ms:
+            await_wave(self._node)
+            self._jobs += self._running.take_waiting()
+        super().run()
+
+    def _contended_among(self, _keys: list[bytes]) -> list[bytes]:
+        return []
+
+    def _fetch_declared(self, reads: GuessingReads) -> None:
+        reads.waits_for_late_groups = False
+        super()._fetch_declared(reads)
+
+    def _tracks(self, jobs: list[JobT]) -> bool:
+        return len(jobs) > 1
+
+    def _conflict(self, _tries: Tries, _conflict: ConflictError, _read: list[bytes]) -> None:
+        self._leave(self._jobs, is_conflict=True)
+
+
+class SequencedBatch(SharedBatch[JobT]):
+    """Contended jobs, which go to the sequencer.  Its own batches have the jobs of all nodes."""
+
+    _has_grown = False
+
+    def _grows(self, tries: Tries) -> bool:
+        """Otherwise the clients would alternate in two sets."""
+        is_worthwhile = JOINING_SHARE * len(self._jobs) <= self._running.waiting
+        if self._has_grown or tries.conflicts or tries.waits_for_locks or not is_worthwhile:
+            return False
+        self._has_grown = True
+        return bool(self._take_waiting())
+
+    def _contended_among(self, keys: list[bytes]) -> list[bytes]:
+        return super()._contended_among(keys) or keys[:1]  # The keys may have been forgotten meanwhile.
+
+
+class LockingBatch(SharedBatch[JobT]):
+    """Pipelines whose jobs need different quorums.  They stay at their origin, and lock their keys first."""
+
+    def _may_go(self, _job: JobT) -> bool:
+        return False
+
+    @property
+    def _begins_with_locks(self) -> bool:
+        return True
+
+    def _lock(self, attempt: Attempt, keys: Collection[bytes] | None) -> None:
+        history = self._running.history
+        history.has_rivals = attempt.lock(keys, has_rivals=history.has_rivals)
+        if history.has_rivals:
+            self._context.contended.add(keys or ())
+
+    def _splits_pipelines(self, workspace: Workspace) -> bool:
+        """Events must keep their order, and a group that lacks memory refuses even the writes that delete."""
+        reads = workspace.reads
+        has_all_locks = not any(reads.unlocked(view.records) for view in reads.views.values())
+        return has_all_locks and not (workspace.records_events or self._node.denial)

@@ -1,0 +1,52 @@
+"""Writes over several groups take a few rounds, however few keys the clients of all nodes share.
+
+`pytest -n0 -s --slow tests/simulation/test_conflict_rounds.py` prints the rounds.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import pairwise
+from random import Random
+
+import pytest
+
+from tests.simulation.steady_load import Load, measure
+
+MIXES = {
+    "blocks": "MULTI; INCR $; INCR $; EXEC",
+    "scripts and plain writes": "EVAL redis.call('INCR',KEYS[1])redis.call('INCR',KEYS[2]) 2 $ $ | INCR $",
+    "MSET and MGET": "MSET $ 1 $ 1 | MGET $ $",
+}
+"""`$` stands for a random key.  Two of them may be in one group."""
+KEYS = (4, 24, 100, 500)
+LAYOUTS = {"three leaders": Load((), (1, 2, 3)), "five nodes": Load((), (1, 2, 3), size=5)}
+CLIENTS = 10
+ROUNDS_MAX = 8
+"""Beside plain writes, a batch needs three entries.  Each takes two rounds if the disks are busy."""
+FACTORS = {"MSET and MGET": 3}
+"""A read of free keys needs no entry, but one of contended keys shares the batch of the writes."""
+
+
+def _load(layout, mix, keys):
+    rng, groups = Random(1), len(layout.leaders)
+
+    def operations(node):
+        names = (f"k{number}{{{number % groups + 1}}}" for number in rng.sample(range(keys), 4))
+        return [f"@{node} {each}" for each in re.sub(r"\$", lambda _: next(names), mix).split(" | ")]
+
+    nodes = [client % layout.size + 1 for client in range(CLIENTS)]
+    clients = tuple(" | ".join(each for _ in range(50) for each in operations(node)) for node in nodes)
+    return layout._replace(clients=clients, nodes=(1,), warm_up_rounds=60, measured_rounds=40)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mix", MIXES)
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_neighbors_differ_at_most_twofold_and_no_client_starves(layout, mix):
+    costs = [measure(_load(LAYOUTS[layout], MIXES[mix], keys)) for keys in KEYS]
+    rounds = [each.rounds for each in costs]
+    print(f"{layout}, {mix}:", *(f"{each:.1f}" for each in rounds))
+    assert max(rounds) <= ROUNDS_MAX
+    assert all(max(pair) <= FACTORS.get(mix, 2) * min(pair) for pair in pairwise(rounds))
+    assert max(each.slowest_rounds for each in costs) <= 2 * ROUNDS_MAX
