@@ -98,23 +98,6 @@ MORE: Final = (
         "LPUSH pending __data__ ; BRPOPLPUSH pending working 1 ; LREM working 1 __data__",
         clients=8,
     ),
-    Workload(
-        "Transfers between 10 accounts", "MULTI ; DECR a:__rand_int__ ; INCR a:__rand_int__ ; EXEC", "-r 10"
-    ),
-    Workload("DEL of 10", "DEL" + " d:__rand_int__" * 10),
-    Workload(
-        "Session in a hash",
-        "HSET s:__rand_1st__ seen __rand_int__ data __data__ ; "
-        "EXPIRE s:__rand_1st__ 600 ; HGETALL s:__rand_1st__",
-    ),
-    Workload("Lock and unlock", "SET m:__rand_1st__ owner NX PX 30000 ; DEL m:__rand_1st__", clients=10),
-    Workload(
-        "Sliding window",
-        "MULTI ; ZREMRANGEBYSCORE w:__rand_1st__ 0 __rand_int__ ; "
-        "ZADD w:__rand_1st__ __rand_2nd__ __rand_2nd__ ; "
-        "ZCARD w:__rand_1st__ ; EXPIRE w:__rand_1st__ 60 ; EXEC",
-        "-r 1000",
-    ),
     Workload("Capped list", "LPUSH recent __data__ ; LTRIM recent 0 999 ; LRANGE recent 0 9"),
     Workload("Unique visitors", "PFADD visitors __rand_int__ ; SETBIT active 7 1"),
     Workload(
@@ -152,7 +135,7 @@ def prepare(system: Contender) -> None:
 @click.command()
 @plan_options
 @zone_options
-@click.option("--more", is_flag=True, help="Nine other workloads instead.")
+@click.option("--more", is_flag=True, help="Four other workloads instead.")
 @click.option(
     "--replicas/--no-replicas",
     default=None,
