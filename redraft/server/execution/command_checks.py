@@ -6,7 +6,7 @@ which groups own the keys.  Queued commands are checked again at EXEC.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
@@ -22,7 +22,7 @@ from redraft.server.cluster import sentinel
 from redraft.server.node_commands.connection import credentials
 from redraft.server.protocol.resp_encoder import encode
 from redraft.server.sessions import authentication
-from redraft.server.sessions.multi import EXEC, CommandQueue
+from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.scripting.programs import NO_WRITES
@@ -105,6 +105,19 @@ def refusal(connection: Session, words: list[bytes]) -> bytes | None:
         _check_permissions(connection, connection.user, words)
     except CommandError as failure:
         return failure.reply
+    return None
+
+
+def first_denial(connection: Session, user: User, commands: Iterable[ScannedCommand]) -> bytes | None:
+    """Return the text of an error if a user's new permissions forbid a command that has passed `check`."""
+    for command in commands:
+        try:
+            denial = user.check(split_request(command.sent), command.database)
+        except CommandError:  # A malformed command fails anyway.
+            continue
+        if denial is not None:
+            _record(connection, user, denial)
+            return denial.error(user.name)
     return None
 
 

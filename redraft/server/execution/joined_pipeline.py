@@ -30,7 +30,8 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX, SHARED_OUTCOME_OPERATIONS_MAX
 from redraft.base.long_reply import Reply, head_of, whole
 from redraft.base.resp import error, split_replies
-from redraft.commands.errors import NOT_EXECUTED, READ_ONLY
+from redraft.commands.acl.permissions import User
+from redraft.commands.errors import NOT_EXECUTED, READ_ONLY, exec_aborted
 from redraft.commands.gates import PIPELINES_AS_JOBS
 from redraft.commands.reply import array
 from redraft.commands.table.all_commands import ids_of
@@ -39,7 +40,7 @@ from redraft.replica.request import Request
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.execution import local_calls
+from redraft.server.execution import command_checks, local_calls
 from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, keys_of, operations_in
 from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.sessions.multi import COMMAND_COST
@@ -104,7 +105,7 @@ class JoinedPipeline(LightTask):
     def __init__(self, connection: Session, operations: list[Operation], *, is_taken_over: bool) -> None:
         self._connection, self._coordinator = connection, connection.front.coordinator
         self._node = node = connection.front.node
-        self._was_fenced = connection.is_fenced
+        self._was_fenced, self._checked_user = connection.is_fenced, connection.user
         self._undelivered = deque(operations)
         self._replies: list[Reply] = []
         self._reply_bytes = 0
@@ -149,6 +150,9 @@ class JoinedPipeline(LightTask):
             elif connection.is_fenced and not self._was_fenced:
                 self._refuse_writes()
                 steps = deque(self._steps_of(self._undelivered))
+            elif connection.user is not self._checked_user:
+                self._refuse_forbidden(connection.user)
+                steps = deque(self._steps_of(self._undelivered))
             else:
                 operations = yield from self._execute_leading(steps)
                 steps.extendleft(reversed(self._steps_of(operations)))
@@ -182,6 +186,13 @@ class JoinedPipeline(LightTask):
         for each in self._undelivered:
             if each.writes and each.reply is None:
                 each.reply = error(READ_ONLY)
+
+    def _refuse_forbidden(self, user: User) -> None:
+        """Fail the remaining operations for which the user has lost the permission."""
+        self._checked_user, connection = user, self._connection
+        for each in self._undelivered:
+            if each.reply is None and (text := command_checks.first_denial(connection, user, each.checked)):
+                each.reply = error(exec_aborted(text) if each.block else text)
 
     # ---- steps and batches ----
 

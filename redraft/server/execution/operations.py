@@ -49,6 +49,8 @@ class Operation(Struct, gc=False):
     """The commands between MULTI and EXEC."""
     database: int = 0
     """The database in which its scripts begin.  A later SELECT may already have changed the connection's."""
+    checked: Sequence[ScannedCommand] = ()
+    """Its commands as the planner has checked them against the user's permissions."""
     reply: Reply | None = None
 
     @property
@@ -68,9 +70,9 @@ def operation_of(command: ScannedCommand) -> Operation:
     row = row.resolve(split_request(command.request)) if row.subcommands else row
     if row.subcommands or not row.accepts(command.argc):
         numbers = [EXEC]  # Only a group can reply to it.
-    block = list(map(_REQUEST, command.block))
+    block, checked = list(map(_REQUEST, command.block)), command.block or (command,)
     return Operation(
-        command.group, command.request, command.kind == KIND_WRITE, numbers, block, command.database
+        command.group, command.request, command.kind == KIND_WRITE, numbers, block, command.database, checked
     )
 
 

@@ -154,6 +154,26 @@ def test_client_pause_holds_the_later_steps(site):
     client.expect(b":1\r\n:2\r\n")
 
 
+@pytest.mark.parametrize(
+    ("later", "replies"),
+    [
+        ("RENAME b c", [b"-NOPERM"]),
+        ("MULTI; RENAME b c; EXEC", [b"+OK", b"+QUEUED", b"-EXECABORT"]),
+        ("RENAME b a", [b"+OK"]),
+    ],
+)
+def test_later_steps_obey_new_permissions(site, later, replies):
+    client, other = site.client(), site.client()
+    assert client.ask("SELECT", "1") == OK
+    site.node.led_by[3], leader = 0, site.node.led_by[3]
+    count = post(client, f"MSETNX a 1 b 1; {later}")
+    assert other.ask("ACL", "SETUSER", "default", "resetkeys", "~a", "~b") == OK
+    assert not client.read()
+    site.node.led_by[3] = leader
+    let_time_pass(site, client, count)
+    assert [client.reply().split()[0] for _ in range(count)] == [b":1", *replies]
+
+
 def test_reply_does_not_wait_for_a_later_step(site):
     client = site.client()
     site.node.led_by[3] = 0
