@@ -41,7 +41,7 @@ from redraft.replica.replica import Replica
 from redraft.replica.slow_entries import SlowEntries
 from redraft.topology.state import TOPOLOGY_GROUP
 
-GATED_MAX: Final = 50_000
+UNSYNCED_OUTPUTS_MAX: Final = 50_000
 """Once this many outputs wait for a hung disk, answers to the leaders' endless probes are dropped."""
 
 
@@ -86,7 +86,7 @@ class FlushCycle:
         """The log position just after the repairs that were written when the replicas were opened."""
         self._durable = 0
         self._slow_entries = SlowEntries()
-        self._gated: deque[tuple[int, Replica, Output]] = deque()
+        self._awaiting_sync: deque[tuple[int, Replica, Output]] = deque()
         """Raft outputs that wait for a log sync, each with the log position that must be durable first."""
 
     def run(self) -> NextFlush:
@@ -154,7 +154,9 @@ class FlushCycle:
                 links.send(peer, group, message)
             for peer in output.needs_snapshot:
                 self._snapshots.sender.begin(replica, peer)
-            waits_for_sync = output.wrote or (output.messages_after_sync and len(self._gated) < GATED_MAX)
+            waits_for_sync = output.wrote or (
+                output.messages_after_sync and len(self._awaiting_sync) < UNSYNCED_OUTPUTS_MAX
+            )
             if waits_for_sync:
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote
@@ -165,19 +167,19 @@ class FlushCycle:
                 links.flush()  # Send first, because the log writer may take over this core when it wakes.
             position = self._log.flush()
             for replica, output in outputs:
-                self._gated.append((position, replica, output))
+                self._awaiting_sync.append((position, replica, output))
                 if output.wrote and (prefetch := self._gateways[replica.group.group_id].prefetch) is not None:
                     prefetch.look_ahead()
-            if not wrote and len(self._gated) == len(outputs):
+            if not wrote and len(self._awaiting_sync) == len(outputs):
                 # No sync is outstanding, except possibly for the repairs made at startup.
                 is_repaired = self._durable >= self._repairs_end
                 self.release_durable(position if is_repaired else self._log.take_durable())
 
     def release_durable(self, durable: int) -> None:
         """Send the messages that waited for the log to be durable up to this position, and notify Raft."""
-        gated, self._durable = self._gated, durable
-        while gated and gated[0][0] <= durable:
-            _position, replica, output = gated.popleft()
+        awaiting_sync, self._durable = self._awaiting_sync, durable
+        while awaiting_sync and awaiting_sync[0][0] <= durable:
+            _position, replica, output = awaiting_sync.popleft()
             group = replica.group.group_id
             if self._replicas.get(group) is not replica:
                 continue  # The replica was removed in the meantime.

@@ -86,14 +86,14 @@ def _new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
 
 def acknowledge(state: State, sender: int, match_index: int) -> None:
     """Queue an acknowledgement, merging it with the previous one if that has not been sent yet."""
-    gated = state.messages_after_sync
-    if gated:
-        to, last = gated[-1]
+    awaiting_sync = state.messages_after_sync
+    if awaiting_sync:
+        to, last = awaiting_sync[-1]
         if to == sender and isinstance(last, AppendReply) and last.success and last.term == state.term:
             if last.match_index < match_index:
-                gated[-1] = (to, AppendReply(state.term, True, match_index, 0, 0))
+                awaiting_sync[-1] = (to, AppendReply(state.term, True, match_index, 0, 0))
             return
-    gated.append((sender, AppendReply(state.term, True, match_index, 0, 0)))
+    awaiting_sync.append((sender, AppendReply(state.term, True, match_index, 0, 0)))
 
 
 def reject_stale_term(state: State, sender: int, index: int) -> None:

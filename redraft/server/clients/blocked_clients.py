@@ -9,8 +9,8 @@ If a pop's keys seem empty, it starts by waiting.  This is safe, as the leader w
 worker needs no log entry, and its job only one.  XREADGROUP is still executed in each group, without locks,
 because it records when its consumer was last seen.
 
-A pop with keys in several groups guesses which group has an element, and pops there on the condition that the
-earlier keys don't exist.  If it finds nothing, it waits.  The guesses of busy workers conflict, which makes
+A pop with keys in several groups picks a group that may have an element, and pops there on the condition that
+the earlier keys don't exist.  If it finds nothing, it waits.  The picks of busy workers conflict, which makes
 their keys contended.  Woken clients then send the whole command to one leader, where all share a batch
 (`redraft.transactions.requests.delegation`).  Until all nodes support transactions, a pop tries the groups
 one by one.
@@ -63,8 +63,8 @@ QUICK_TRIES_MAX: Final = 3
 
 From then on, the node also keeps new locks off the command's keys.
 """
-GUESSES_MAX: Final = 8
-"""The number of failed guesses after which a multi-group pop locks all its keys and runs on them."""
+PICKS_MAX: Final = 8
+"""The number of failed picks after which a multi-group pop locks all its keys and runs on them."""
 RETRY_MS_MAX: Final = 1000.0
 """The pause before a rejected blocking command is retried.
 
@@ -81,7 +81,7 @@ _Result = TypeVar("_Result")
 
 
 def _seems_empty(node: NodeApi, group: int, command: BlockingCommand) -> bool:
-    """Guess whether a pop in one group would find nothing.  A wrong guess costs an entry or a wake-up."""
+    """Estimate whether a pop in one group would find nothing.  A mistake costs an entry or a wake-up."""
     replica = node.replicas.get(group)
     if replica is not None:
         for condition in command.conditions:
@@ -95,8 +95,8 @@ class BlockedClient(LightTask):
     """The task that runs one blocking command, from its first try to its reply."""
 
     __slots__ = (
-        "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups", "_guesses",
-        "_is_probed", "_is_suspended", "_node", "_probe", "_probes", "_refusals", "_refused_ms",
+        "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups",
+        "_is_probed", "_is_suspended", "_node", "_picks", "_probe", "_probes", "_refusals", "_refused_ms",
         "_registered", "_request", "_slot_map", "_unchecked", "_waker", "_was_empty", "command",
         "deadline_ms", "is_trying", "since_ms",
     )  # fmt: skip
@@ -124,7 +124,7 @@ class BlockedClient(LightTask):
         self._found_nothing = False  # Whether a null is in order, for which XREADGROUP must also have run.
         # The keys that may already have had the wrong type when the command began.
         self._unchecked = {each.key for each in command.conditions}
-        self._guesses = 0
+        self._picks = 0
         self._refusals = 0  # The number of consecutive rejected tries.
         self._refused_ms = inf  # The time of the first consecutive rejection.
         self._final_reply: bytes | None = None  # The reply to send unless a try finds data.
@@ -222,7 +222,7 @@ class BlockedClient(LightTask):
         return len(set(self._groups)) > 1 or _seems_empty(self._node, self._groups[0], command)
 
     def _seems_filled(self, at: int) -> bool:
-        """Guess whether the key at a position has an element that is not reserved."""
+        """Estimate whether the key at a position has an element that is not reserved."""
         if (replica := self._node.replicas.get(self._groups[at])) is None:
             return self.command.slots[at] == self._client.backlog_slot
         return direct_reads.has_free_value(replica, self.command.keys[at])
@@ -234,7 +234,7 @@ class BlockedClient(LightTask):
         for at in positions:
             if keys[at] == reserved or self._seems_filled(at):
                 return at
-        return positions[(self._guesses - 1) % len(positions)]
+        return positions[(self._picks - 1) % len(positions)]
 
     def _locked(self) -> dict[int, list[int]]:
         """Return the slots of the command's keys that this node knows to be locked, by group."""
@@ -269,9 +269,9 @@ class BlockedClient(LightTask):
         elif not self._is_probed and (self.has_timed_out or (waker is None and self.has_waited)):
             reply = yield from self._transact(command, has_priority)
         else:
-            self._guesses += 1
-            reply = yield from self._guess(woken_at, has_priority)
-            if reply not in NULL_REPLIES or self._is_leaving() or self._guesses % GUESSES_MAX:
+            self._picks += 1
+            reply = yield from self._pick_and_pop(woken_at, has_priority)
+            if reply not in NULL_REPLIES or self._is_leaving() or self._picks % PICKS_MAX:
                 return reply
             reply = yield from self._transact(command, has_priority)
         if reply in NULL_REPLIES:
@@ -281,7 +281,7 @@ class BlockedClient(LightTask):
                 self._probes.found_empty(command, shares, began_ms)
         return reply
 
-    def _guess(self, woken_at: int, has_priority: bool) -> Pausing[bytes]:
+    def _pick_and_pop(self, woken_at: int, has_priority: bool) -> Pausing[bytes]:
         """Pop from adjacent keys of one group, if the earlier keys don't exist.  A null proves nothing."""
         command, groups = self.command, self._groups
         first = self._likely_key(woken_at)

@@ -157,14 +157,14 @@ class Adversary:
                 self._take(node, peer.number, inbox.popleft())
                 if node in self._slow_nodes and node.raft.leader_id == peer.number:
                     break
-        if not (has_input or node.gated or node.received):
+        if not (has_input or node.awaiting_sync or node.received):
             return False
         if node.raft.role is LEADER and random() < self._load:
             self._propose(node)
             node.stepped()
         node.flush()
-        if node.gated and random() >= self._slow_syncs:
-            node.sync(len(node.gated))
+        if node.awaiting_sync and random() >= self._slow_syncs:
+            node.sync(len(node.awaiting_sync))
         if node.received and random() >= self._slow_installs:
             node.install()
         if node.raft.lease is not None or node.raft.grants:
@@ -287,7 +287,7 @@ class Adversary:
     # ---- disks and processes ----
 
     def _sync(self, node: Driver) -> None:
-        node.sync(self._rng.randint(0, len(node.gated)))
+        node.sync(self._rng.randint(0, len(node.awaiting_sync)))
         node.install()
 
     def _crash(self, node: Driver) -> None:

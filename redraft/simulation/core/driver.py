@@ -82,7 +82,7 @@ class Driver:
         self.inboxes: dict[int, deque[Any]] = {}
         self.outboxes: dict[int, deque[Any]] = {}
         """This end of the link to each peer.  The link works while the peer has the same two queues."""
-        self.gated: deque[tuple[int, Output]] = deque()
+        self.awaiting_sync: deque[tuple[int, Output]] = deque()
         """The outputs that wait for the log to be durable up to a sequence number."""
         self.received: tuple[int, InstallSnapshot] | None = None
         """A snapshot that is being stored, and its sender."""
@@ -127,7 +127,7 @@ class Driver:
             log.restore(index, term)
         log.sync(log.flush())
         group.invariants.started(self.number, [(GROUP, log)])
-        self.gated.clear()
+        self.awaiting_sync.clear()
         self.received, self._flushed, self._followed = None, log.flush(), (0, -1)
         self.raft = Raft(
             node_id=self.number,
@@ -197,8 +197,8 @@ class Driver:
             return
         for peer, message in output.messages:
             self.send(peer, message)
-        if output.wrote or self.gated:
-            self.gated.append((self.log.flush() if output.wrote else 0, output))
+        if output.wrote or self.awaiting_sync:
+            self.awaiting_sync.append((self.log.flush() if output.wrote else 0, output))
         else:
             for peer, message in output.messages_after_sync:
                 self.send(peer, message)
@@ -208,7 +208,7 @@ class Driver:
     def sync(self, count: int) -> None:
         """Finish the syncs of the oldest `count` outputs."""
         for _ in range(count):
-            sequence, output = self.gated.popleft()
+            sequence, output = self.awaiting_sync.popleft()
             if output.wrote:
                 self.log.sync(sequence)
                 self._group.invariants.durable(self.number, sequence)

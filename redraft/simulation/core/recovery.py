@@ -56,9 +56,9 @@ def _deliver_all(group: Group) -> None:
             for sender, inbox in node.inboxes.items():
                 while inbox:
                     node.receive(sender, inbox.popleft())
-            node.sync(len(node.gated))
+            node.sync(len(node.awaiting_sync))
             node.install()
-        if not any(node.gated or any(node.inboxes.values()) for node in group.nodes):
+        if not any(node.awaiting_sync or any(node.inboxes.values()) for node in group.nodes):
             return
     raise ViolationError(Checker.CONVERGENCE, "the nodes exchange messages without end")
 

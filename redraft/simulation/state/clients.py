@@ -212,8 +212,10 @@ class Clients:
     def _commit(self, name: TransactionId, part: _Part, left_out: list[bytes]) -> Actor[None]:
         keyspace = part.group.either().keyspace
         vote = keyspace.transactions.votes[name]
-        if is_worth_predicting(vote.branches) and (guess := predict(keyspace, vote, set(map(int, left_out)))):
-            self._compare(part.commands, guess, part.expected)
+        if is_worth_predicting(vote.branches) and (
+            predicted := predict(keyspace, vote, set(map(int, left_out)))
+        ):
+            self._compare(part.commands, predicted, part.expected)
         for _ in range(self._rng.choice((1, 1, 1, 2))):
             reply = yield step_of(part.group, b"COMMIT", name, *left_out)
             self._compare(part.commands, steps.decode_replies(reply), part.expected)

@@ -110,9 +110,9 @@ class MixedClients(Clients):
             step_of(share.group, b"COMMIT", name, *tally.encode()),
             share.group.either().keyspace,
         )
-        vote, guess = keyspace.transactions.votes[name], None
+        vote, predicted = keyspace.transactions.votes[name], None
         if not (tally.refused or tally.unknown) and is_worth_predicting(vote.branches):
-            guess = predict(keyspace, vote, set(tally.left_out))
+            predicted = predict(keyspace, vote, set(tally.left_out))
         replies = steps.decode_replies((yield commit))
         executed = self._checker.mixed[name].executed[share.group.group]
         commands = [words for own in share.commands.values() for words in own]
@@ -121,7 +121,7 @@ class MixedClients(Clients):
             for write, own in share.commands.items()
             for reply in (share.expected[write] if write in executed else [b""] * len(own))
         ]
-        for each in (replies, guess or replies):
+        for each in (replies, predicted or replies):
             self._compare(commands, each, expected)
         if self._rng.random() < 0.3:
             self._schedule.send(commit, lambda _reply: None, self._rng.randint(1, 20))

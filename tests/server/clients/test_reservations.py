@@ -450,7 +450,7 @@ def test_a_woken_client_turns_to_an_earlier_key(site, clients, node, fill):
     post(last, "BLPOP b 0")
     site.run(40)
     pipeline(pusher, "MULTI", fill, "RPUSH b job", "EXEC")
-    site.run(240)  # All guesses may fail first, but the reservation has not expired yet.
+    site.run(240)  # All picks may fail first, but the reservation has not expired yet.
     assert both.read()
     assert last.read()
     assert last.next() == ["b", "job"]
@@ -518,7 +518,7 @@ def test_workers_get_all_jobs_although_messages_are_lost(site, clients, monkeypa
 
 
 @pytest.mark.parametrize("earlier", [None, "RPUSH a first", "SET a text"])
-def test_a_guess_at_a_later_key_holds_only_if_the_earlier_ones_are_absent(clients, monkeypatch, earlier):
+def test_a_pick_at_a_later_key_holds_only_if_the_earlier_ones_are_absent(clients, monkeypatch, earlier):
     """The node's replica may be behind."""
     client = clients[0]
     monkeypatch.setattr(BlockedClient, "_likely_key", lambda *_: 1)
@@ -550,12 +550,12 @@ def test_workers_of_a_later_key_share_a_commit_and_read_nothing(site, clients, m
     assert 0 < votes.commits - before <= 2
 
 
-def test_a_guess_whose_keys_have_migrated_apart_keeps_its_condition(site, clients):
+def test_a_pick_whose_keys_have_migrated_apart_keeps_its_condition(site, clients):
     """It can't be divided any more, and a workspace would not look at the earlier key."""
     pipeline(clients[0], "RPUSH a first", "RPUSH b job")
-    outcomes, guess = [], ClientCommand(request("BLPOP", "b", "c", "0"), 2)
+    outcomes, pick = [], ClientCommand(request("BLPOP", "b", "c", "0"), 2)
     site.cluster.nodes[1].api.transactions.execute_if_absent(
-        guess, [b"a"], outcomes.append, has_priority=False, is_wanted=lambda: True
+        pick, [b"a"], outcomes.append, has_priority=False, is_wanted=lambda: True
     )
     site.run(100)
     assert outcomes == [WatchedKeyChanged()]
