@@ -68,6 +68,7 @@ class WaitingWrites:
         holders = [
             name for name, vote in votes.items() if vote.keys is None or not words.isdisjoint(vote.keys)
         ]
+        # Lock: the group would refuse the writes again.
         wait_until(
             lambda: not any(vote and vote.phase in LOCKING for vote in map(votes.get, holders)),
             self._latches.patience_ms(),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 
-from redraft.node.requests import holds, write_path
+from redraft.node.requests import holds, waiting_writes, write_path
 from redraft.server.execution import connection_holds, waves
 from tests.support.cluster.harness import ROOT
 
@@ -26,6 +26,7 @@ def test_holds_are_checked_in_the_listed_order() -> None:
         waves.Waves.delays,
         connection_holds.hold_commands,
         holds.RequestHolds.submit,
+        waiting_writes.WaitingWrites._hold,
         holds.QueueHolds.propose,
         holds.QueueHolds._holds_entry,
     )
