@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import starmap
 
 from redraft.accel.scan import key_slot
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
@@ -149,7 +150,7 @@ def has_changed(ctx: Context, watched: Sequence[tuple[bytes, int]]) -> bool:
     if keyspace.writing:
         keyspace.commit_command()
     keyspace.free_dropped()
-    return any(keyspace.has_changed(slot, key, index) for slot, key, index in located)
+    return any(starmap(keyspace.has_changed, located))
 
 
 def _segments_end(words: Sequence[bytes]) -> int:

@@ -272,11 +272,12 @@ class Coordinator:
         assert read.plan is not None
         if read.conflicts >= lookups.LOOKUP_TRIES or self.node.semantics < SHARED_LOOKUPS:
             return None
+        needed = self.quorums.of_groups(read.branches)
         if read.sharing < Sharing.SAME_QUORUMS:
-            return read.plan.proto, frozenset()
+            return read.plan.proto, frozenset() if len(needed) > 1 else needed
         if read.sharing is Sharing.ALONE or read.clients > 1:
             return None
-        return read.plan.proto, self.quorums.of_groups(read.branches)
+        return read.plan.proto, needed
 
     def _try_read(self, way: Callable[[Steps, Transaction], Outcome], read: Transaction) -> None:
         try:

@@ -251,24 +251,30 @@ def _vote(
     for request in chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches))):
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
             check_size(ctx, on_slots[3:])
-    vote, mode = transactions.votes.get(transaction_id), words[4]
+    earlier, mode = transactions.votes.get(transaction_id), words[4]
     groups, carried = list(map(int, words[5].split(b","))), receipts.by_write(branches)
-    recalled = {write for write, own in carried.items() if not receipts.are_unused(transactions, own)}
+    recalled = receipts.recalled(transactions, carried) if carried else set()
     is_mixed = bool(branches) and branches[0].owners is not None
     if recalled and not is_mixed:
         return CHANGED
-    has_lease = vote is not None and vote.phase is Phase.LOCKED
-    if not has_lease and (vote is not None or mode in {LOCKED, WRITES}):
+    has_lease = earlier is not None and earlier.phase is Phase.LOCKED
+    if not has_lease and (earlier is not None or mode in {LOCKED, WRITES}):
         reached("PREPARE comes after a no")
         return NO  # ASK has already recorded a no vote, or the lease from LOCK has been ended.
     if is_mixed:
-        reply = _prepare_writes(ctx, transaction_id, groups, branches[0], recalled, admit)
+        vote = _prepare_writes(ctx, transaction_id, groups, branches[0], recalled, admit)
     else:
-        reply = _prepare(ctx, transaction_id, mode, groups, branches, admit)
-    if carried and is_yes(reply):
-        for own in _undecided(transactions.votes[transaction_id], carried).values():
+        vote = _prepare(ctx, transaction_id, mode, groups, branches, admit)
+    if isinstance(vote, bytes):
+        return vote
+    if ctx.semantics >= PREDICTED_REPLIES:
+        vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
+        transactions.new_votes[transaction_id.origin] = vote
+    _keep_locked(ctx, transaction_id, vote)
+    if carried:
+        for own in _undecided(vote, carried).values():
             receipts.store(transactions, own, is_decided=False)
-    return reply
+    return _yes(vote)
 
 
 def _prepare(
@@ -278,8 +284,8 @@ def _prepare(
     groups: list[int],
     branches: list[Branch],
     admit: Admit,
-) -> bytes:
-    """Check a transaction's branches, lock their keys and vote yes, or return the reason for refusing."""
+) -> Vote | bytes:
+    """Check a transaction's branches, and return the yes vote or the reason for refusing."""
     vote = ctx.keyspace.transactions.votes.get(transaction_id)
     left_out: list[int] = []
     if vote is not None and vote.phase is Phase.LOCKED and mode == WRITES:
@@ -321,8 +327,7 @@ def _prepare(
         if objection := _check(ctx, taken):
             return objection
         admit(ctx, list(chain.from_iterable(map(_REQUESTS, taken))), None)
-    vote = Vote(Phase.PREPARED, stored_slots(slots), keys, groups, branches, left_out, clock_ms)
-    return _vote_yes(ctx, transaction_id, vote)
+    return Vote(Phase.PREPARED, stored_slots(slots), keys, groups, branches, left_out, clock_ms)
 
 
 def _prepare_writes(
@@ -332,8 +337,8 @@ def _prepare_writes(
     branch: Branch,
     recalled: set[int],
     admit: Admit,
-) -> bytes:
-    """Vote on a mixed branch.  This ends the transaction's lease, whose keys pass on to the writes."""
+) -> Vote | bytes:
+    """Return the yes vote on a mixed branch, or a refusal.  Any lease ends, and its keys go to the writes."""
     lease = ctx.keyspace.transactions.votes.get(transaction_id)
     leased, clock_ms = (lease.keys or [], lease.clock_ms) if lease else ([], ctx.now_ms)
     if lease is not None:
@@ -343,16 +348,7 @@ def _prepare_writes(
     if not rest.slots:
         return REFUSED
     admit(ctx, rest.requests, rest)
-    vote = Vote(Phase.PREPARED, rest.slots, rest.keys, groups, [branch], left_out, clock_ms)
-    return _vote_yes(ctx, transaction_id, vote)
-
-
-def _vote_yes(ctx: Context, transaction_id: TransactionId, vote: Vote) -> bytes:
-    if ctx.semantics >= PREDICTED_REPLIES:
-        vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
-        ctx.keyspace.transactions.new_votes[transaction_id.origin] = vote
-    _keep_locked(ctx, transaction_id, vote)
-    return _yes(vote)
+    return Vote(Phase.PREPARED, rest.slots, rest.keys, groups, [branch], left_out, clock_ms)
 
 
 def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch, leased: list[bytes]) -> set[int]:
@@ -541,15 +537,16 @@ def _end(ctx: Context, transaction_id: TransactionId) -> Carried:
     if vote is None or vote.phase is Phase.COMMITTED:
         return {}
     ctx.keyspace.keys_unlocked(vote.slot_set)
-    carried = _undecided(vote, receipts.by_write(vote.branches))
-    for own in carried.values():
-        receipts.release(ctx.keyspace.transactions, own)
+    if carried := receipts.by_write(vote.branches):
+        carried = _undecided(vote, carried)
+        for own in carried.values():
+            receipts.release(ctx.keyspace.transactions, own)
     return carried
 
 
 def _undecided(vote: Vote, carried: Carried) -> Carried:
     """Return the receipts whose numbers a vote holds.  A recall or a retry may have used the others."""
-    if not carried or (owners := vote.branches[0].owners) is None:
+    if (owners := vote.branches[0].owners) is None:
         return carried
     writes = tallies.decide_own(owners, vote.tally)[1] if vote.tally else carried.keys() - vote.left_out
     return {write: own for write, own in carried.items() if write in writes}

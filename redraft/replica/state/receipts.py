@@ -15,6 +15,7 @@ In a mixed one, this holds write by write: the vote leaves a write out if any of
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import methodcaller
 from typing import Final
 
 import msgspec
@@ -31,7 +32,7 @@ UNDECIDED: Final = [b"!undecided\r\n"]
 RECEIPTS_AT: Final[Format] = 7
 """The position of the receipts among the words of a write set."""
 _WRITE_SET: Final = b"\r\n$7\r\nREDRAFT\r\n$8\r\nWRITESET\r\n"
-_WITH_RECEIPTS: Final = b"*%d%b" % (RECEIPTS_AT + 1, _WRITE_SET)
+_HAS_RECEIPTS: Final = methodcaller("startswith", b"*%d%b" % (RECEIPTS_AT + 1, _WRITE_SET))
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
@@ -50,14 +51,19 @@ decode: Final = msgspec.msgpack.Decoder(list[Receipt]).decode
 def by_write(branches: Sequence[Branch]) -> dict[int, list[Receipt]]:
     """Return the receipts in a group's part of a transaction.  Unless that is mixed, their write is 0."""
     requests = branches[-1].requests if branches else []
-    if not (requests and requests[-1].startswith(_WRITE_SET, 2)):
+    if not (requests and requests[-1].startswith(_WRITE_SET, 2) and any(map(_HAS_RECEIPTS, requests))):
         return {}
     writes = branches[-1].owners.requests if branches[-1].owners else [0] * len(requests)
     return {
         write: decode(split_request(request)[RECEIPTS_AT])
         for write, request in zip(writes, requests, strict=True)
-        if request.startswith(_WITH_RECEIPTS)
+        if _HAS_RECEIPTS(request)
     }
+
+
+def recalled(votes: GroupVotes, carried: dict[int, list[Receipt]]) -> set[int]:
+    """Return the writes that have a receipt whose number is already used."""
+    return {write for write, own in carried.items() if not are_unused(votes, own)}
 
 
 def are_unused(votes: GroupVotes, receipts: Sequence[Receipt]) -> bool:

@@ -129,7 +129,8 @@ def execute_guarded(
             pending.append((1, proto))
             if is_step and not execute_pending():
                 return replies
-    execute_pending()
+    if pending:
+        execute_pending()
     return replies
 
 

@@ -93,7 +93,7 @@ class Redirects:
         """Maps each waiting request to two tests: whether its slots have moved, and its keys are free."""
         self._to_keep_free: dict[int, set[int]] = {}
         self.buffered_bytes = 0
-        coordinator.lock_waits.resend_refused = self.retry
+        coordinator.lock_waits.refused, coordinator.lock_waits.resend_refused = self.paused, self.retry
 
     @property
     def waiting(self) -> bool:

@@ -52,7 +52,7 @@ def write_set_ignores_recall() -> Iterator[None]:
 
 @mutation("a session group votes no if the transaction's jobs were recalled")
 def prepare_ignores_recall() -> Iterator[None]:
-    with _receipts_in(group_transactions, are_unused=lambda *_: True):
+    with _receipts_in(group_transactions, recalled=lambda *_: set()):
         yield
 
 
@@ -165,7 +165,7 @@ def sequenced_jobs_commit_together() -> Iterator[None]:
 def mixed_vote_ignores_recall() -> Iterator[None]:
     prepare = group_transactions._prepare_writes
 
-    def prepare_all(ctx: Any, name: Any, groups: Any, branch: Any, _recalled: Any, admit: Any) -> bytes:
+    def prepare_all(ctx: Any, name: Any, groups: Any, branch: Any, _recalled: Any, admit: Any) -> object:
         return prepare(ctx, name, groups, branch, set(), admit)
 
     with replaced(group_transactions, _prepare_writes=prepare_all):

@@ -65,6 +65,8 @@ class LockWaits:
         """Maps each group to the earliest time at which this node may send it another CONTEND."""
         self._expires_at_ms: dict[int, float] = {}
         """Maps each group to the earliest time at which a lock release may trigger key expiry again."""
+        self.refused: Collection[object] = ()
+        """The commands of this node's clients that wait to be sent again."""
         self.resend_refused: Callable[[], object] = lambda: None
         """Called when locks end at a leader, so that its own clients' commands reach the next entry."""
         self.queued = Counter[int]()
@@ -195,7 +197,7 @@ class LockWaits:
                 self._expires_at_ms[group] = self._node.now_ms() + BREAK_MS
                 # Expire keys now, because the slots may be locked again by the next tick.
                 self._node.expire_keys(group)
-            if replica.leads:
+            if self.refused and replica.leads:
                 self.resend_refused()
             if group in self._released:
                 self._released[group].notify()

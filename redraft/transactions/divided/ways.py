@@ -71,27 +71,32 @@ def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: T
             way, False, False, frozenset(write.branches), False, write.has_priority, write.absent
         )
     is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
-    way = _best_way(node, quorums, contended, write)
+    needed = quorums.of_groups(write.branches)
+    way = _best_way(node, contended, write, spans_quorums=len(needed) > 1)
+    # Separate outcomes cost each replica more work, and matter only for conflicts and lost quorums.
+    needs_own_outcome = len(needed) > 1 or contended.hashes or write.watched
+    if way is Way.OPTIMISTIC and not needs_own_outcome and plan.names <= SHORT_WRITES:
+        way = Way.BY_QUORUMS
     if way is not Way.SEQUENCED and not _may_share(write, plan, way):
         way = Way.ALONE
     # A workspace serves blocked clients between its jobs, but a whole bundle is one job.
     if is_awaited and (way is not Way.SEQUENCED or write.count > 1) and _may_see_awaited_element(node, plan):
         way = Way.ALONE
     if way is Way.BY_QUORUMS:
-        needed = quorums.of_groups(write.branches)
         return WriteQueue(way, is_awaited, False, needed, write.waits_for_locks, write.has_priority)
     return WriteQueue(way, is_awaited, bool(write.watched))
 
 
-def _best_way(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: Transaction) -> Way:
+def _best_way(node: NodeApi, contended: ContendedKeys, write: Transaction, *, spans_quorums: bool) -> Way:
     can_lock = node.semantics >= SEQUENCER
-    needs_outcomes = can_lock and has_long_pipeline(write) and len(quorums.of_groups(write.branches)) > 1
-    must_queue = needs_outcomes or (contended.is_crowded and not write.watched)
+    must_queue = (can_lock and spans_quorums and has_long_pipeline(write)) or (
+        contended.is_crowded and not write.watched
+    )
     if write.waits_for_locks and not must_queue and fits_sequencer(node, write):
         return Way.SEQUENCED
     if write.sharing >= Sharing.SAME_QUORUMS or write.has_priority or node.semantics < MIXED_WRITES:
         return Way.BY_QUORUMS
-    if _has_lost_turns(write) and not can_lock:
+    if not can_lock and _has_lost_turns(write):
         return Way.BY_QUORUMS
     return Way.QUEUED if must_queue or write.waits_for_locks else Way.OPTIMISTIC
 

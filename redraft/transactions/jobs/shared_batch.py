@@ -73,7 +73,12 @@ class SharedBatch(Batch[JobT]):
         super()._fetch_declared(reads)
         if lost := reads.silent | self._failures.keys():
             self._leave([job for job in self._jobs if not lost.isdisjoint(groups_of(self._node, job.keys))])
-        if self._drops_blocked_jobs and (blocked := reads.blocked(reads.unlocked(keys_of(self._jobs)))):
+        has_others = len(self._jobs) > 1  # A single job learns of a lock when it reads.
+        if (
+            has_others
+            and self._drops_blocked_jobs
+            and (blocked := reads.blocked(reads.unlocked(keys_of(self._jobs))))
+        ):
             self._leave([job for job in self._jobs if not blocked.isdisjoint(job.keys)], is_conflict=True)
 
     @property

@@ -23,7 +23,7 @@ from redraft.node.requests.pending_work import Route
 from redraft.node.runtime.questions import Answer, Status, send_all
 from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, decode_found, encode_lookup
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.batching.batches import Done
+from redraft.transactions.batching.batches import RunningBatch
 from redraft.transactions.reads.late_groups import LateGroups
 from redraft.transactions.requests.outcomes import Executed, outcome_of_error
 from redraft.transactions.requests.plan import Plan
@@ -45,7 +45,7 @@ class Lookups:
         self._indexes: dict[int, tuple[int, Route | None]] = {}
         """Maps each group to the log index of its last answer, and the route at that time."""
 
-    def execute(self, batch: list[Transaction], done: Done) -> None:
+    def execute(self, batch: list[Transaction], done: RunningBatch[Transaction]) -> None:
         """Make one attempt, and answer or retry each read."""
         node = self._node
         keys: defaultdict[int, list[bytes]] = defaultdict(list)
@@ -56,10 +56,8 @@ class Lookups:
                 keys[group] += branch.keys
                 requests[group] += branch.requests
         node.latches.wait_for_commit(chain.from_iterable(keys.values()))
-        routes, is_shared = (
-            {group: node.route_of(group) for group in keys},
-            batch[0].sharing < Sharing.SAME_QUORUMS,
-        )
+        routes, (_proto, quorums) = {group: node.route_of(group) for group in keys}, done.name
+        is_shared = not quorums
         known = {group: self._known_index(group, route) for group, route in routes.items()}
         lookups = {
             group: encode_lookup(known[group] or node.applied_index(group), requests[group], own)
