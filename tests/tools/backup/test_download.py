@@ -48,6 +48,7 @@ def test_every_type_is_as_dump_gives_it(tmp_path, on_disk):
         client.call("SELECT", 3)
         for words in (*writes, ("PEXPIREAT", "list", deadline), ("SET", "gone", 1, "PX", 1)):
             assert not isinstance(client.call(*words), Exception)
+        site.run(2)  # The backup could otherwise be cut within the last key's millisecond.
         site.back_up()
         expected = {
             (3, key.encode(), deadline if key == "list" else None, client.call("DUMP", key).encode("latin-1"))
