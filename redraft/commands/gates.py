@@ -346,3 +346,5 @@ SEQUENCER: Final[Peers] = RELEASE_0_8
 """A mixed transaction can follow LOCK and carry receipts, and a delegate needn't lead the session group."""
 LOCK_NOTICES: Final[Peers] = RELEASE_0_8
 """A leader takes WaitingBatch, and sends Unlocked."""
+RANDOM_KEYS: Final[Peers] = RELEASE_0_8
+"""One query fetches the keys for several RANDOMKEYs of a script."""

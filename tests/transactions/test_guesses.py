@@ -328,6 +328,113 @@ def test_loop_needs_no_round_for_each_turn(site, counts, monkeypatch, loop, may_
     assert counts["rounds"] <= 30
 
 
+COMPUTED = {
+    "GET": "redis.call('get', 'text:' .. i)",
+    "GET of large values": "#redis.call('get', 'large:' .. i) / 4000",
+    "two keys": "redis.call('hget', 'user:' .. i .. ':n', 'n') * #redis.call('get', 'user:' .. i .. ':id')",
+    "names without digits": "#redis.call('get', 'a:' .. name(i)) * redis.call('hlen', 'b:' .. name(i))",
+    "HGET of one hash": "redis.call('hget', 'table', 'f' .. i)",
+    "HGET of large hashes": "redis.call('hget', 'wide:' .. i, 7)",
+    "HGETALL of large hashes": "#redis.call('hgetall', 'wide:' .. i) / 142",
+    "ZSCORE": "redis.call('zscore', 'zset', i) / i",
+    "ZRANK": "(redis.call('zrank', 'zset', i) + 1) / i",
+    "RANDOMKEY": "redis.call('exists', redis.call('randomkey'))",
+    "RANDOMKEY and DEL": "redis.call('del', redis.call('randomkey'))",
+}
+"""Each is 1, and is an error or 0 if what it reads is absent."""
+FILL_FOR = {
+    "text:": "redis.call('set', 'text:' .. i, 1)",
+    "large:": "redis.call('set', 'large:' .. i, ('x'):rep(4000))",
+    "user:": "redis.call('hset', 'user:' .. i .. ':n', 'n', 1) redis.call('set', 'user:' .. i .. ':id', 'x')",
+    "name(i)": "redis.call('set', 'a:' .. name(i), 'x') redis.call('hset', 'b:' .. name(i), 1, 1)",
+    "table": "redis.call('hset', 'table', 'f' .. i, 1)",
+    "wide:": "redis.call('hset', 'wide:' .. i, 'long', ('x'):rep(9000), unpack(fields))",
+    "zset": "redis.call('zadd', 'zset', i, i)",
+    "randomkey": "redis.call('set', i, 1)",
+}
+NAME = "local function name(i) return string.char(97 + i % 26, 97 + math.floor(i / 26)) end"
+
+
+def fill_for(client, term, turns):
+    fields = "local fields = {} for i = 1, 70 do fields[2 * i - 1], fields[2 * i] = i, 1 end "
+    (write,) = [write for name, write in FILL_FOR.items() if name in term]
+    client.ask("EVAL", f"{NAME} {fields} for i = 1, {turns} do {write} end", "0")
+
+
+@pytest.mark.parametrize("loop", COMPUTED)
+def test_loop_over_computed_names_needs_no_round_for_each_turn(counts, loop):
+    turns = 300 if "wide" in COMPUTED[loop] else 1500
+    with Site() as site:
+        client = site.client()
+        fill_for(client, COMPUTED[loop], turns)
+        without_replicas(site)
+        counts.update(rounds=0)
+        script = f"{NAME} local n = 0 for i = 1, {turns} do n = n + {COMPUTED[loop]} end return n"
+        assert client.ask("EVAL", script, "0") == b":%d\r\n" % turns
+    assert counts["rounds"] <= turns / 10
+
+
+@checks(transaction_rules.GUESSES_VERIFIED)
+@pytest.mark.parametrize("ending", [20, 21, 150])
+def test_stand_in_never_counts(site, ending):
+    """The loop would go on forever with stand-ins, and its writes would show their values."""
+    client = site.client()
+    client.ask("MSET", *(word for at in range(1, ending) for word in (f"key{at}", str(at))))
+    script = """local i = 1
+    while redis.call('exists', 'key' .. i) == 1 do
+        redis.call('incrby', 'b', redis.call('get', 'key' .. i))
+        i = i + 1
+    end return i"""
+    assert client.ask("EVAL", script, "1", "b") == b":%d\r\n" % ending
+    assert int(client.ask("GET", "b").split()[1]) == sum(range(ending))
+
+
+def start_long_loop(site, monkeypatch, prelude=""):
+    """Send a script that computes for ten times as long as a time slice, in which each round takes 1 ms."""
+    client, execute = site.client(), site.node.execute
+    fill_for(client, "text:", 2000)
+
+    def execute_slowly(each):
+        site.node.clock_ms += 1
+        execute(each)
+
+    site.node.execute = execute_slowly
+    slow_down(site, monkeypatch, b"sort", 0.1)
+    loop = f"for i = 1, 2000 do redis.call('sort', 'b') n = n + {COMPUTED['GET']} end"
+    client.send(request("EVAL", f"{prelude} local n = 0 {loop} return n", "1", "b"))
+    return client
+
+
+def reply_after_ticks(site, client):
+    for _ in range(1000):
+        if reply := client.read():
+            return reply
+        site.tick(0)
+    return None
+
+
+def test_long_loop_goes_on_guessing(site, counts, monkeypatch):
+    assert reply_after_ticks(site, start_long_loop(site, monkeypatch)) == b":2000\r\n"
+    assert counts["rounds"] <= 50
+
+
+def test_long_loop_logs_once(site, monkeypatch, caplog):
+    with caplog.at_level(logging.WARNING):
+        client = start_long_loop(site, monkeypatch, "redis.log(redis.LOG_WARNING, 'once')")
+        assert reply_after_ticks(site, client) == b":2000\r\n"
+    assert caplog.messages == ["script: 'once'"]
+
+
+def test_script_kill_outlasts_a_wrong_guess(site, monkeypatch):
+    client, admin = start_long_loop(site, monkeypatch), site.client()
+    long_scripts = site.front.scripts.long_scripts
+    while not any(each._reads.misses for each in long_scripts.running):
+        assert not client.read()
+        site.tick(0)
+    assert admin.ask("SCRIPT", "KILL") == b"+OK\r\n"
+    assert reply_after_ticks(site, client).startswith(b"-ERR Script killed")
+
+
 @pytest.mark.parametrize("tag", ["", "{b}"])
 def test_cursor_within_a_fetched_page_works_in_the_next_script(site, tag):
     client, names = site.client(), [f"{tag}key{number}" for number in range(300)]

@@ -299,6 +299,24 @@ class WholeKeyspace(Query):
             keyspace.transactions, ctx.now_ms = votes, now_ms
 
 
+class RandomKeys(WholeKeyspace):
+    """A query for the names that several RANDOMKEYs find.  Nodes support it since release 0.8."""
+
+    count: int
+
+    def execute(self, ctx: Context, index: int) -> bytes:
+        names, size = [], 0
+        for _ in range(self.count):
+            reply = super().execute(ctx, index)
+            if reply.startswith(b"-"):
+                return reply
+            if reply not in NIL:
+                names.append(payload(reply))
+            if (size := size + len(reply)) > SCRIPT_BATCH_BYTES:
+                break
+        return bulk_array(names)
+
+
 def _is_alive(ctx: Context, key: bytes) -> bool:
     record = ctx.keyspace.engine.get(slot := key_slot(key), key)
     return record is not None and is_alive(ctx.keyspace, slot, key, record, ctx.now_ms)
@@ -335,6 +353,7 @@ _decode_query: Final = msgspec.msgpack.Decoder(
     | MemberRange
     | MemberCount
     | WholeKeyspace
+    | RandomKeys
 ).decode
 _decode_answer: Final = msgspec.msgpack.Decoder(Answer).decode
 

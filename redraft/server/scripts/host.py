@@ -468,6 +468,10 @@ class RunningScript:
         is_slow = self.cost_ms > SCRIPT_SLICE_MS or duration_ms > LOCK_WAIT_MS_MAX * slowdown
         if self.must_be_short and not is_slow:
             return  # Yielding would end the batch's barrier.
+        if self._reads.may_settle_later and not self.must_be_short:
+            pause_if_due()
+            self.check_killed()
+            return
         if self._reads.is_guessing:  # The script may be looping only because of a wrong guess.
             self._reads.settle()
         if is_slow:
@@ -483,10 +487,12 @@ class RunningScript:
             self._validate_ms = 2 * duration_ms
             self._reads.validate()
         self.check_killed()
+        self._reads.resume_in_loop()
 
     def check_killed(self) -> None:
         """Raise AbortError if the script was killed."""
         if self.is_killed:
+            self._reads.drop_guesses()
             raise AbortError(error(f"ERR Script killed by user with {self.kind} KILL. Not executed"))
 
     def end(self) -> None:

@@ -3,7 +3,8 @@
 A key or member is guessed to be absent, and a new group to have the time of the first one.  If there is no
 likely answer, the job is abandoned, and the run goes on with the next.  All misses are then fetched in one
 parallel round.  Unless every guess was right, the jobs run again with what is now known.  The number of
-rounds thus depends on the depth of the jobs' dependent reads, and not on the number of jobs.
+rounds thus depends on the depth of the jobs' dependent reads, and not on the number of jobs.  Loops get other
+guesses (`redraft.transactions.workspace.loops`).
 
 1. Nothing leaves a run before its guesses are verified: no write, reply, error or other trace.
 2. Fetching a miss never fails, because only a wrong guess may have led to it.  A locked key or a silent group
@@ -11,9 +12,10 @@ rounds thus depends on the depth of the jobs' dependent reads, and not on the nu
 3. A guessed time is right only if the group's clock has reached it, and the run has neither shown nor stored
    a time.
 
-Guessing stops once the discarded runs have cost more than it can have saved, or at a limit.  A wrong guess
-may lead to expensive work every time, such as filling a cache.  The loss therefore becomes a debt of the
-queue, whose batches don't guess until their round trips have taken several times as long.
+Guessing stops once the discarded runs have cost more than it can have saved, or at a limit.  A long script
+resumes it when its round trips have taken longer than running it again would.  A wrong guess may lead to
+expensive work every time, such as filling a cache.  The loss therefore becomes a debt of the queue, whose
+batches don't guess until their round trips have taken several times as long.
 """
 
 from __future__ import annotations
@@ -21,16 +23,17 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import cached_property
 from typing import Any, Final
 
 from msgspec import Struct, field
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import MIB, SCRIPT_CLOCK_LAG_MS_MAX
+from redraft.accel.table import Table
+from redraft.base.limits import MIB, SCRIPT_CLOCK_LAG_MS_MAX, TRANSACTION_BYTES_MAX
 from redraft.commands.gates import GATHERED_READS
 from redraft.node.runtime.questions import Answer
 from redraft.replica.state.stored_reads import (
+    WHOLE_BYTES_MAX,
     ConflictError,
     Gather,
     HasChanged,
@@ -40,26 +43,29 @@ from redraft.replica.state.stored_reads import (
     Query,
     Records,
 )
+from redraft.storage.engine.value_record import type_of
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.workspace.fetched_members import EVERYTHING, FetchedMembers
+from redraft.transactions.workspace.loops import (
+    LOOP_ROUNDS,
+    ListedKeys,
+    Read,
+    StandIns,
+)
 from redraft.transactions.workspace.read_set import GroupView, ReadSet
 
 RUNS_MAX: Final = 24
-"""The most runs of one attempt that may guess."""
+"""The most runs of one attempt that may guess, apart from those that save more round trips than this."""
 FETCHED_BYTES_MAX: Final = 4 * MIB
+"""The most that an attempt fetches for guesses and in advance.  A loop adds what it has really read."""
 PENDING_BYTES_MAX: Final = MIB
 """A run verifies its guesses when they and its held traces reach this size."""
 PENDING_OVERHEAD_BYTES: Final = 64
-AHEAD_KEYS_MAX: Final = 1024
-"""The most keys that a loop fetches before it needs them.  They take about as long as a round trip."""
 DEBT_MS_MAX: Final = 500.0
 REPAID_SHARE: Final = 0.25
 """The part of each round trip's duration by which a queue's debt shrinks."""
 _NO_INDEX: Final = sys.maxsize
 """The index of a guessed view, which no local replica has reached."""
-
-Read = tuple[Any, ...]
-"""The class of a query, its key, and its other arguments."""
 
 
 class WrongGuessError(Exception):
@@ -78,31 +84,12 @@ class _Misses(Struct):
     reads: Counter[Read] = field(default_factory=Counter)
 
 
-class ListedKeys:
-    """The keys of a listing.  They are indexed only if one must be fetched."""
-
-    def __init__(self, keys: Iterable[bytes], window: int = 1) -> None:
-        self._unread, self._keys, self.window = keys, list[bytes](), window
-
-    @cached_property
-    def positions(self) -> dict[bytes, int]:
-        self._keys += self._unread
-        return {key: at for at, key in enumerate(self._keys)}
-
-    def after(self, key: bytes) -> list[bytes]:
-        """Return the keys to fetch with `key`, which are twice as many each time."""
-        if (at := self.positions.get(key)) is None:
-            return []
-        self.window = min(2 * self.window, AHEAD_KEYS_MAX)
-        return self._keys[at + 1 : at + self.window]
-
-
 class GuessingReads(ReadSet):
     """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
 
-    has_guessed = _may_guess = _is_wrong = _is_alone = False
-    runs = _pending_bytes = _miss_count = _member_reads = _times_shown = 0
-    _began_ms = _resumed_ms = _run_ms = _saved_ms = _discarded_ms = _round_ms = 0.0
+    has_guessed = _may_guess = _is_wrong = _is_alone = _has_traced = False
+    runs = _paid_runs = _pending_bytes = _miss_count = _member_reads = _times_shown = 0
+    _began_ms = _resumed_ms = _run_ms = _saved_ms = _discarded_ms = _round_ms = _due_ms = 0.0
 
     def __init__(self, *arguments: Any, history: QueueHistory | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -115,6 +102,8 @@ class GuessingReads(ReadSet):
         self._held: list[Callable[[], object]] = []
         self._times_ms: list[float] = []
         self._listed = ListedKeys(())
+        self._stand_ins: StandIns | None = None
+        """The run's stand-ins, once the jobs seem to have a loop."""
 
     # ---- runs ----
 
@@ -124,7 +113,7 @@ class GuessingReads(ReadSet):
         if self.runs:
             self._saved_ms -= self._run_ms
             self._discarded_ms, self._member_reads = now_ms - self._began_ms, 0
-            self.wanted, self._held, self._is_wrong = [], [], False
+            self.wanted, self._held, self._is_wrong, self._stand_ins = [], [], False, None
             self.size = self._times_shown = self._pending_bytes = 0
             for view in self.views.values():
                 view.records.clear()
@@ -132,16 +121,28 @@ class GuessingReads(ReadSet):
             self._began_ms, self.wanted = now_ms, []
         self.runs += 1
         self._resumed_ms, self._run_ms, self._is_alone = now_ms, 0.0, is_alone
-        self._may_guess = (
-            self.runs <= RUNS_MAX and self._saved_ms >= 0 and self._node.semantics >= GATHERED_READS
-        )
+        self._may_guess = self.runs - self._paid_runs <= RUNS_MAX and self._node.semantics >= GATHERED_READS
         self.resume()
 
     def resume(self) -> None:
         """Guess from now on, if this run may."""
-        self.is_guessing = self._may_guess and self._history.guessing_debt_ms <= 0
+        self.is_guessing = self._may_guess and self._saved_ms >= 0 and self._history.guessing_debt_ms <= 0
         for group, view in self.views.items() if self.is_guessing else ():
             self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
+
+    def resume_in_loop(self) -> None:
+        """Let a long script guess again, if a rerun costs less than its round trips and repeats no trace."""
+        if self.fetches and not self._has_traced and self._saved_ms > self._running_ms():
+            self.resume()
+
+    @property
+    def may_settle_later(self) -> bool:
+        """Whether the run has guessed for less time than it had taken before, so that reruns stay few."""
+        return bool(self.misses) and self._node.now_ms() < self._due_ms
+
+    def _running_ms(self) -> float:
+        """Return the time for which this run has computed."""
+        return self._run_ms + self._node.now_ms() - self._resumed_ms
 
     def settle(self, uses_time: Callable[[Collection[int]], bool] = bool) -> None:
         """Stop guessing, and raise WrongGuessError or release the run's traces.
@@ -155,7 +156,12 @@ class GuessingReads(ReadSet):
             self._verify(uses_time)
         held, self._held, self._pending_bytes = self._held, [], 0
         for action in held:
+            self._has_traced = True
             action()
+
+    def drop_guesses(self) -> None:
+        """Let the run end with a failure that doesn't depend on its guesses, such as SCRIPT KILL."""
+        self.misses, self._held = {}, []
 
     def note_loss(self) -> None:
         """After the last run, compare the discarded ones with a round trip for each of its reads."""
@@ -196,7 +202,23 @@ class GuessingReads(ReadSet):
         self._listed = ListedKeys(keys, self._listed.window)
 
     def _is_full(self, more_bytes: int = 0) -> bool:
-        return self._pending_bytes + more_bytes > PENDING_BYTES_MAX or self.fetched_bytes > FETCHED_BYTES_MAX
+        return self._pending_bytes + more_bytes > PENDING_BYTES_MAX or not self._may_fetch_more()
+
+    def _may_fetch_more(self) -> bool:
+        """A read of members counts like a small collection, which has come whole."""
+        if self.fetched_bytes <= FETCHED_BYTES_MAX:
+            return True
+        used = 2 * self.size + WHOLE_BYTES_MAX * self._member_reads if self.fetches >= LOOP_ROUNDS else 0
+        return self.fetched_bytes <= FETCHED_BYTES_MAX + min(
+            used, TRANSACTION_BYTES_MAX, self._node.write_memory
+        )
+
+    def _loop_stand_ins(self) -> StandIns | None:
+        """Return the run's stand-ins, if the jobs seem to have a loop that may get another one."""
+        if self.fetches < LOOP_ROUNDS:
+            return None
+        self._stand_ins = self._stand_ins or StandIns()
+        return self._stand_ins if self._stand_ins.have_room(len(self.wanted) + self._member_reads) else None
 
     def _guesses_in(self, group: int) -> bool:
         if self._is_full() or group in self._unguessed:
@@ -204,7 +226,8 @@ class GuessingReads(ReadSet):
         return self.is_guessing
 
     def _miss(self, group: int, size: int) -> _Misses:
-        self.has_guessed = True
+        if not self.misses:
+            self.has_guessed, self._due_ms = True, self._node.now_ms() + self._running_ms()
         self._miss_count += 1
         self._pending_bytes += size + PENDING_OVERHEAD_BYTES
         return self.misses.get(group) or self.misses.setdefault(group, _Misses())
@@ -224,28 +247,57 @@ class GuessingReads(ReadSet):
         if not self._guesses_in(group):
             return super()._fetch_record(group, key)
         self._miss(group, len(key)).keys[key] = None
-        return None
+        if (stand_ins := self._loop_stand_ins()) is None:
+            return None
+        precedent = stand_ins.precedent_of(key, self.wanted)
+        view = self.views.get(self.slot_map[key_slot(precedent)])
+        if record := view and view.records.get(precedent):
+            stand_ins.add_key(key, precedent)
+            self._is_wrong = True
+        return record
+
+    def table_with(self, slot: int, key: bytes) -> Table | None:
+        return None if self._stand_ins and key in self._stand_ins.keys else super().table_with(slot, key)
+
+    def _read_members(self, kind: type[Any], key: bytes, *arguments: object) -> Any:
+        shown = self._stand_ins.keys.get(key, key) if self._stand_ins else key
+        return super()._read_members(kind, shown, *arguments)
 
     def _fetch_answer(self, group: int, kind: type[Any], key: bytes, *arguments: Any) -> Any:
         self._member_reads += 1
         record = self.views[group].records[key]
         if kind is not HasChanged and record is not None and key not in self._members:
             self._members[key] = FetchedMembers(record)
-        while (found := self._known(kind, key, *arguments)) is None:
-            if key in self.withheld:
+        found = self._find_answer(group, read := (kind, key, *arguments))
+        if kind is not HasChanged and record and (stand_ins := self._loop_stand_ins()):
+            stand_ins.note_answer(type_of(record), read, found)
+        return found
+
+    def _find_answer(self, group: int, read: Read) -> Any:
+        while (found := self._known(*read)) is None:
+            if read[1] in self.withheld:
                 raise ConflictError
             if not self._guesses_in(group):
-                return self._fetch_with_neighbors(group, (kind, key, *arguments))
-            if (found := self._guess(group, kind, key, *arguments)) is not None:
+                return self._fetch_with_neighbors(group, read)
+            found = self._guess(group, *read)
+            if (stand_in := self._stand_in_for(read)) is not None:
+                self._is_wrong = True
+                return stand_in
+            if found is not None:
                 break
             if not self._is_alone:
                 raise NoGuessError
             self._verify()
         return found
 
+    def _stand_in_for(self, read: Read) -> Any:
+        if read[0] is HasChanged or (stand_ins := self._loop_stand_ins()) is None:
+            return None
+        return stand_ins.answer(type_of(self._members[read[1]].record), read)
+
     def _fetch_with_neighbors(self, group: int, read: Read) -> Any:
         """Wait for one answer, and keep the members that a loop would want next."""
-        may_gather = self._node.semantics >= GATHERED_READS and self.fetched_bytes <= FETCHED_BYTES_MAX
+        may_gather = self._node.semantics >= GATHERED_READS and self._may_fetch_more()
         if not (ahead := self._ahead_of(read, 1) if may_gather else []):
             return super()._fetch_answer(group, *read)
         query = Gather((), (), [self._query(*each) for each in (read, *ahead)])
@@ -284,7 +336,14 @@ class GuessingReads(ReadSet):
     def fetch(self, queries: Mapping[int, Query]) -> list[Any]:
         if self.misses:
             self._verify()
-        return super().fetch(queries)
+        if not self.runs:
+            return super().fetch(queries)
+        self._run_ms, sent_ms = self._running_ms(), self._node.now_ms()
+        try:
+            return super().fetch(queries)
+        finally:
+            self._resumed_ms = self._node.now_ms()
+            self._saved_ms += self._resumed_ms - sent_ms  # A guess might have saved this round trip.
 
     def _ask(self, queries: Mapping[int, Query], *, is_patient: bool) -> dict[int, Answer]:
         if self._history.guessing_debt_ms <= 0:
@@ -301,7 +360,7 @@ class GuessingReads(ReadSet):
         return [key for group in read for key in (answers[group][1] if group in answers else read[group])]
 
     def _records_query(self, keys: list[bytes]) -> Records:
-        if keys and self.locked is None and self.fetched_bytes <= FETCHED_BYTES_MAX + 2 * self.size:
+        if keys and self.locked is None and self._may_fetch_more():
             group = self.slot_map[key_slot(keys[-1])]
             keys = keys + self._by_group(self._listed.after(keys[-1])).get(group, [])
         is_gathered = keys and self._node.semantics >= GATHERED_READS
@@ -338,6 +397,8 @@ class GuessingReads(ReadSet):
         self._unguessed |= misses.keys() - answers.keys()
         self._resumed_ms = now_ms()
         self._saved_ms += self._miss_count * (self._resumed_ms - sent_ms)
+        self._paid_runs += self._miss_count > RUNS_MAX
+        self.fetched_bytes += PENDING_OVERHEAD_BYTES * self._miss_count  # Absent keys take memory too.
         self._miss_count, self._round_ms = 0, max(self._round_ms, self._resumed_ms - sent_ms)
         if (
             self._is_wrong
@@ -370,7 +431,7 @@ class GuessingReads(ReadSet):
             self._members[key].values.update(zip(read[2], answer, strict=True))
         else:
             self._answers[read] = answer
-            if kind is MemberRange and self.fetched_bytes <= FETCHED_BYTES_MAX:
+            if kind is MemberRange and self._may_fetch_more():
                 self._members[key].add_range(read[2:], answer)
 
     def _were_right(self, group: int, misses: _Misses) -> bool:

@@ -2,13 +2,15 @@
 
 Nothing changes meanwhile, so a loop in a script needs no round trip for each turn.  Counts are fetched once.
 A SCAN that goes on from its last cursor fetches ever larger pages, and returns them COUNT keys at a time.
-The answers know nothing of the workspace's own writes.
+RANDOMKEY fetches ever larger samples.  The answers know nothing of the workspace's own writes.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from functools import cached_property, partial
+from itertools import chain, zip_longest
 from typing import Final
 
 from redraft.accel.scan import key_slot
@@ -16,11 +18,15 @@ from redraft.accel.words import split_request
 from redraft.base.apply_format import SCAN_COUNT_MAX
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.resp import CommandError
+from redraft.commands.gates import RANDOM_KEYS
 from redraft.commands.generic.keyspace_commands import parse_cursor, shown_cursor, stored_cursor
-from redraft.replica.state.stored_reads import NOW, WholeKeyspace
+from redraft.commands.reply import NIL
+from redraft.replica.state.stored_reads import NOW, RandomKeys, WholeKeyspace
 from redraft.storage.engine.interface import scan_position
+from redraft.storage.engine.value_record import payload
 from redraft.topology.slots import SLOTS
-from redraft.transactions.workspace.guesses import AHEAD_KEYS_MAX, GuessingReads
+from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.loops import AHEAD_KEYS_MAX
 
 SCAN_COUNT_DEFAULT: Final = 10
 _FINISHED: Final = b"0"
@@ -37,9 +43,32 @@ class KeyspaceReads:
         self._ahead: deque[bytes] = deque()
         """The names that it would return next.  `_end` is the cursor after them."""
         self._end, self._page_size = _FINISHED, 0
+        self._samples: defaultdict[int, list[list[bytes]]] = defaultdict(list)
+        """For each database, the names that the next RANDOMKEYs choose from, in reverse order."""
+        self._sample_size = 0
 
     def ask_all(self, words: list[bytes]) -> list[bytes]:
-        return self._ask(sorted(set(self._reads.slot_map)), words)
+        return self._ask(self._groups, partial(WholeKeyspace, words))
+
+    @cached_property
+    def _groups(self) -> list[int]:
+        return sorted(set(self._reads.slot_map))
+
+    def random_keys(self, words: list[bytes]) -> list[bytes]:
+        """Return the name of a random key from each group that has any."""
+        if self._semantics < RANDOM_KEYS:
+            return [payload(reply) for reply in self.ask_all(words) if reply not in NIL]
+        database = split_database(words)[0]
+        if not (samples := self._samples[database]):
+            self._sample_size = max(1, min(2 * self._sample_size, AHEAD_KEYS_MAX // len(self._groups)))
+            replies = self._ask(self._groups, partial(RandomKeys, words, count=self._sample_size))
+            rows = [
+                [name for name in row if name is not None]
+                for row in zip_longest(*map(split_request, replies))
+            ]
+            self._reads.expect(map(prefix_of(database).__add__, chain.from_iterable(rows)))
+            samples += reversed(rows)
+        return samples.pop() if samples else []
 
     def count(self, words: list[bytes]) -> int:
         """Return the sum of the groups' replies."""
@@ -68,17 +97,16 @@ class KeyspaceReads:
 
     def _fetch_page(self, words: list[bytes], prefix: bytes) -> None:
         group = self._reads.slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
-        _count, _length, self._end, page = self._ask([group], words)[0].split(b"\r\n", 3)
+        _count, _length, self._end, page = self._ask([group], partial(WholeKeyspace, words))[0].split(
+            b"\r\n", 3
+        )
         self._ahead = deque(split_request(page))
         self._reads.expect(map(prefix.__add__, tuple(self._ahead)))
 
-    def _ask(self, groups: Sequence[int], words: list[bytes]) -> list[bytes]:
+    def _ask(self, groups: Sequence[int], query_at: Callable[[int], WholeKeyspace]) -> list[bytes]:
         views = self._reads.views
         replies: list[bytes] = self._reads.fetch(
-            {
-                group: WholeKeyspace(words, views[group].clock_ms if group in views else NOW)
-                for group in groups
-            }
+            {group: query_at(views[group].clock_ms if group in views else NOW) for group in groups}
         )
         for reply in replies:
             if reply.startswith(b"-"):

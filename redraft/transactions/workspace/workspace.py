@@ -54,7 +54,6 @@ from redraft.storage.engine.value_record import (
     STREAM,
     collection_id,
     collection_size,
-    payload,
     shifted,
     type_of,
 )
@@ -482,8 +481,7 @@ class Workspace:
         if name == b"scan":
             return self._scan(words)
         if name == b"randomkey":
-            stored = [payload(reply) for reply in self._ask_all(words) if reply not in NIL]
-            keys = self._corrected(database, stored, b"*") or self._keys(database, b"*")
+            keys = self._random_keys(database, words)
             return bulk(keys[self.random.below(len(keys))]) if keys else NIL[self._context.proto]
         if name == b"dbsize":
             written = self.engine.written()
@@ -526,8 +524,16 @@ class Workspace:
                 raise AbortError(self.reads.too_large)
             yield key
 
-    def _ask_all(self, words: list[bytes]) -> list[bytes]:
-        return [] if self.engine.is_cleared else self._stored.ask_all(words)
+    def _random_keys(self, database: int, words: list[bytes]) -> list[bytes]:
+        """Return names for RANDOMKEY to choose from.  A sample may have only keys that were deleted here."""
+        written, prefix = self.engine.written(), prefix_of(database)
+        keys = self._corrected(database, [], b"*")
+        for _ in range(0 if self.engine.is_cleared else 1 + len(written)):
+            sample = self._stored.random_keys(words)
+            keys = [name for name in sample if prefix + name not in written] + keys
+            if keys or not sample:
+                break
+        return keys or self._keys(database, b"*")
 
     def _corrected(self, database: int, stored: list[bytes], pattern: bytes) -> list[bytes]:
         written, prefix = self.engine.written(), prefix_of(database)
@@ -536,7 +542,8 @@ class Workspace:
         return unchanged + _matching(pattern, own)
 
     def _keys(self, database: int, pattern: bytes) -> list[bytes]:
-        replies = self._ask_all(_in_database(database, b"KEYS", pattern))
+        words = _in_database(database, b"KEYS", pattern)
+        replies = [] if self.engine.is_cleared else self._stored.ask_all(words)
         names = [name for reply in replies for name in split_request(reply)]
         self.reads.expect(map(prefix_of(database).__add__, names))
         return self._corrected(database, names, pattern)
