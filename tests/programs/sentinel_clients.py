@@ -103,8 +103,15 @@ def expect(execute: Callable[[str], str], command: str, reply: str) -> bool:
 
 
 @pytest.mark.parametrize(("deployment", "fail"), [(real_redis, Process.kill), (redraft, Process.pause)])
-def test_clients_read_from_replicas_and_leave_a_failed_master(deployment, fail, tmp_path: Path) -> None:
-    """Of a master that hangs, clients learn only by events.  With Redis, node-redis may stay with it."""
+def test_clients_read_from_replicas_and_leave_a_failed_master(
+    deployment, fail, tmp_path: Path, monkeypatch
+) -> None:
+    """Of a master that hangs, clients learn only by events.  With Redis, node-redis may stay with it.
+
+    node-redis also drops the replicas that are disconnected when it gets an event.  A Redis Sentinel has no
+    event for connecting to one after a failover, so only with Redis does the client poll too.
+    """
+    monkeypatch.setenv("SCAN_INTERVAL_MS", "1000" if deployment is real_redis else "0")
     first = free_client_port(6)
     ports, sentinel_ports = list(range(first, first + 3)), list(range(first + 3, first + 6))
     servers = deployment(tmp_path, ports, sentinel_ports)

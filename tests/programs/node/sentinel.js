@@ -16,6 +16,7 @@ async function connect() {
     sentinelRootNodes: sentinels,
     nodeClientOptions: { password },
     replicaPoolSize: 1,
+    scanInterval: Number(process.env.SCAN_INTERVAL_MS ?? 0),
   });
   await client.on("error", ignore).connect();
   return [client, client];
