@@ -41,7 +41,7 @@ from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.execution import command_checks, local_calls
-from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, keys_of, operations_in
+from redraft.server.execution.operations import AS_JOBS, MESSAGES, Operation, keys_of, operations_in
 from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
@@ -73,9 +73,9 @@ _DIVIDED: Final = (
 )
 _DIVIDED_IN_ORDER: Final = (*_DIVIDED, _BatchKind(ids_of(lambda row: row.name in MIXABLE), 64))
 """With `ordered_pipelines`, a few reads and writes are divided together.  Their replies share one limit."""
-_JOBS: Final = _BatchKind(BATCHED, 512, uses_workspace=True)
+_JOBS: Final = _BatchKind(AS_JOBS, 512, uses_workspace=True)
 """Each commit of a workspace looks at all remaining jobs, so their number is limited."""
-_JOBS_WITHOUT_ROOM: Final = _JOBS._replace(commands=BATCHED - ids_of(lambda row: row.denied_on_oom))
+_JOBS_WITHOUT_ROOM: Final = _JOBS._replace(commands=AS_JOBS - ids_of(lambda row: row.denied_on_oom))
 """While any node lacks memory, a workspace would refuse writes for which their groups have room."""
 _NUMBERS, _WEIGHT = attrgetter("numbers"), attrgetter("weight")
 
@@ -115,13 +115,12 @@ class JoinedPipeline(LightTask):
         self._may_divide = connection.writes_several_groups and not is_taken_over
         self._held_bytes_max = REPLIES_BYTES_MAX if is_taken_over else 0
         """The replies that may wait for later steps.  A bundle's statistics see only the first delivery."""
-        # A batch on a workspace has no author, by which a tracking client would know its own writes.
         self._may_use_workspace = node.semantics >= PIPELINES_AS_JOBS and not (
-            connection.tracking or self._was_fenced
+            connection.ignores_own_writes or self._was_fenced
         )
         self._kept_apart: set[int] = set()
         """The commands that may no longer share a batch."""
-        self._has_waited_in_vain = False
+        self._has_met_large = self._has_waited_in_vain = False
         super().__init__(node.scheduler, self._run())
 
     def submit(self, part: Part) -> None:
@@ -328,11 +327,14 @@ class JoinedPipeline(LightTask):
         jobs.submit(partial(self._receive, ended))
         yield from self._result(ended)
         if jobs.too_large:
-            self._kept_apart.update(*map(_NUMBERS, jobs.too_large))
+            has_gained = sum(each.reply is not None for each in operations) >= WORKSPACE_STEPS_MIN
+            if self._has_met_large and not has_gained:  # Such commands are large too often to try each.
+                self._kept_apart.update(*map(_NUMBERS, jobs.too_large))
             large_keys = connection.front.scripts.large_keys
             if not large_keys:
                 self._node.scheduler.call_later(large_keys.clear, LARGE_KEYS_MS)
             large_keys.update(_hashed_keys(jobs.too_large))
+        self._has_met_large = bool(jobs.too_large)
         if jobs.is_stuck:
             self._may_divide = self._may_use_workspace = False
         if not is_shared:

@@ -13,7 +13,7 @@ from redraft.accel.scan import KIND_WRITE, LOOSE, scan_args
 from redraft.accel.words import split_request
 from redraft.base.long_reply import Reply
 from redraft.commands.command import CommandKind
-from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, ids_of, reads_usage
 from redraft.replica.state.request_slots import slots_of_request
 from redraft.server.execution.script_calls import CALLS
 from redraft.server.sessions.multi import EXEC, ScannedCommand
@@ -29,7 +29,9 @@ BATCHED: Final = (
     | CALLS
     | MESSAGES
 )
-"""The commands that may share a batch with their neighbors.  The others need the node or all keys."""
+"""The commands with which a MULTI block may share a batch.  The others need the node or all keys."""
+AS_JOBS: Final = BATCHED | ids_of(lambda row: any(each.key_specs for each in row.subcommands))
+"""The commands that may share a workspace with their neighbors in a pipeline."""
 _NUMBER, _REQUEST = attrgetter("number"), attrgetter("request")
 _BY_KEY: Final = ids_of(lambda row: row.divides_by_key)
 _WRITES: Final = ids_of(lambda row: row.kind is CommandKind.WRITE)
@@ -68,7 +70,7 @@ def operation_of(command: ScannedCommand) -> Operation:
     numbers = list(map(_NUMBER, command.block)) or [command.number]
     row = COMMANDS[command.number]
     row = row.resolve(split_request(command.request)) if row.subcommands else row
-    if row.subcommands or not row.accepts(command.argc):
+    if row.subcommands or not row.accepts(command.argc) or reads_usage(command.number, command.request):
         numbers = [EXEC]  # Only a group can reply to it.
     block, checked = list(map(_REQUEST, command.block)), command.block or (command,)
     return Operation(

@@ -67,7 +67,7 @@ from redraft.server.execution.connection_holds import hold_commands
 from redraft.server.execution.operations import MESSAGES, SPUBLISH, operation_of
 from redraft.server.execution.queued_commands import Way
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
-from redraft.server.node_commands.keyspace import keys_per_scan, scan_together
+from redraft.server.node_commands.keyspace import READ_TOGETHER, keys_per_scan, read_together
 from redraft.server.ports.client_ports import RouteQuery
 from redraft.server.protocol.selected_database import ALWAYS_REWRITTEN, stored_words
 from redraft.server.sessions import subscriptions
@@ -77,10 +77,11 @@ from redraft.server.sessions.session import Session
 from redraft.transactions.requests.plan import ClientCommand
 from redraft.transactions.requests.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
-SCANS_MAX: Final = 256
-"""The most SCANs of one pipeline that run at the same time.  Each needs a task."""
+KEYSPACE_READS_MAX: Final = 256
+"""The most SCANs and other reads of all groups that run at the same time in one pipeline.  Each is a task."""
 
-_SCAN, _TIME = COMMAND_IDS[b"scan"], COMMAND_IDS[b"time"]
+_TIME: Final = COMMAND_IDS[b"time"]
+_KEYSPACE_READS: Final = frozenset(map(COMMAND_IDS.__getitem__, READ_TOGETHER))
 _SLOW_IN_SCAN: Final = BLOCKING_COMMANDS | ids_of(lambda command: command.databases) | {OBJECT}
 """The commands that groups execute, but that the scanner marks as slow so that the planner sees them."""
 _PLAIN: Final = frozenset(
@@ -265,8 +266,7 @@ class Planner:
         if inspects:
             front.node.key_usage.flush()  # Another node may answer, so send it the latest key accesses.
         checks_all = self._is_unusual or connection.is_restricted or connection.subscriber_mode
-        # MONITOR and tracking see a script's commands only later, and a long request must not be copied.
-        keeps_kinds_apart = self._is_unusual or front.monitors or connection.tracking is not None
+        may_end_batch = self._is_unusual or front.monitors or connection.ignores_own_writes
         routed: list[ScannedCommand] = []
         groups: list[int] = []  # The group of each command, or ANSWERED.
         replies: list[bytes] = []
@@ -296,12 +296,7 @@ class Planner:
             else:
                 way = command.group
             if isinstance(way, int):
-                if (
-                    keeps_kinds_apart
-                    and routed
-                    and self._needs_joining({way, routed[0].group})
-                    and way != routed[0].group
-                ):
+                if may_end_batch and routed and self._ends_batch(routed, command, way):
                     break
                 command.group = way
                 routed.append(command)
@@ -316,13 +311,22 @@ class Planner:
                 return way.block
             else:
                 self._take()
-                if way == self._run_scans:
-                    self._take_scans()
+                if way == self._read_keyspace:
+                    self._take_keyspace_reads()
                 return way
             self._take()
         if not routed:
             return partial(connection.send_replies, replies)
         return partial(self._submit, routed, groups, replies)
+
+    def _ends_batch(self, routed: list[ScannedCommand], command: ScannedCommand, group: int) -> bool:
+        """Return whether a command must not share a batch with earlier commands of another kind."""
+        connection, first = self._connection, routed[0]
+        if connection.front.monitors and routed[-1].group == SCRIPTS:
+            return group != SCRIPTS  # MONITOR shows a script's commands only after their commit.
+        is_long = max(len(first.sent), len(command.sent)) >= LONG_REQUEST_BYTES  # A batch would copy it.
+        is_other_kind = group != first.group and self._needs_joining({group, first.group})
+        return is_other_kind and (is_long or connection.ignores_own_writes)
 
     def _needs_joining(self, groups: Collection[int]) -> bool:
         """Return whether commands with these groups can't simply be sent to them at the same time."""
@@ -359,21 +363,21 @@ class Planner:
         order = list(map(queues.__getitem__, groups))
         Pipeline(parts, order, connection.front.node.submit, connection.send_replies).resume()
 
-    def _take_scans(self) -> None:
-        """Add the following SCANs to this step, until together they ask for as many keys as one may."""
+    def _take_keyspace_reads(self) -> None:
+        """Add the next reads of all groups to this step, until they ask for as many keys as a SCAN may."""
         connection, commands, keys = self._connection, self._commands, 0
-        while commands and commands[0].number == _SCAN and len(self._answered) < SCANS_MAX:
-            words = split_request(commands[0].sent)
+        while commands and commands[0].number in _KEYSPACE_READS and len(self._answered) < KEYSPACE_READS_MAX:
+            row, words = COMMANDS[commands[0].number], split_request(commands[0].sent)
             keys += keys_per_scan(words)
-            if keys > SCAN_COUNT_MAX or self._is_unusual or not COMMANDS[_SCAN].accepts(len(words)):
+            if keys > SCAN_COUNT_MAX or self._is_unusual or not row.accepts(len(words)):
                 return
             if connection.is_restricted and not command_checks.permits(connection, commands[0].sent):
                 return
             self._prepare(commands[0])
             self._take()
 
-    def _run_scans(self) -> None:
-        scan_together(self._connection, [split_request(each.request) for each in self._answered])
+    def _read_keyspace(self) -> None:
+        read_together(self._connection, [split_request(each.request) for each in self._answered])
 
     # ---- planning one command ----
 
@@ -407,8 +411,8 @@ class Planner:
             return cast("bytes", run(connection, HANDLERS[row.name], split_request(command.request)))
         if number in MESSAGES and not (number == SPUBLISH and connection.is_cluster_client):
             return LOCAL
-        if number == _SCAN:
-            return self._run_scans
+        if number in _KEYSPACE_READS:
+            return self._read_keyspace
         return partial(_run_local, connection, HANDLERS[row.name], command.request)
 
     def _refusal(self, command: ScannedCommand) -> Way | Postponed | None:

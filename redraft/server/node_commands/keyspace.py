@@ -33,7 +33,7 @@ from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import Handler, Reply, ask_groups, call_groups, in_task, run, wait_for
+from redraft.server.sessions.handler import Handler, ask_groups, call_groups, in_task, run, wait_for
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.requests.outcomes import Outcome
@@ -62,21 +62,17 @@ def _requests(connection: Session, args: list[bytes], *, write: bool) -> list[Gr
     return [(group.group_id, for_slots(group.slots, args)) for group in in_scope if group.slots]
 
 
-def read_all(connection: Session, args: list[bytes]) -> Value | Reply:
+def _read_all(connection: Session, args: list[bytes]) -> Value:
     """Execute DBSIZE or KEYS over all groups in the port's scope."""
     requests = _requests(connection, args, write=False)
     if not requests:
         return 0 if args[0].lower() == b"dbsize" else []
     if len(requests) < 2 or not connection.writes_several_groups:
-        merge = partial(merge_replies, args[0].lower())
-        connection.fan_out(requests, write=False, then=lambda replies: connection.reply(merge(replies)))
-        return Reply.LATER
-    connection.block(BlockedOn.GROUPS)
+        return Encoded(merge_replies(args[0].lower(), ask_groups(connection, requests, write=False)))
     command = ClientCommand(encode_request(args), connection.proto)
-    connection.front.coordinator.read_keyspace(
-        command, lambda outcome: connection.reply(outcome.reply), connection
-    )
-    return Reply.LATER
+    start = partial(connection.front.coordinator.read_keyspace, command, client=connection)
+    outcome: Outcome = wait_for(connection, BlockedOn.GROUPS, start)
+    return Encoded(outcome.reply)
 
 
 @in_task
@@ -117,8 +113,7 @@ def _write_all(connection: Session, args: list[bytes]) -> bytes:
     return merge_replies(args[0].lower(), ask_groups(connection, requests, write=True))
 
 
-@in_task
-def randomkey(connection: Session, args: list[bytes]) -> Value:
+def _randomkey(connection: Session, args: list[bytes]) -> Value:
     """RANDOMKEY: choose a group, weighted by its number of keys, and ask it for a key.
 
     Another group is tried if the chosen group has since become empty, or holds only unfinished uploads
@@ -138,18 +133,25 @@ def randomkey(connection: Session, args: list[bytes]) -> Value:
     return None
 
 
-@in_task
-def scan(connection: Session, args: list[bytes]) -> Value:
+def _scan_in_scope(connection: Session, args: list[bytes]) -> Value:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     return _scan(connection, args, frozenset(_scope(connection, write=False)))
 
 
-def scan_together(connection: Session, calls: list[list[bytes]]) -> None:
-    """Execute consecutive SCANs of a pipeline at the same time, so that they share their read rounds."""
-    scope, replies = frozenset(_scope(connection, write=False)), dict[int, bytes]()
+READ_TOGETHER: Final[dict[bytes, Handler]] = {
+    b"dbsize": _read_all,
+    b"randomkey": _randomkey,
+    b"scan": _scan_in_scope,
+}
+"""The commands for `read_together`.  KEYS is not among them, because nothing bounds its reply."""
+
+
+def read_together(connection: Session, calls: list[list[bytes]]) -> None:
+    """Execute consecutive reads of a pipeline at the same time, so that they share their rounds."""
+    replies: dict[int, bytes] = {}
 
     def execute(at: int) -> None:
-        reply = run(connection, partial(_scan, scope=scope), calls[at])
+        reply = run(connection, READ_TOGETHER[calls[at][0].lower()], calls[at])
         assert reply is not None
         replies[at] = reply
         if len(replies) == len(calls):
@@ -267,11 +269,9 @@ SUBCOMMANDS: dict[bytes, Handler] = {b"digest": digest}
 
 HANDLERS: dict[bytes, Handler] = {
     b"clusterscan": clusterscan,
-    b"dbsize": read_all,
     b"flushall": flush,
     b"flushdb": flush,
-    b"keys": read_all,
-    b"randomkey": randomkey,
-    b"scan": scan,
+    b"keys": in_task(_read_all),
     b"swapdb": swapdb,
+    **{name: in_task(handler) for name, handler in READ_TOGETHER.items()},
 }

@@ -20,6 +20,7 @@ from redraft.base.limits import SCRIPT_SLICE_MS
 from redraft.commands.acl.permissions import User
 from redraft.commands.gates import PIPELINES_AS_JOBS
 from redraft.commands.reply import integer
+from redraft.commands.table.all_commands import COMMAND_IDS, reads_usage
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, Job, PlainCommands, ScriptedExec
 from redraft.topology.users import SelectorRecord, UserRecord
@@ -141,8 +142,8 @@ def received_jobs(delegation: Delegation, count_receivers: CountReceivers) -> li
 
 
 def _is_plain(command: Call | ClientCommand) -> bool:
-    return isinstance(command, ClientCommand) and (
-        not command.row.subcommands or command.row.group == "stream"
+    return isinstance(command, ClientCommand) and not reads_usage(
+        COMMAND_IDS[command.row.name], command.request
     )
 
 

@@ -238,6 +238,11 @@ class Session(Connection):
             then,
         )
 
+    @property
+    def ignores_own_writes(self) -> bool:
+        """Whether the client tracks keys with NOLOOP.  A batch has no author to tell its writes by."""
+        return self.tracking is not None and self.tracking.client.noloop
+
     def route(self, slot: int, group: int, *, write: bool) -> int | bytes:
         """Return the group for a command with the scanned `slot` and `group`, or an error such as MOVED."""
         return self.port.route(RouteQuery(slot, group, write, self.readonly, self.audience))

@@ -53,7 +53,7 @@ class Tracking:
 
     def answered(self, *, is_complete: bool) -> bytes:
         """Return the encoded invalidations to append to the replies that are about to be sent."""
-        self._tracks_scripts = False
+        self._tracks_scripts &= not is_complete
         invalidations = self._table.answered(self.client, is_complete=is_complete)
         if not invalidations:
             return b""

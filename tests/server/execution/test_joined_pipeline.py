@@ -28,6 +28,8 @@ OPERATIONS = (
     "GET", "MSET $ # $", "ZUNION 0 $", "OBJECT REFCOUNT $", "SORT $", "NONSENSE", "SELECT 1", "SCAN 0",
     "DEL $ $", "PING", "DBSIZE", "SORT $ BY * GET * STORE $", "XGROUP CREATE $ g 0 MKSTREAM",
     "XINFO GROUPS $", "XGROUP DESTROY $ g", "XGROUP CREATE $", "XGROUP NONSENSE $", "XINFO HELP", "XINFO",
+    "OBJECT ENCODING $", "OBJECT HELP", "OBJECT FREQ $", "MEMORY USAGE $", "MEMORY USAGE", "DBSIZE 1",
+    "JSON.SET $ . [#]", "JSON.DEBUG MEMORY $", "MULTI; SET $ #; OBJECT ENCODING $; EXEC",
     f"{CALL} $ INCR", f"{CALL} news PUBLISH #", "EVALSHA unknown 0", "EVAL return(1) x",
     "MULTI; INCR $; PUBLISH news #; GET $; EXEC", f"MULTI; SET $ #; {CALL} $ GET; PUBLISH news #; EXEC",
     "MULTI; INCR $; INCR $; EXEC", "MULTI; INCR $; GET; EXEC", "MULTI; INCR $; PING; EXEC", "WATCH $",
@@ -98,12 +100,59 @@ def test_large_value_is_not_copied_into_the_log(site, command):
 
 
 @pytest.mark.parametrize(
-    "command", ["SORT {b}1", "XGROUP CREATE {b}1 g 0 MKSTREAM", "XINFO GROUPS {b}1", "PING"]
+    "command",
+    [
+        "SORT {b}1",
+        "XGROUP CREATE {b}1 g 0 MKSTREAM",
+        "XINFO GROUPS {b}1",
+        "OBJECT ENCODING b",
+        "MEMORY USAGE b",
+        "PING",
+    ],
 )
 def test_command_does_not_end_its_batch(site, command):
     site.node.submitted = []
     assert ask_all(site, site.client(), ";".join([f"{command}; {CALL} b INCR"] * 20))[-1] == b":20\r\n"
     assert len(site.node.submitted) < 10
+
+
+@pytest.mark.parametrize(
+    ("setup", "turn"),
+    [
+        ("HELLO 3; CLIENT TRACKING ON", f"GET {{b}}1; {CALL} b INCR"),
+        ("SET a " + "x" * MIB, f"GET {{b}}1; {CALL} b INCR"),
+        ("MONITOR", "MSETNX {b}1 1 c 1; INCR b"),
+    ],
+    ids=["tracking", "one large value", "monitor"],
+)
+def test_circumstance_does_not_end_the_batches(site, setup, turn):
+    client = site.client()
+    ask_all(site, site.client() if setup == "MONITOR" else client, setup)
+    site.node.submitted = []
+    replies = ask_all(site, client, ";".join([turn, turn, "GET a", *[turn] * 48]))
+    assert replies[-1] == b":50\r\n"
+    assert len(site.node.submitted) < 20
+
+
+def test_large_values_in_every_turn_cost_no_batch_each(site):
+    client = site.client()
+    client.ask("MSET", *(word for at in range(10) for word in (f"{{b}}{at}", "x" * 300_000)))
+    site.node.submitted = []
+    ask_all(site, client, ";".join(f"GET {{b}}{at}; {CALL} b INCR" for at in range(10)))
+    assert len(site.front.scripts.large_keys) <= 2
+
+
+def test_tracking_client_hears_of_what_a_later_script_has_read(site):
+    """The first reply is sent before the script runs."""
+    client = site.client()
+    ask_all(site, client, "HELLO 3; CLIENT TRACKING ON")
+    site.node.held = True
+    post(client, "GET a; EVAL return(redis.call('GET','c')) 0")
+    site.node.held = False
+    site.node.release()
+    site.tick(10)
+    client.expect(b"_\r\n_\r\n")
+    assert b"c" in site.front.tracking.keys
 
 
 def test_large_replies_wait_for_their_client(site):
@@ -257,14 +306,18 @@ def test_ordered_writes_of_a_tracking_client_keep_their_author():
         assert [each.author for each in site.node.waiting] == [client.connection.number]
 
 
-def test_scans_share_their_reads(site):
+@pytest.mark.parametrize(
+    ("calls", "requests"),
+    [(["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"], 3), (["DBSIZE", "RANDOMKEY"], 6)],
+)
+def test_reads_of_all_groups_share_their_rounds(site, calls, requests):
     client = site.client()
     client.ask("SET", "b", "1")
-    calls = ["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"] * 10
+    calls = calls * 10
     expected = b"".join(client.ask(*each.split()) for each in calls)
     site.node.held = True
     post(client, ";".join(calls))
-    assert len(site.node.waiting) == 30
+    assert len(site.node.waiting) == 10 * requests
     site.node.held = False
     site.node.release()
     client.expect(expected)
