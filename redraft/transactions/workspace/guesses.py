@@ -132,13 +132,17 @@ class GuessingReads(ReadSet):
 
     def resume_in_loop(self) -> None:
         """Let a long script guess again, if a rerun costs less than its round trips and repeats no trace."""
-        if self.fetches and not self._has_traced and self._saved_ms > self._running_ms():
+        if self._has_loop and not self._has_traced and self._saved_ms > self._running_ms():
             self.resume()
 
     @property
     def may_settle_later(self) -> bool:
         """Whether the run has guessed for less time than it had taken before, so that reruns stay few."""
         return bool(self.misses) and self._node.now_ms() < self._due_ms
+
+    @property
+    def _has_loop(self) -> bool:
+        return self.fetches >= LOOP_ROUNDS
 
     def _running_ms(self) -> float:
         """Return the time for which this run has computed."""
@@ -208,14 +212,14 @@ class GuessingReads(ReadSet):
         """A read of members counts like a small collection, which has come whole."""
         if self.fetched_bytes <= FETCHED_BYTES_MAX:
             return True
-        used = 2 * self.size + WHOLE_BYTES_MAX * self._member_reads if self.fetches >= LOOP_ROUNDS else 0
+        used = 2 * self.size + WHOLE_BYTES_MAX * self._member_reads if self._has_loop else 0
         return self.fetched_bytes <= FETCHED_BYTES_MAX + min(
             used, TRANSACTION_BYTES_MAX, self._node.write_memory
         )
 
     def _loop_stand_ins(self) -> StandIns | None:
         """Return the run's stand-ins, if the jobs seem to have a loop that may get another one."""
-        if self.fetches < LOOP_ROUNDS:
+        if not self._has_loop:
             return None
         self._stand_ins = self._stand_ins or StandIns()
         return self._stand_ins if self._stand_ins.have_room(len(self.wanted) + self._member_reads) else None
