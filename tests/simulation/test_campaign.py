@@ -82,7 +82,13 @@ def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch, mixe
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "name", ["resumed-migration-misses-writes", "split-despite-a-transaction", "snapshot-without-votes"]
+    "name",
+    [
+        "resumed-migration-misses-writes",
+        "split-despite-a-transaction",
+        "snapshot-without-votes",
+        "partial-commit-frees-receipt",
+    ],
 )
 def test_search_of_the_state_machines_finds_mutation(name):
     with mutated(name):

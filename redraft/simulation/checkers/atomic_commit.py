@@ -5,6 +5,7 @@
 - No group drops its yes vote for a transaction that all groups vote for.
 - A group forgets a commit, and a node asks for that, only after all groups have committed.
 - A group withholds a transaction's keys until its end, and serves their slots until it forgets the vote.
+- A yes needs unused receipts.  They are undecided until their write ends, and stay only if it commits.
 
 A mixed transaction is checked write by write instead (`redraft.simulation.checkers.mixed_outcomes`).
 
@@ -24,7 +25,7 @@ import msgspec
 from redraft.accel.scan import key_slot
 from redraft.commands.context import Context
 from redraft.replica.apply import Applier
-from redraft.replica.state import group_transactions
+from redraft.replica.state import group_transactions, receipts
 from redraft.replica.state.group_transactions import NO, is_yes
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.simulation.checkers.mixed_outcomes import MixedOutcomes
@@ -34,6 +35,9 @@ from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.keyspace.group_votes import LOCKING, Branch, Phase, Tally, TransactionId, Vote
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.commit.steps import Steps
+
+_ReceiptStates = dict[bytes, tuple[receipts.Receipt, bool, object]]
+"""Maps each encoded receipt to itself, whether its write awaits a decision, and its session's reply."""
 
 
 @dataclass
@@ -51,6 +55,7 @@ class AtomicCommit:
         self._applies = applies
         self._transactions = defaultdict[TransactionId, _Transaction](_Transaction)
         self.mixed: dict[TransactionId, MixedOutcomes] = {}
+        self._receipts: dict[tuple[int, TransactionId], group_transactions.Carried] = {}
         self._broken: list[str] = []
         """The violations in the current entry.  A command's handler would turn an exception into a reply."""
         applies.observers.append(self._applied)
@@ -68,6 +73,8 @@ class AtomicCommit:
         """Note a PREPARE when it is sent, because it may never reach a log."""
         if branches and branches[0].owners is not None:
             self.mixed.setdefault(name, MixedOutcomes()).add(group, branches[0])
+        if carried := receipts.by_write(branches):
+            self._receipts[group, name] = carried
 
     def _send(
         self,
@@ -104,8 +111,10 @@ class AtomicCommit:
         executed: list[bytes] = []
         votes, group = ctx.keyspace.transactions.votes, self._applies.group_of(ctx.keyspace)
         before = {name: vote.phase for name, vote in votes.items()} if group else {}
+        is_named = group and words[2] in {b"PREPARE", b"ASK", b"COMMIT", b"ABORT"}
+        earlier = self._receipt_states(ctx, group, TransactionId.decode(words[3])) if is_named else {}
         reply = step(ctx, words, record, *rest)
-        if group and words[2] in {b"PREPARE", b"ASK", b"COMMIT"}:
+        if is_named and words[2] != b"ABORT":
             name = TransactionId.decode(words[3])
             if (mixed := self.mixed.get(name)) is None:
                 self._stepped(group, name, words, reply, votes.get(name))
@@ -118,7 +127,31 @@ class AtomicCommit:
                 self._report(name, mixed.voted(group, None))
         for name in sorted(before.keys() - votes.keys()):
             self._removed(group, name, before[name])
+        if earlier and ctx.keyspace.interceptor is None:  # An operator may have skipped a write set.
+            self._check_receipts(ctx, group, TransactionId.decode(words[3]), earlier, b"".join(executed))
         return reply
+
+    def _receipt_states(self, ctx: Context, group: int, name: TransactionId) -> _ReceiptStates:
+        votes, mixed, states = ctx.keyspace.transactions, self.mixed.get(name), _ReceiptStates()
+        is_prepared = name in votes.votes and votes.votes[name].phase is Phase.PREPARED
+        for write, own in self._receipts.get((group, name), {}).items():
+            is_open = is_prepared and (mixed is None or write in mixed.open.get(group, ()))
+            for each in own:
+                if session := receipts._session_of(votes, each):
+                    states[msgspec.msgpack.encode(each)] = each, is_open, session.replies.get(each.sequence)
+        return states
+
+    def _check_receipts(
+        self, ctx: Context, group: int, name: TransactionId, earlier: _ReceiptStates, executed: bytes
+    ) -> None:
+        for encoded, (receipt, is_open, stored) in self._receipt_states(ctx, group, name).items():
+            _receipt, was_open, due = earlier[encoded]
+            if is_open:
+                self._require(was_open or due is None, name, f"group {group} votes for the used {receipt}")
+                due = receipts.UNDECIDED
+            elif was_open:
+                due = [receipt.reply] if encoded in executed else None
+            self._require(stored == due, name, f"group {group} has {stored} instead of {due} for {receipt}")
 
     def _forget(
         self, forget: Callable[..., None], steps: Steps, groups: Iterable[int], *names: bytes

@@ -28,6 +28,7 @@ from redraft.simulation.checkers.availability import Availability
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
+from redraft.simulation.checkers.job_writes import JobWrites
 from redraft.simulation.checkers.leadership import Leadership
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
@@ -282,7 +283,7 @@ class Run(ABC):
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
-            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), probes)
+            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
             for watcher in (self.points, self._applies, *checkers, ReadValues(self.cluster)):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults

@@ -1,27 +1,38 @@
 """Actors that coordinate mixed transactions, in which groups refuse, vote late and get partial tallies.
 
-A write runs on the model as soon as the votes so far commit it.
+A write runs on the model as soon as the votes so far commit it.  Some transactions carry receipts, whose
+jobs may be recalled at any time.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import partial
 
 from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
+from redraft.commands.reply import OK
+from redraft.commands.semantics import NEWEST
+from redraft.raft.entry import EntryKind
+from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.state import group_transactions as steps
 from redraft.replica.state.prediction import is_worth_predicting, predict
+from redraft.replica.state.receipts import Receipt
+from redraft.replica.state.write_sets import encode_write_set
 from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.serial_order import Commands
 from redraft.simulation.state.clients import Clients, Seen, step_of
 from redraft.simulation.state.replicas import Replicas
 from redraft.simulation.state.schedule import INCARNATION, ORIGIN, Actor, Schedule
+from redraft.simulation.world.event_queue import MS
 from redraft.storage.keyspace.group_votes import Branch, Tally, TransactionId
 from redraft.topology.slots import SLOTS
 from redraft.transactions.commit.step_results import Result, StepAnswer, tally_of
 from redraft.transactions.requests.plan import plan_writes
 
 WRITES_MAX = 6
+DELEGATING_ORIGIN = ORIGIN + 1
 
 
 @dataclass
@@ -86,10 +97,33 @@ class MixedClients(Clients):
         for number, branch in branches.items():
             assert branch.owners is not None
             commands = shares[number].commands
+            for own in commands.values() if rng.random() < 0.2 else ():
+                own.append(self._write_set_with_receipt(shares[number].group))
             branch.requests = [encode_request(words) for own in commands.values() for words in own]
             branch.owners.requests = [write for write, own in commands.items() for _words in own]
             branch.watched = tuple(seen.watched[0] for seen in shares[number].watched.values())
         return shares, branches
+
+    def _write_set_with_receipt(self, group: Replicas) -> list[bytes]:
+        def use_up(sequence: int) -> None:
+            nothing = encode_write_set(0, (), ())
+            batch = encode_batch(DELEGATING_ORIGIN, INCARNATION, sequence, 1, True, [mark(1, 2)], [nothing])
+            group.apply(
+                EntryKind.BATCHES, encode_payload(self._schedule.clock_ms(group), 0, False, [batch], NEWEST)
+            )
+
+        receipt = Receipt(DELEGATING_ORIGIN, INCARNATION, next(self._numbers), 1, b"+results\r\n")
+        if group.steady.sessions.awaiting(receipt.origin, INCARNATION, receipt.sequence) is None:
+            use_up(1)  # This registers the session.
+        if self._rng.random() < 0.3:
+            self._schedule.events.after(self._rng.randrange(10 * MS), partial(use_up, receipt.sequence))
+        return split_request(encode_write_set(0, (), (), carried=[receipt]))
+
+    def _execute(self, commands: Commands, at_ms: int = 0) -> list[bytes]:
+        """Leave out a final write set, because the model has no sessions."""
+        if commands and commands[-1][0] == b"REDRAFT":
+            return [*super()._execute(commands[:-1], at_ms), OK]
+        return super()._execute(commands, at_ms)
 
     def _ask_vote(self, name: TransactionId, share: _Share, branches: dict[int, Branch]) -> Actor[StepAnswer]:
         if self._rng.random() < 0.1:
