@@ -38,8 +38,12 @@ START_MS = 2000
 """The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
 CALM_SHARE = 0.3
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
-PIPELINING_CLIENTS = (0, 0, 4, 10, 16)
+PIPELINING_CLIENTS = (0, 4, 6, 10, 16)
 """The possible numbers of clients that send drawn pipelines beside races."""
+FEW_PIPELINING_CLIENTS = (0, 2, 3)
+"""The same beside transactions and scripts, unless these count or delete all keys."""
+LISTING_SHARE = 0.4
+"""The fraction of runs about transactions, scripts or races in which clients may list keys."""
 PROBES_SHARE = 0.4
 """The fraction of runs with races that also have blocked clients, whose queues are mostly empty."""
 SCRIPTS_SHARE = 0.7
@@ -165,6 +169,8 @@ class RandomRun(Run):
         shape = replace(shape, mixes_writes=random.Random(f"{seed} mixing").random() < MIXING_SHARE)
         if self.kind is not Kind.BUSY and random.Random(f"{seed} overload").random() < OVERLOADED_SHARE:
             shape = replace(shape, overloaded=True)
+        if self.kind in ACROSS_GROUPS and self.kind is not Kind.CHANGES:
+            shape = replace(shape, lists_keys=random.Random(f"{seed} listing").random() < LISTING_SHARE)
         clocks = random.Random(f"{seed} clocks")
         if shape.nodes > 2 and not shape.old_nodes and clocks.random() < TRUE_TIME_SHARE:
             wrong = clocks.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2)
@@ -260,7 +266,7 @@ class RandomRun(Run):
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
             return
         if self.kind is Kind.RACES:
-            clients = 0 if self.shape.all_slots else self.rng_of("pipelining").choice(PIPELINING_CLIENTS)
+            clients = self.rng_of("pipelining").choice(PIPELINING_CLIENTS)
             self.pipelines.start(clients)
             if not self.shape.all_slots and self.rng_of("probes").random() < PROBES_SHARE:
                 self.queues.start(workers=3, push_ms=20, disturbers=1)
@@ -268,6 +274,8 @@ class RandomRun(Run):
             return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE
+        if not (is_for_queues or self.shape.all_slots):
+            self.pipelines.start(self.rng_of("pipelining").choice(FEW_PIPELINING_CLIENTS))
         if not is_for_queues:
             self.transactions.start(
                 self._transaction_kinds(), mean_ms=rng.choice((2, 4, 8)), open_max=rng.choice((6, 12, 24))

@@ -98,6 +98,8 @@ class Shape:
     """Whether batches are mixed transactions.  If not, they have the branches of an unfinished upgrade."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
+    lists_keys: bool = False
+    """Whether the groups own all slots in any case, so that clients can list keys beside other workloads."""
     one_tag: bool = True
     """Whether all queue and transaction keys of a group share one hash tag."""
     queue_type: bytes = LIST
@@ -172,7 +174,7 @@ class Run(ABC):
             self.rng_of("cluster").getrandbits(64),
             nodes=shape.nodes,
             groups=shape.groups,
-            all_slots=shape.all_slots,
+            all_slots=shape.all_slots or shape.lists_keys,
             disk_engines=shape.disk_engines,
             wrong_clocks=shape.wrong_clocks,
             settings=settings,

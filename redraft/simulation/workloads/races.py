@@ -149,7 +149,7 @@ class Races:
         commands = [filled(each, keys, rng, self._numbers) for each in chosen]
         if form != "plain" and templates is race.reads and rng.random() < 0.7:
             commands = whole_values(race.reads, rng.sample(keys, len(keys)))
-        if form != "plain" and 0 not in self._cluster.map.group_of_slot and rng.random() < 0.1:
+        if form != "plain" and 0 not in self._cluster.map.group_of_slot and rng.random() < 0.04:
             commands.append([b"KEYS", race.prefix + b"*"])  # This locks all keys.
         attempt = Attempt(commands, next(self._numbers), race.pointer if form == "pointer" else b"")
 
