@@ -389,7 +389,14 @@ def test_stand_in_never_counts(site, ending):
     assert int(client.ask("GET", "b").split()[1]) == sum(range(ending))
 
 
-def start_long_loop(site, monkeypatch, prelude=""):
+LONG_LOOP = f"for i = 1, 2000 do redis.call('sort', 'b') n = n + {COMPUTED['GET']} end"
+KEEPING_LIBRARY = f"""#!lua name=l
+local n = 0
+redis.register_function('fill', function() {LONG_LOOP} end)
+redis.register_function('count', function() return n end)"""
+
+
+def start_long_loop(site, monkeypatch, prelude="", call=()):
     """Send a script that computes for ten times as long as a time slice, in which each round takes 1 ms."""
     client, execute = site.client(), site.node.execute
     fill_for(client, "text:", 2000)
@@ -400,8 +407,7 @@ def start_long_loop(site, monkeypatch, prelude=""):
 
     site.node.execute = execute_slowly
     slow_down(site, monkeypatch, b"sort", 0.1)
-    loop = f"for i = 1, 2000 do redis.call('sort', 'b') n = n + {COMPUTED['GET']} end"
-    client.send(request("EVAL", f"{prelude} local n = 0 {loop} return n", "1", "b"))
+    client.send(request(*call or ("EVAL", f"{prelude} local n = 0 {LONG_LOOP} return n"), "1", "b"))
     return client
 
 
@@ -433,6 +439,48 @@ def test_script_kill_outlasts_a_wrong_guess(site, monkeypatch):
         site.tick(0)
     assert admin.ask("SCRIPT", "KILL") == b"+OK\r\n"
     assert reply_after_ticks(site, client).startswith(b"-ERR Script killed")
+
+
+@checks(transaction_rules.GUESSES_VERIFIED)
+def test_killed_function_does_not_remember_a_stand_in(site, monkeypatch):
+    admin, long_scripts = site.client(), site.front.scripts.long_scripts
+    admin.ask("FUNCTION", "LOAD", KEEPING_LIBRARY)
+    client = start_long_loop(site, monkeypatch, call=("FCALL", "fill"))
+    while not any(each._reads.misses for each in long_scripts.running):
+        site.tick(0)
+    assert admin.ask("FUNCTION", "KILL") == b"+OK\r\n"
+    assert reply_after_ticks(site, client).startswith(b"-ERR Script killed")
+    assert admin.ask("FCALL", "count", "0") == b":0\r\n"
+
+
+def test_runs_that_get_no_further_are_limited(site, counts):
+    """RANDOMKEY gives each run other keys to miss."""
+    site.client().ask("MSET", *(word for at in range(5000) for word in (f"key{at}", "1")))
+    script = """local key = redis.call('randomkey')
+    for i = 1, 40 do redis.call('exists', key .. ':' .. i) end
+    return redis.call('exists', 'key' .. redis.sha1hex(key):gsub('%D', ''):sub(1, 3) + 1)"""
+    counts.update(runs=0)
+    assert site.client().ask("EVAL", script, "0") == b":1\r\n"
+    assert counts["runs"] <= guesses.RUNS_MAX + 3
+
+
+def test_stand_ins_for_absent_keys_cost_one_run(site, counts):
+    run_all(site, ["for i = 1, 6 do redis.call('set', i, i + 1) end"])
+    counts.update(runs=0)
+    script = """local at = 1 for i = 1, 6 do at = redis.call('get', at) + 0 end
+    for name in ('cdefghijkl'):gmatch('.') do redis.call('rpush', 'queue:' .. name, at) end return at"""
+    assert run_all(site, [script]) == [b":7\r\n"]
+    assert counts["runs"] <= 8
+
+
+def test_randomkey_lists_the_keys_only_once_after_deletions(site, counts):
+    site.client().ask("MSET", *(word for at in range(500) for word in (f"key{at}", "1")))
+    script = """redis.call('del', unpack(redis.call('keys', '*')))
+    for i = 1, 50 do assert(not redis.call('randomkey')) end
+    redis.call('set', 'new', 1) return redis.call('randomkey')"""
+    counts.update(rounds=0)
+    assert site.client().ask("EVAL", script, "0") == b"$3\r\nnew\r\n"
+    assert counts["rounds"] <= 25
 
 
 @pytest.mark.parametrize("tag", ["", "{b}"])

@@ -41,7 +41,7 @@ from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.execution import command_checks, local_calls
-from redraft.server.execution.operations import AS_JOBS, MESSAGES, Operation, keys_of, operations_in
+from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, keys_of, operations_in
 from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
@@ -73,9 +73,9 @@ _DIVIDED: Final = (
 )
 _DIVIDED_IN_ORDER: Final = (*_DIVIDED, _BatchKind(ids_of(lambda row: row.name in MIXABLE), 64))
 """With `ordered_pipelines`, a few reads and writes are divided together.  Their replies share one limit."""
-_JOBS: Final = _BatchKind(AS_JOBS, 512, uses_workspace=True)
+_JOBS: Final = _BatchKind(BATCHED, 512, uses_workspace=True)
 """Each commit of a workspace looks at all remaining jobs, so their number is limited."""
-_JOBS_WITHOUT_ROOM: Final = _JOBS._replace(commands=AS_JOBS - ids_of(lambda row: row.denied_on_oom))
+_JOBS_WITHOUT_ROOM: Final = _JOBS._replace(commands=BATCHED - ids_of(lambda row: row.denied_on_oom))
 """While any node lacks memory, a workspace would refuse writes for which their groups have room."""
 _NUMBERS, _WEIGHT = attrgetter("numbers"), attrgetter("weight")
 

@@ -23,14 +23,14 @@ MESSAGES: Final = ids_of(lambda row: bool(row.channels) and row.may_replicate)
 """The commands that publish a message."""
 SPUBLISH: Final = COMMAND_IDS[b"spublish"]
 """On a cluster port, this command may be redirected, and so shares no batch."""
-BATCHED: Final = (
+BATCHED_IN_BLOCKS: Final = (
     ids_of(lambda row: row.kind is not CommandKind.LOCAL and bool(row.key_specs))
     | ids_of(lambda row: row.group == "stream")
     | CALLS
     | MESSAGES
 )
 """The commands with which a MULTI block may share a batch.  The others need the node or all keys."""
-AS_JOBS: Final = BATCHED | ids_of(lambda row: any(each.key_specs for each in row.subcommands))
+BATCHED: Final = BATCHED_IN_BLOCKS | ids_of(lambda row: any(each.key_specs for each in row.subcommands))
 """The commands that may share a workspace with their neighbors in a pipeline."""
 _NUMBER, _REQUEST = attrgetter("number"), attrgetter("request")
 _BY_KEY: Final = ids_of(lambda row: row.divides_by_key)

@@ -266,7 +266,10 @@ class Planner:
         if inspects:
             front.node.key_usage.flush()  # Another node may answer, so send it the latest key accesses.
         checks_all = self._is_unusual or connection.is_restricted or connection.subscriber_mode
-        may_end_batch = self._is_unusual or front.monitors or connection.ignores_own_writes
+        # A batch would copy a long request.
+        keeps_kinds_apart = connection.ignores_own_writes or (
+            self._is_unusual and max(map(len, map(_SENT, commands))) >= LONG_REQUEST_BYTES
+        )
         routed: list[ScannedCommand] = []
         groups: list[int] = []  # The group of each command, or ANSWERED.
         replies: list[bytes] = []
@@ -296,7 +299,10 @@ class Planner:
             else:
                 way = command.group
             if isinstance(way, int):
-                if may_end_batch and routed and self._ends_batch(routed, command, way):
+                if keeps_kinds_apart and routed and self._is_other_kind(way, routed[0].group):
+                    break
+                # MONITOR shows a script's commands only after their commit.
+                if front.monitors and routed and routed[-1].group == SCRIPTS != way:
                     break
                 command.group = way
                 routed.append(command)
@@ -319,14 +325,8 @@ class Planner:
             return partial(connection.send_replies, replies)
         return partial(self._submit, routed, groups, replies)
 
-    def _ends_batch(self, routed: list[ScannedCommand], command: ScannedCommand, group: int) -> bool:
-        """Return whether a command must not share a batch with earlier commands of another kind."""
-        connection, first = self._connection, routed[0]
-        if connection.front.monitors and routed[-1].group == SCRIPTS:
-            return group != SCRIPTS  # MONITOR shows a script's commands only after their commit.
-        is_long = max(len(first.sent), len(command.sent)) >= LONG_REQUEST_BYTES  # A batch would copy it.
-        is_other_kind = group != first.group and self._needs_joining({group, first.group})
-        return is_other_kind and (is_long or connection.ignores_own_writes)
+    def _is_other_kind(self, group: int, first_group: int) -> bool:
+        return group != first_group and self._needs_joining({group, first_group})
 
     def _needs_joining(self, groups: Collection[int]) -> bool:
         """Return whether commands with these groups can't simply be sent to them at the same time."""

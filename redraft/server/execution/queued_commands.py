@@ -52,7 +52,7 @@ from redraft.server.execution.long_commands import (
     TRANSACTION_COPIES,
     has_room_for_transaction,
 )
-from redraft.server.execution.operations import BATCHED, MESSAGES, SPUBLISH
+from redraft.server.execution.operations import BATCHED_IN_BLOCKS, MESSAGES, SPUBLISH
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import credentials, parse_hello
@@ -289,7 +289,7 @@ def _may_share_batch(connection: Session, queue: CommandQueue) -> bool:
     numbers = set(map(_NUMBER, queue.commands))
     if connection.subscriptions and (queue.runs_as_script or not numbers.isdisjoint(MESSAGES)):
         return False  # A message to the client itself must follow the reply to EXEC.
-    return numbers <= BATCHED and not (SPUBLISH in numbers and connection.is_cluster_client)
+    return numbers <= BATCHED_IN_BLOCKS and not (SPUBLISH in numbers and connection.is_cluster_client)
 
 
 def _way_in_group(

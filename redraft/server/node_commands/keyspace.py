@@ -148,17 +148,20 @@ READ_TOGETHER: Final[dict[bytes, Handler]] = {
 
 def read_together(connection: Session, calls: list[list[bytes]]) -> None:
     """Execute consecutive reads of a pipeline at the same time, so that they share their rounds."""
-    replies: dict[int, bytes] = {}
+    names = [words[0].lower() for words in calls]
+    # One count answers every DBSIZE, because each might otherwise come to lock all keys.
+    answered_by = [names.index(name) if name == b"dbsize" else at for at, name in enumerate(names)]
+    executed, replies = sorted(set(answered_by)), dict[int, bytes]()
 
     def execute(at: int) -> None:
-        reply = run(connection, READ_TOGETHER[calls[at][0].lower()], calls[at])
+        reply = run(connection, READ_TOGETHER[names[at]], calls[at])
         assert reply is not None
         replies[at] = reply
-        if len(replies) == len(calls):
-            connection.send_replies([replies[each] for each in range(len(calls))])
+        if len(replies) == len(executed):
+            connection.send_replies([replies[each] for each in answered_by])
 
     connection.block(BlockedOn.GROUPS)
-    for at in range(len(calls)):
+    for at in executed:
         connection.front.node.scheduler.spawn(execute, at)
 
 

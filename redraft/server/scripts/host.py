@@ -214,11 +214,16 @@ class ScriptHost(Host[Job]):
 
     def discard(self) -> None:
         self._notes.clear()
+        self._forget_guesses()
+
+    def _forget_guesses(self) -> None:
         if self._interpreter is not None:
             self._interpreter.reload_libraries(self._misled, pause_if_due)
 
     def close(self) -> None:
         """Note the calls' costs, and return the interpreter to the pool."""
+        if self.script.is_killed:  # Its guesses were not verified.
+            self._forget_guesses()
         if self.costs:
             for call, cost_ms, has_written, has_fetched in self._notes:
                 self.costs.note(call, cost_ms, has_written=has_written, has_fetched=has_fetched)
@@ -469,6 +474,7 @@ class RunningScript:
         if self.must_be_short and not is_slow:
             return  # Yielding would end the batch's barrier.
         if self._reads.may_settle_later and not self.must_be_short:
+            self._long.refresh()
             pause_if_due()
             self.check_killed()
             return

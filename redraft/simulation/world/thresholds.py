@@ -96,6 +96,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "replica.state.stored_reads": {"WHOLE_MEMBERS_MAX": 1},
         "transactions.workspace.fetched_members": {"AHEAD_PER_MISS": 2},
         "transactions.workspace.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
+        "transactions.workspace.loops": {"LOOP_ROUNDS": 2},
     },
     "shared outcomes": {"base.limits": {"SHARED_OUTCOME_OPERATIONS_MAX": 2}},
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},

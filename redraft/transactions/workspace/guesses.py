@@ -55,7 +55,7 @@ from redraft.transactions.workspace.loops import (
 from redraft.transactions.workspace.read_set import GroupView, ReadSet
 
 RUNS_MAX: Final = 24
-"""The most runs of one attempt that may guess, apart from those that save more round trips than this."""
+"""The most runs of one attempt that may guess, apart from those that get further by as many reads."""
 FETCHED_BYTES_MAX: Final = 4 * MIB
 """The most that an attempt fetches for guesses and in advance.  A loop adds what it has really read."""
 PENDING_BYTES_MAX: Final = MIB
@@ -88,7 +88,9 @@ class GuessingReads(ReadSet):
     """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
 
     has_guessed = _may_guess = _is_wrong = _is_alone = _has_traced = False
-    runs = _paid_runs = _pending_bytes = _miss_count = _member_reads = _times_shown = 0
+    runs = _free_runs = _true_reads = _stand_ins_after = _pending_bytes = _miss_count = _member_reads = (
+        _times_shown
+    ) = 0
     _began_ms = _resumed_ms = _run_ms = _saved_ms = _discarded_ms = _round_ms = _due_ms = 0.0
 
     def __init__(self, *arguments: Any, history: QueueHistory | None = None, **options: Any) -> None:
@@ -121,7 +123,7 @@ class GuessingReads(ReadSet):
             self._began_ms, self.wanted = now_ms, []
         self.runs += 1
         self._resumed_ms, self._run_ms, self._is_alone = now_ms, 0.0, is_alone
-        self._may_guess = self.runs - self._paid_runs <= RUNS_MAX and self._node.semantics >= GATHERED_READS
+        self._may_guess = self.runs - self._free_runs <= RUNS_MAX and self._node.semantics >= GATHERED_READS
         self.resume()
 
     def resume(self) -> None:
@@ -209,9 +211,9 @@ class GuessingReads(ReadSet):
         return self._pending_bytes + more_bytes > PENDING_BYTES_MAX or not self._may_fetch_more()
 
     def _may_fetch_more(self) -> bool:
-        """A read of members counts like a small collection, which has come whole."""
         if self.fetched_bytes <= FETCHED_BYTES_MAX:
             return True
+        # A read of members counts like a small collection, which has come whole.
         used = 2 * self.size + WHOLE_BYTES_MAX * self._member_reads if self._has_loop else 0
         return self.fetched_bytes <= FETCHED_BYTES_MAX + min(
             used, TRANSACTION_BYTES_MAX, self._node.write_memory
@@ -219,7 +221,7 @@ class GuessingReads(ReadSet):
 
     def _loop_stand_ins(self) -> StandIns | None:
         """Return the run's stand-ins, if the jobs seem to have a loop that may get another one."""
-        if not self._has_loop:
+        if self.fetches < self._stand_ins_after + LOOP_ROUNDS:
             return None
         self._stand_ins = self._stand_ins or StandIns()
         return self._stand_ins if self._stand_ins.have_room(len(self.wanted) + self._member_reads) else None
@@ -401,8 +403,7 @@ class GuessingReads(ReadSet):
         self._unguessed |= misses.keys() - answers.keys()
         self._resumed_ms = now_ms()
         self._saved_ms += self._miss_count * (self._resumed_ms - sent_ms)
-        self._paid_runs += self._miss_count > RUNS_MAX
-        self.fetched_bytes += PENDING_OVERHEAD_BYTES * self._miss_count  # Absent keys take memory too.
+        self._note_progress()
         self._miss_count, self._round_ms = 0, max(self._round_ms, self._resumed_ms - sent_ms)
         if (
             self._is_wrong
@@ -413,6 +414,19 @@ class GuessingReads(ReadSet):
             raise WrongGuessError
         for group, view in guessed.items():
             views[group].records = view.records
+
+    def _note_progress(self) -> None:
+        """After the misses have been fetched, judge whether guessing and stand-ins get the jobs further."""
+        self.fetched_bytes += PENDING_OVERHEAD_BYTES * self._miss_count  # Absent keys take memory too.
+        true_reads = len(self.wanted) + self._member_reads - self._miss_count
+        self._free_runs += true_reads > self._true_reads + RUNS_MAX
+        self._true_reads = max(self._true_reads, true_reads)
+        if self._stand_ins and self._stand_ins.keys and not any(map(self._is_found, self._stand_ins.keys)):
+            self._stand_ins_after = self.fetches
+
+    def _is_found(self, key: bytes) -> bool:
+        view = self.views.get(self.slot_map[key_slot(key)])
+        return view is not None and view.fetched.get(key) is not None
 
     def _reads_for(self, misses: _Misses) -> list[Read]:
         reads: list[Read] = [(MemberValues, key, tuple(names)) for key, names in misses.names.items()]

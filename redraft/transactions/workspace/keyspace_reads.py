@@ -29,6 +29,8 @@ from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.loops import AHEAD_KEYS_MAX
 
 SCAN_COUNT_DEFAULT: Final = 10
+SAMPLE_KEYS_MAX: Final = 64
+"""The most random keys that a group finds in one go.  Each may take it a walk through its slots."""
 _FINISHED: Final = b"0"
 
 
@@ -60,7 +62,7 @@ class KeyspaceReads:
             return [payload(reply) for reply in self.ask_all(words) if reply not in NIL]
         database = split_database(words)[0]
         if not (samples := self._samples[database]):
-            self._sample_size = max(1, min(2 * self._sample_size, AHEAD_KEYS_MAX // len(self._groups)))
+            self._sample_size = max(1, min(2 * self._sample_size, SAMPLE_KEYS_MAX))
             replies = self._ask(self._groups, partial(RandomKeys, words, count=self._sample_size))
             rows = [
                 [name for name in row if name is not None]

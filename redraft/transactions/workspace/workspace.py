@@ -71,6 +71,8 @@ DEFERRED_BYTES: Final = 400
 """The estimated memory overhead of an action that is deferred until the commit, such as a PUBLISH."""
 COUNTED_USES_MAX: Final = 256
 """The maximum number of accesses to a key that one commit counts toward the key's LFU frequency."""
+SAMPLES_MAX: Final = 3
+"""How many samples RANDOMKEY tries before it lists all keys."""
 SMALL_BYTES_MAX: Final = 256 * KIB
 SMALL_STEPS_MAX: Final = 20_000
 """With more bytes or steps than these, a command takes about as long as a round of replication."""
@@ -166,6 +168,8 @@ class Workspace:
         self.deferred: list[Callable[[], None]] = []
         self._deferred_bytes = 0
         self._steps_max: int = REQUEST_STEPS_MAX
+        self._remaining: dict[int, list[bytes]] = {}
+        """All names in each database that RANDOMKEY has had to list."""
 
         settings = node.config.entry_settings
         # On a workspace, the commands in C don't produce keyspace events.
@@ -525,15 +529,15 @@ class Workspace:
             yield key
 
     def _random_keys(self, database: int, words: list[bytes]) -> list[bytes]:
-        """Return names for RANDOMKEY to choose from.  A sample may have only keys that were deleted here."""
-        written, prefix = self.engine.written(), prefix_of(database)
-        keys = self._corrected(database, [], b"*")
-        for _ in range(0 if self.engine.is_cleared else 1 + len(written)):
-            sample = self._stored.random_keys(words)
-            keys = [name for name in sample if prefix + name not in written] + keys
-            if keys or not sample:
-                break
-        return keys or self._keys(database, b"*")
+        """Return names for RANDOMKEY to choose from.  If samples have only deleted keys, list all once."""
+        if database not in self._remaining:
+            for _ in range(0 if self.engine.is_cleared else SAMPLES_MAX):
+                if keys := self._corrected(database, self._stored.random_keys(words), b"*"):
+                    return keys
+            self._remaining[database] = self._keys(database, b"*")
+        stored = [] if self.engine.is_cleared else self._remaining[database]
+        keys = self._remaining[database] = self._corrected(database, stored, b"*")
+        return keys
 
     def _corrected(self, database: int, stored: list[bytes], pattern: bytes) -> list[bytes]:
         written, prefix = self.engine.written(), prefix_of(database)

@@ -308,7 +308,7 @@ def test_ordered_writes_of_a_tracking_client_keep_their_author():
 
 @pytest.mark.parametrize(
     ("calls", "requests"),
-    [(["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"], 3), (["DBSIZE", "RANDOMKEY"], 6)],
+    [(["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"], 30), (["DBSIZE", "RANDOMKEY"], 33)],
 )
 def test_reads_of_all_groups_share_their_rounds(site, calls, requests):
     client = site.client()
@@ -317,7 +317,7 @@ def test_reads_of_all_groups_share_their_rounds(site, calls, requests):
     expected = b"".join(client.ask(*each.split()) for each in calls)
     site.node.held = True
     post(client, ";".join(calls))
-    assert len(site.node.waiting) == 10 * requests
+    assert len(site.node.waiting) == requests
     site.node.held = False
     site.node.release()
     client.expect(expected)
