@@ -2,19 +2,23 @@
 
 Clients notice a missed conflict only if the stale value also contradicts something else that they have seen.
 The one exception is a read of a single group after a linearizable read, which shows that earlier instant.
+Jobs that are validated one by one are held to the same rule.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from redraft.accel.scan import key_slot
 from redraft.replica.apply import Applier
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
+from redraft.transactions.commit.mixed_commit import Verdict
 from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.jobs.mixed_jobs import MixedJobs
+from redraft.transactions.workspace.read_set import ReadSet
 from redraft.transactions.workspace.workspace import Workspace
 
 
@@ -23,27 +27,38 @@ class ReadSets:
         self._newest: dict[int, Applier] = {}
         applies.observers.append(self._newest.__setitem__)
 
-    def watching(self) -> AbstractContextManager[None]:
-        return wrapped(Attempt, commit=self._commit)
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        with wrapped(Attempt, commit=self._commit), wrapped(MixedJobs, validate=self._validate):
+            yield
+
+    def _validate(
+        self, validate: Callable[..., Iterator[Verdict]], mixed: MixedJobs, *rest: object
+    ) -> Iterator[Verdict]:
+        stale = {mixed._write_of[key] for key in self._changed_keys(mixed._workspace.reads)}
+        for verdict in validate(mixed, *rest):
+            is_missed = not (isinstance(verdict.outcome, Exception) or stale.isdisjoint(verdict.writes))
+            Checker.SERIALIZABILITY.require(not is_missed, "a job has passed validation with a changed key")
+            yield verdict
 
     def _commit(
         self, commit: Callable[..., None], attempt: Attempt, workspace: Workspace, *rest: object
     ) -> None:
-        changed = self._changed_keys(workspace)
+        reads = workspace.reads
+        views = [view for view in reads.views.values() if view.records]
+        changed = self._changed_keys(reads)
+        if changed and len(views) == 1 and views[0].taken_ms is None and not workspace.engine.written():
+            changed = []
         commit(attempt, workspace, *rest)
         Checker.SERIALIZABILITY.require(not changed, f"an attempt has missed changes of {changed}")
 
-    def _changed_keys(self, workspace: Workspace) -> list[bytes]:
-        reads = workspace.reads
-        views = {group: view for group, view in reads.views.items() if view.records}
-        changed = [
+    def _changed_keys(self, reads: ReadSet) -> list[bytes]:
+        return [
             key
-            for group, view in views.items()
+            for group, view in reads.views.items()
             for key in reads.unlocked(view.records)
             if group in self._newest
             # A state that has forgotten its older writes takes all keys of their slots for changed.
             and self._newest[group].keyspace.recent_writes.forgotten_index <= view.index
             and self._newest[group].keyspace.has_changed(key_slot(key), key, view.index)
         ]
-        is_one_instant = len(views) == 1 and all(view.taken_ms is None for view in views.values())
-        return [] if changed and is_one_instant and not workspace.engine.written() else changed

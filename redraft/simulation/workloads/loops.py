@@ -1,7 +1,8 @@
 """Draws scripts that run one command on each key of a loop, and checks them against their client's model.
 
 A script returns the keys that it has visited and the reply for each.  The model repeats these commands, and
-must list the same keys.  The client's *row* is a series of counters whose names a script can compute.
+must list the same keys.  The client's *row* is a series of counters whose names a script can compute.  They
+are either keys, or the fields of a hash that is too large to be fetched whole.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ import random
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from redraft.base.apply_format import PACKED_STRING_BYTES_MAX
+from redraft.replica.state import stored_reads
 from redraft.simulation.checkers.serial_order import Model, are_alike
 from redraft.simulation.workloads.templates import filled
 from redraft.simulation.world.server import items_of, words_in
@@ -19,7 +22,9 @@ SCRIPT = rb"""
 local command, visits = {}, {}
 for word in string.gmatch(ARGV[1], "%S+") do command[#command + 1] = word end
 local function visit(key)
-  local reply = redis.call(command[1], key, unpack(command, 3))
+  local reply
+  if ARGV[2] == "FIELDS" then reply = redis.call(command[1], command[2], key, unpack(command, 4))
+  else reply = redis.call(command[1], key, unpack(command, 3)) end
   visits[#visits + 1] = {key, reply}
   return reply
 end
@@ -37,7 +42,7 @@ elseif ARGV[2] == "RANDOMKEY" then
     local key = redis.call("RANDOMKEY")
     if key then visit(key) end
   end
-elseif ARGV[2] == "SUM" then
+elseif ARGV[2] == "SUM" or ARGV[2] == "FIELDS" then
   local sum = 0
   for at = ARGV[4], ARGV[5], ARGV[6] do sum = sum + visit(ARGV[3] .. at) end
 else
@@ -48,13 +53,14 @@ return visits
 """ARGV has the command, the kind of loop and its arguments.  A sum fails if a counter is guessed absent."""
 ROW_LENGTH = 12
 ON_COUNTERS = ("GET $k", "INCRBY $k $v")
+ON_FIELDS = ("HGET $k $m", "HINCRBY $k $m $v")
 POPS = ("LPOP $k", "RPOP $k", "ZPOPMIN $k", "GETDEL $k")
 TYPES = (b"string", b"string", b"list", b"set", b"hash", b"zset", b"stream")
 
 
 class Loop(NamedTuple):
     command: list[bytes]
-    """What runs on each key, which replaces its first argument."""
+    """What runs in each turn.  A key replaces its first argument, and a field its second."""
     kind: bytes
     arguments: list[bytes]
 
@@ -73,7 +79,8 @@ class Loop(NamedTuple):
             keys = sorted(key for key, _got in visits)
             Checker.REPLIES.require(keys == sorted(listed), f"{self} has visited {keys} instead of {listed}")
         for key, got in visits:
-            words = [self.command[0], key, *self.command[2:]]
+            words = self.command.copy()
+            words[2 if self.kind == b"FIELDS" else 1] = key
             (expected,) = [b":1\r\n"] if self.kind == b"RANDOMKEY" else model.execute([words])
             Checker.REPLIES.require(
                 are_alike(words, got, expected), f"in {self}, {words} got {got!r} instead of {expected!r}"
@@ -83,10 +90,24 @@ class Loop(NamedTuple):
 class Loops:
     """The loops of a client whose keys begin with `prefix` and a digit, and suit some templates."""
 
-    def __init__(self, prefix: bytes, tag: bytes, keys: list[bytes], templates: list[str]) -> None:
+    def __init__(
+        self, prefix: bytes, tag: bytes, keys: list[bytes], templates: list[str], *, in_hash: bool
+    ) -> None:
         self._prefix, self._stem, self._keys = prefix, b"%brow%b:" % (prefix, tag), keys
         self._templates = [each for each in templates if each.count("$k") == 1 and each.split()[1] == "$k"]
-        self.row = [b"%b%d" % (self._stem, at) for at in range(ROW_LENGTH)]
+        self._hash = b"%bhash%b" % (prefix, tag) if in_hash else b""
+        self.row = [self._hash] if in_hash else [b"%b%d" % (self._stem, at) for at in range(ROW_LENGTH)]
+        """The keys of the row."""
+
+    def creation(self, model: Model, numbers: Iterator[int]) -> list[bytes]:
+        """Return a command that creates the row, or [] if it exists."""
+        if model.execute([[b"EXISTS", *self.row]]) == [b":%d\r\n" % len(self.row)]:
+            return []
+        if not self._hash:
+            return [b"MSET", *(word for key in self.row for word in (key, b"%d" % next(numbers)))]
+        fields = range(max(ROW_LENGTH, stored_reads.WHOLE_MEMBERS_MAX + 1))
+        counters = (word for at in fields for word in (b"f%d" % at, b"%d" % next(numbers)))
+        return [b"HSET", self._hash, b"unpacked", b"x" * (PACKED_STRING_BYTES_MAX + 1), *counters]
 
     def draw(self, rng: random.Random, numbers: Iterator[int], *, lists_keys: bool) -> Loop:
         """Return a loop.  Unless it lists keys, the row must exist."""
@@ -108,6 +129,8 @@ class Loops:
             return Loop(pop := command(*pops), b"POP", [pop[1]])
         first, last = rng.sample(range(ROW_LENGTH), 2)
         step = rng.choice((1, 1, 2)) * (1 if first < last else -1)
-        return Loop(
-            command(*ON_COUNTERS), b"SUM", [self._stem, *(b"%d" % each for each in (first, last, step))]
-        )
+        turns = [b"%d" % each for each in (first, last, step)]
+        if self._hash:
+            name, _key, *arguments = command(*ON_FIELDS)
+            return Loop([name, self._hash, *arguments], b"FIELDS", [b"f", *turns])
+        return Loop(command(*ON_COUNTERS), b"SUM", [self._stem, *turns])

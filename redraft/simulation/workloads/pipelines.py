@@ -80,9 +80,6 @@ class _Client:
     """The last value that the client has given each shared counter."""
     is_certain: bool = True
 
-    def has_row(self) -> bool:
-        return self.model.execute([[b"EXISTS", *self.loops.row]]) == [b":%d\r\n" % len(self.loops.row)]
-
 
 class Pipelines:
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
@@ -110,7 +107,8 @@ class Pipelines:
         tags = rng.choices(self._tags, k=rng.choice((1, 2, 4, 8)))
         keys = [b"%b%d%b" % (prefix, at, rng.choice(tags)) for at in range(rng.choice((2, 3, 8)))]
         reads, writes = rng.choice(FAMILIES)
-        loops = Loops(prefix, rng.choice(tags[:1] + [b""] * self._may_list), keys, reads + writes)
+        row_tag = rng.choice(tags[:1] + [b""] * self._may_list)
+        loops = Loops(prefix, row_tag, keys, reads + writes, in_hash=rng.random() < 0.5)
         client = _Client(
             prefix,
             keys,
@@ -158,12 +156,13 @@ class Pipelines:
                     key = b"%b%b%d%b" % (MARK, client.prefix, position, tags[position % len(tags)])
                     mark = key, next(self._numbers)
                     commands.append([b"SET", key, b"%d" % mark[1]])
-        elif not (lists_keys := self._may_list and rng.random() < LISTING_SHARE) and not client.has_row():
-            values = [word for key in client.loops.row for word in (key, b"%d" % next(self._numbers))]
-            form, commands = "plain", [[b"MSET", *values]]
         else:
-            loop = client.loops.draw(rng, self._numbers, lists_keys=lists_keys)
-            commands = [loop.call(rng.sample(client.keys, rng.randint(0, 2)))]
+            lists_keys = self._may_list and rng.random() < LISTING_SHARE
+            if not lists_keys and (creation := client.loops.creation(client.model, self._numbers)):
+                form, commands = "plain", [creation]
+            else:
+                loop = client.loops.draw(rng, self._numbers, lists_keys=lists_keys)
+                commands = [loop.call(rng.sample(client.keys, rng.randint(0, 2)))]
         if form == "message in multi":
             commands.insert(rng.randint(0, len(commands)), MESSAGE)
         sent = [client.scripts.call(commands)] if form.startswith("script") else commands
