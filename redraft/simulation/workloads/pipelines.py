@@ -33,10 +33,11 @@ from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import items_of, words_in
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Outcome
+from redraft.transactions.workspace.workspace import SMALL_EDIT_BYTES_MAX
 
 FORMS = (
     *("plain", "plain", "multi", "script", "script", "script in multi", "loop", "loop in multi"),
-    *("message", "message in multi", "aside"),
+    *("message", "message in multi", "aside", "large edit"),
 )
 LENGTHS = (1, 2, 3, 4, 6, 10, 20)
 LONG_LENGTH, LONG_SHARE = SHARED_OUTCOME_OPERATIONS_MAX + 6, 0.02
@@ -66,6 +67,8 @@ class _Operation:
 class _Client:
     prefix: bytes
     keys: list[bytes]
+    large_key: bytes
+    """The key of a string that a batch returns, with the rest of its pipeline, instead of editing it."""
     model: Model
     reads: list[str]
     templates: list[str]
@@ -109,10 +112,12 @@ class Pipelines:
         reads, writes = rng.choice(FAMILIES)
         row_tag = rng.choice(tags[:1] + [b""] * self._may_list)
         loops = Loops(prefix, row_tag, keys, reads + writes, in_hash=rng.random() < 0.5)
+        large_key = b"%blarge%b" % (prefix, rng.choice(tags))
         client = _Client(
             prefix,
             keys,
-            Model(keys + loops.row),
+            large_key,
+            Model([*keys, *loops.row, large_key]),
             reads,
             [writes[0], *rng.sample(reads + writes + ANY_TYPE, rng.choice((0, 2, 6)))],
             rng.sample(FORMS, rng.randint(1, 4)) + ["loop"] * (self._may_list and rng.random() < 0.3),
@@ -144,6 +149,9 @@ class Pipelines:
         rng, form, loop, mark = self._rng, self._rng.choice(client.forms), None, None
         if form == "message":
             commands = [MESSAGE]
+        elif form == "large edit":
+            offset, value = (b"%d" % each for each in (SMALL_EDIT_BYTES_MAX + 200, next(self._numbers)))
+            commands = [[b"SETRANGE", client.large_key, offset, value]]
         elif form == "aside":
             aside = rng.choice(ASIDES + ASIDES_ON_ALL_KEYS * self._may_list).format(client.prefix.decode())
             commands = [filled(aside, client.keys, rng, self._numbers)]
