@@ -138,7 +138,7 @@ def _scan_in_scope(connection: Session, args: list[bytes]) -> Value:
     return _scan(connection, args, frozenset(_scope(connection, write=False)))
 
 
-READ_TOGETHER: Final[dict[bytes, Handler]] = {
+READ_TOGETHER: dict[bytes, Handler] = {
     b"dbsize": _read_all,
     b"randomkey": _randomkey,
     b"scan": _scan_in_scope,

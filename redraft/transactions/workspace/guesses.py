@@ -257,7 +257,8 @@ class GuessingReads(ReadSet):
             return None
         precedent = stand_ins.precedent_of(key, self.wanted)
         view = self.views.get(self.slot_map[key_slot(precedent)])
-        if record := view and view.records.get(precedent):
+        record = view.records.get(precedent) if view is not None else None
+        if record is not None:
             stand_ins.add_key(key, precedent)
             self._is_wrong = True
         return record
