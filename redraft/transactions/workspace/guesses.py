@@ -46,12 +46,7 @@ from redraft.replica.state.stored_reads import (
 from redraft.storage.engine.value_record import type_of
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.workspace.fetched_members import EVERYTHING, FetchedMembers
-from redraft.transactions.workspace.loops import (
-    LOOP_ROUNDS,
-    ListedKeys,
-    Read,
-    StandIns,
-)
+from redraft.transactions.workspace.loops import LOOP_ROUNDS, ListedKeys, Read, StandIns
 from redraft.transactions.workspace.read_set import GroupView, ReadSet
 
 RUNS_MAX: Final = 24
@@ -88,9 +83,8 @@ class GuessingReads(ReadSet):
     """A read set that serves several runs, each of which goes from `begin_run` to `settle`."""
 
     has_guessed = _may_guess = _is_wrong = _is_alone = _has_traced = False
-    runs = _free_runs = _true_reads = _stand_ins_after = _pending_bytes = _miss_count = _member_reads = (
-        _times_shown
-    ) = 0
+    runs = _pending_bytes = _miss_count = _member_reads = _times_shown = 0
+    _free_runs = _true_reads = _stand_ins_after = 0
     _began_ms = _resumed_ms = _run_ms = _saved_ms = _discarded_ms = _round_ms = _due_ms = 0.0
 
     def __init__(self, *arguments: Any, history: QueueHistory | None = None, **options: Any) -> None:
