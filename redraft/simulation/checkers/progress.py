@@ -30,14 +30,19 @@ from redraft.topology.state import TOPOLOGY_GROUP
 ANSWERED_MS = 5000
 UNLOCKED_MS = 5000
 CONVERGED_MS = 20_000
-"""This excludes each migration's limited wait for a lagging clock, which a slow node may never catch up."""
+"""This excludes each migration's limited wait for a lagging clock, which a slow node may never catch up.
+
+It also excludes the time that `snapshot_bytes_per_s` allows for migrating the data that exists by then.
+"""
+COPY_COST = 2
+"""What a migration is charged for each stored byte, because every key and member has a fixed cost too."""
 
 
 def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: Callable[[], bool]) -> None:
     """Run the cluster until it has fully recovered.  Raise ViolationError if it misses a time limit."""
     events = cluster.events
     began_us = led_since_us = events.now_us
-    clock_waits = Counter[int]()
+    clock_waits, copy_ms = Counter[int](), _copy_ms(cluster)
 
     def is_reached() -> bool:
         nonlocal led_since_us
@@ -60,7 +65,7 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
         for process in cluster.processes:
             for number, migration in process.node.migrations._migrations.items():
                 clock_waits[number] = min(max(clock_waits[number], migration._clock_waits), CLOCK_WAITS_MAX)
-        limit_ms = CONVERGED_MS + clock_waits.total() * CLOCK_WAIT_MS
+        limit_ms = CONVERGED_MS + copy_ms + clock_waits.total() * CLOCK_WAIT_MS
         Checker.CONVERGENCE.require(
             not unmet or events.now_us - began_us <= limit_ms * MS,
             f"{unmet}, {limit_ms:.0f} ms after the end of all faults",
@@ -69,6 +74,16 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
 
     while not is_reached():
         events.run(20 * MS)
+
+
+def _copy_ms(cluster: Cluster) -> float:
+    """Return how long the rate limit may make it take to copy the source groups of all migrations."""
+    topology, bytes_per_s = cluster.topology(), cluster.config.snapshot_bytes_per_s
+    if topology is None or not bytes_per_s:
+        return 0
+    sources = [_replicas(cluster, group).values() for group in {each.source for each in topology.migrations}]
+    size = sum(max((each.applier.keyspace.stored_bytes for each in own), default=0) for own in sources)
+    return 1000 * COPY_COST * size / bytes_per_s
 
 
 def _groups(topology: Topology) -> list[int]:
