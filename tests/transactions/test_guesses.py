@@ -11,6 +11,7 @@ import random
 import pytest
 
 from redraft.commands.context import Context
+from redraft.commands.generic import keyspace_commands
 from redraft.commands.semantics import RELEASE_0_6
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.state.stored_reads import ConflictError
@@ -481,6 +482,23 @@ def test_randomkey_lists_the_keys_only_once_after_deletions(site, counts):
     counts.update(rounds=0)
     assert site.client().ask("EVAL", script, "0") == b"$3\r\nnew\r\n"
     assert counts["rounds"] <= 25
+
+
+def test_scan_that_stalls_at_a_moved_slot_starts_a_new_attempt(site, counts, monkeypatch):
+    """A slot can move once a group has ended the script's lease.  That group's cursor then stands still."""
+    scannable, stalls = keyspace_commands._scannable, []
+
+    def stall_first_attempt(keyspace, first):
+        if not first or counts["runs"] > 2 or len(stalls) > 50:  # The first run only asks for all locks.
+            return scannable(keyspace, first)
+        stalls.append(first)
+        return range(0)
+
+    site.client().ask("MSET", "key1", "1", "key2", "1", "key3", "1")
+    monkeypatch.setattr(keyspace_commands, "_scannable", stall_first_attempt)
+    counts.update(runs=0)
+    assert site.client().ask("EVAL", LOOPS["SCAN"], "0") == b":3\r\n"
+    assert len(stalls) == 1
 
 
 @pytest.mark.parametrize("tag", ["", "{b}"])

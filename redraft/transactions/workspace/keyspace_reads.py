@@ -21,7 +21,7 @@ from redraft.base.resp import CommandError
 from redraft.commands.gates import RANDOM_KEYS
 from redraft.commands.generic.keyspace_commands import parse_cursor, shown_cursor, stored_cursor
 from redraft.commands.reply import NIL
-from redraft.replica.state.stored_reads import NOW, RandomKeys, WholeKeyspace
+from redraft.replica.state.stored_reads import NOW, ConflictError, RandomKeys, WholeKeyspace
 from redraft.storage.engine.interface import scan_position
 from redraft.storage.engine.value_record import payload
 from redraft.topology.slots import SLOTS
@@ -98,11 +98,13 @@ class KeyspaceReads:
         return cursor, names
 
     def _fetch_page(self, words: list[bytes], prefix: bytes) -> None:
-        group = self._reads.slot_map[min(parse_cursor(words[1])[0], SLOTS - 1)]
-        _count, _length, self._end, page = self._ask([group], partial(WholeKeyspace, words))[0].split(
-            b"\r\n", 3
-        )
+        start = parse_cursor(words[1])
+        group = self._reads.slot_map[min(start[0], SLOTS - 1)]
+        (reply,) = self._ask([group], partial(WholeKeyspace, words))
+        _count, _length, self._end, page = reply.split(b"\r\n", 3)
         self._ahead = deque(split_request(page))
+        if not self._ahead and self._end != _FINISHED and parse_cursor(stored_cursor(self._end)) == start:
+            raise ConflictError  # The slot is frozen or gone, so the group has ended the attempt's lease.
         self._reads.expect(map(prefix.__add__, tuple(self._ahead)))
 
     def _ask(self, groups: Sequence[int], query_at: Callable[[int], WholeKeyspace]) -> list[bytes]:
