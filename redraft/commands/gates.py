@@ -348,3 +348,5 @@ LOCK_NOTICES: Final[Peers] = RELEASE_0_8
 """A leader takes WaitingBatch, and sends Unlocked."""
 RANDOM_KEYS: Final[Peers] = RELEASE_0_8
 """One query fetches the keys for several RANDOMKEYs of a script."""
+LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
+"""A node sends StillReading while it builds the reply to a forwarded read in slices."""

@@ -14,7 +14,7 @@ from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.questions import Submit
-from redraft.node.transport.node_messages import ForwardRead, ForwardStatus, ReadReply
+from redraft.node.transport.node_messages import ForwardRead, ForwardStatus, ReadReply, StillReading
 from redraft.replica.request import SEARCH_HEAD, Request
 
 REPLY_TOO_LARGE: Final = error(REPLIES_TOO_LARGE)
@@ -59,6 +59,10 @@ class ForwardedRead(Request):
         """Whether the peer should retry the read later, because too many bytes are queued for that peer."""
         links, peer = self._links, self._peer
         return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= POSTPONED_READS
+
+    def keep_waiting(self) -> None:
+        """Tell the peer that the read is in progress, so that it doesn't time out there."""
+        self._links.send(self._peer, self.group, StillReading(self._request_id))
 
     def complete(self, replies: Sequence[Reply]) -> None:
         """Send the replies to the peer that forwarded the reads."""

@@ -163,6 +163,13 @@ class ReadExecutor:
         group.read_queue.slow = 0
         return requests
 
+    def long_reads_of(self, group: GroupQueues) -> list[Request]:
+        """Return a group's reads that are being built in slices, or that wait their turn for that."""
+        if not self._is_slicing:
+            return []
+        reads = (*(self._tasks[task] for task in self._running), *self._long)
+        return [each for read in reads if read.group is group for each in read.requests if not each.is_search]
+
     def _start_searches(self, read: Read) -> None:
         requests, read.requests = read.requests, []
         for request in requests:

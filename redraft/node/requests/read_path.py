@@ -37,6 +37,7 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.base.rare_states import reached
+from redraft.commands.gates import LONG_READ_NOTICES
 from redraft.commands.reply import REFUSED
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
@@ -46,7 +47,13 @@ from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.node.requests.thrifty import Thrifty
-from redraft.node.transport.node_messages import ForwardRead, ReadIndexReply, ReadIndexRequest, ReadReply
+from redraft.node.transport.node_messages import (
+    ForwardRead,
+    ReadIndexReply,
+    ReadIndexRequest,
+    ReadReply,
+    StillReading,
+)
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.liveness import Liveness
 from redraft.raft.messages import SICK, LeaseRequest
@@ -404,7 +411,7 @@ class ReadPath:
     def time_out(self, now_ms: float, unserved: bytes) -> None:
         """Fail the reads that have waited too long for a leader, and ask again if an answer was lost."""
         config, queue = self._node.context.config, self.queue
-        self._extend_long_reads(now_ms)
+        self._extend_searches(now_ms)
         replica = self._gateway.replica
         if self._node.health.sickness and (queue.ready or queue.slow) and replica and not replica.leads:
             self.replica_removed()
@@ -420,8 +427,25 @@ class ReadPath:
         # Poll, because no event signals that clients have freed memory by reading their replies.
         if queue.slow:
             self._executor.is_due = True
+            self._announce_long_reads(now_ms)
 
-    def _extend_long_reads(self, now_ms: float) -> None:
+    def _announce_long_reads(self, now_ms: float) -> None:
+        """Tell peers with each heartbeat that their long reads go on, unless this node's disk hangs."""
+        context = self._node.context
+        if context.semantics < LONG_READ_NOTICES or self._node.health.sickness:
+            return
+        for each in self._executor.long_reads_of(self._gateway):
+            if isinstance(each, ForwardedRead) and now_ms - each.submitted_ms >= context.config.heartbeat_ms:
+                each.submitted_ms = now_ms
+                each.keep_waiting()
+
+    def on_still_reading(self, message: StillReading) -> None:
+        """Restart the wait for a forwarded read, which would not time out here either."""
+        if (batch := self.queue.forwarded.get(message.request_id)) is not None:
+            batch.since_ms = self._node.context.request_clock.now_ms()
+            _restart_wait(batch.requests, batch.since_ms)
+
+    def _extend_searches(self, now_ms: float) -> None:
         """Keep forwarded search queries from timing out while the node that runs them answers Pings."""
         node, quiet = self._node, set()
         for batch in self.queue.forwarded.values():

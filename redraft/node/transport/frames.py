@@ -90,6 +90,7 @@ from redraft.node.transport.node_messages import (
     ReadIndexRequest,
     ReadReply,
     RoleEpoch,
+    StillReading,
     TimeReport,
     Unlocked,
     VitalsReply,
@@ -236,6 +237,7 @@ _PACKED: Final[dict[type[Any], int]] = {
     Delegate: 0x79,
     WaitingBatch: 0x7A,
     Unlocked: 0x7B,
+    StillReading: 0x7C,
 }
 
 URGENT: Final = frozenset(

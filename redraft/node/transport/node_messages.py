@@ -15,7 +15,7 @@ client:
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
 ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
 ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
-requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch and Unlocked that of 0.8.
+requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch, Unlocked and StillReading that of 0.8.
 """
 
 from __future__ import annotations
@@ -134,6 +134,12 @@ class CancelRead(msgspec.Struct, array_like=True):
 
 class DeferRead(msgspec.Struct, array_like=True):
     """Says that the clients of the ForwardRead with this `request_id` have stopped sending."""
+
+    request_id: int
+
+
+class StillReading(msgspec.Struct, array_like=True):
+    """Says that the ForwardRead with this `request_id` is a long read, so that its wait begins anew."""
 
     request_id: int
 
@@ -260,6 +266,7 @@ NodeMessage: TypeAlias = (
     | ExpireRequest
     | CancelRead
     | DeferRead
+    | StillReading
     | ExpireUrgently
     | Wait
     | Wake

@@ -113,7 +113,9 @@ def read_keyspace(steps: Steps, transaction: Transaction) -> Executed:
         requests = {group: for_slots(own, words) for group, own in slots.items()}
         return _checked(send_all(node.submit, requests, reroutes=True, client=transaction.client).result())
 
+    began_ms = node.request_clock_ms()
     reply = merge_replies(command.row.name, list(ask(command.words).values()))
+    transaction.ran(node.request_clock_ms() - began_ms, is_rerun=False)  # A long listing may be tried again.
     commits = {group: int(count[1:-2]) for group, count in ask([COMMITS]).items()}
     # If the slot map has changed, the counts may have come from other groups.
     transaction.indexes = commits if node.group_of_slot is slot_map else {}

@@ -6,6 +6,7 @@ import copy
 
 import pytest
 
+from redraft.base.limits import TICK_MS
 from redraft.commands.collections.member_reader import MemberReader, Rows
 from redraft.node.requests.read_executor import ReadExecutor
 from tests.rules import checks, raft_rules
@@ -173,6 +174,24 @@ def test_bug_in_a_later_slice_is_an_error_reply(cluster: Cluster, monkeypatch: p
     assert failed.startswith(b"-ERR")
     assert size == b":%d\r\n" % MEMBERS
     assert fields_of(whole) == {name: name for name in NAMES}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_long_read_outlasts_the_wait_for_a_leader(cluster: Cluster, monkeypatch, kind: str) -> None:
+    """Each slice has one member and takes a tick."""
+    node, read, slices, began_ms = kinds_of_node(cluster)[kind], MemberReader.read, [], cluster.now
+
+    def counted_read(reader: MemberReader, _limit: int = SLICE) -> Rows:
+        slices.append(cluster.now)
+        return read(reader, 1)
+
+    monkeypatch.setattr(MemberReader, "read", counted_read)
+    wait_ms, reader = cluster.nodes[node].context.config.leader_wait_ms, Reader(cluster, node, [READ])
+    reader.submit()
+    while reader.replies is None and cluster.now - began_ms < 10 * MEMBERS * TICK_MS:
+        cluster.catch(TICK_MS, lambda made=len(slices): len(slices) > made)  # noqa: B008 - the count so far
+    assert cluster.now - began_ms > wait_ms
+    assert fields_of(reader.all_replies()[0]) == {name: name for name in NAMES}
 
 
 def test_each_turn_makes_about_one_slice(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
