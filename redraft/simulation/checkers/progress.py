@@ -6,6 +6,8 @@
 | UNLOCKED_MS | All nodes run and all groups have leaders | No key is locked |
 | CONVERGED_MS | The end of the faults | Every replica has caught up, and no operation is in progress |
 
+The first two limits begin anew while a long pipeline gets its replies piece by piece.
+
 Afterwards, the replicas of each group must be equal.  `queue_history` checks the progress of blocked clients.
 """
 
@@ -32,7 +34,7 @@ UNLOCKED_MS = 5000
 CONVERGED_MS = 20_000
 """This excludes each migration's limited wait for a lagging clock, which a slow node may never catch up.
 
-It also excludes the time that `snapshot_bytes_per_s` allows for migrating the data that exists by then.
+It also excludes the time that `snapshot_bytes_per_s` allows for the migrations that run at once.
 """
 COPY_COST = 2
 """What a migration is charged for each stored byte, because every key and member has a fixed cost too."""
@@ -42,16 +44,19 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
     """Run the cluster until it has fully recovered.  Raise ViolationError if it misses a time limit."""
     events = cluster.events
     began_us = led_since_us = events.now_us
-    clock_waits, copy_ms = Counter[int](), _copy_ms(cluster)
+    clock_waits, copy_ms = Counter[int](), 0.0
 
     def is_reached() -> bool:
-        nonlocal led_since_us
+        nonlocal led_since_us, copy_ms
         topology = cluster.topology()
         unmet = next(_missing_leaders(cluster, topology), "") if topology is not None else "no node runs"
         if unmet:
             led_since_us = events.now_us
         else:
             assert topology is not None
+            if cluster.has_front_ends:
+                answered_us = [each.server.partly_answered_us for each in cluster.processes]
+                led_since_us = max(led_since_us, *answered_us)
             led_ms = (events.now_us - led_since_us) // MS
             since = f", {led_ms} ms after all groups have got leaders"
             if count := unanswered():
@@ -65,6 +70,7 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
         for process in cluster.processes:
             for number, migration in process.node.migrations._migrations.items():
                 clock_waits[number] = min(max(clock_waits[number], migration._clock_waits), CLOCK_WAITS_MAX)
+        copy_ms = max(copy_ms, _copy_ms(cluster))
         limit_ms = CONVERGED_MS + copy_ms + clock_waits.total() * CLOCK_WAIT_MS
         Checker.CONVERGENCE.require(
             not unmet or events.now_us - began_us <= limit_ms * MS,

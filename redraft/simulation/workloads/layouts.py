@@ -76,6 +76,7 @@ def is_adapted(topology: Topology, node: int) -> bool:
     if home is None or node == CLUSTER_CLIENTS:
         return node == CLUSTER_CLIENTS and (len(topology.nodes) == 1 or (home is None and not state.leader))
     is_gathered = all(slot_count(each.slots) <= 1 for each in groups if each is not home)
+    is_gathered &= len(groups) >= len(topology.nodes) and all(each.slots for each in groups)
     return is_gathered and (state.leader == node or home.voters == (node,))
 
 

@@ -33,7 +33,6 @@ from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import items_of, words_in
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Outcome
-from redraft.transactions.workspace.workspace import SMALL_EDIT_BYTES_MAX
 
 FORMS = (
     *("plain", "plain", "multi", "script", "script", "script in multi", "loop", "loop in multi"),
@@ -48,6 +47,8 @@ OBSERVED_SHARE = 0.5
 ASIDES = ("PING", "ECHO $v", "OBJECT REFCOUNT $k")
 ASIDES_ON_ALL_KEYS = ("KEYS {}*", "KEYS {}*", "DBSIZE", "RANDOMKEY")
 """Commands that need the node or all keys.  TIME would show the real clock, which no replay repeats."""
+LARGE_OFFSET = b"500"
+"""This makes an edit large in the runs that scale down the family of thresholds for edits."""
 MESSAGE = [b"PUBLISH", b"unheard", b""]
 SHARED, MARK = b"shared counter", b"mark"
 
@@ -136,7 +137,7 @@ class Pipelines:
         if not (turns and client.is_certain):
             client, turns = self._new_client(), PIPELINES_PER_SHAPE
         rng, cluster = self._rng, self._cluster
-        if alive := [each for each in cluster.processes if each.node.context.semantics == NEWEST]:
+        if alive := self._upgraded():
             templates = rng.choice([client.templates] * 4 + [client.reads])
             length = LONG_LENGTH if rng.random() < LONG_SHARE else rng.choice(client.lengths)
             operations = [self._draw(client, templates, at) for at in range(length)]
@@ -145,13 +146,15 @@ class Pipelines:
         else:
             cluster.events.after(100 * MS, partial(self._take_turn, client, turns))
 
+    def _upgraded(self) -> list[Process]:
+        return [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]
+
     def _draw(self, client: _Client, templates: list[str], position: int) -> _Operation:
         rng, form, loop, mark = self._rng, self._rng.choice(client.forms), None, None
         if form == "message":
             commands = [MESSAGE]
         elif form == "large edit":
-            offset, value = (b"%d" % each for each in (SMALL_EDIT_BYTES_MAX + 200, next(self._numbers)))
-            commands = [[b"SETRANGE", client.large_key, offset, value]]
+            commands = [[b"SETRANGE", client.large_key, LARGE_OFFSET, b"%d" % next(self._numbers)]]
         elif form == "aside":
             aside = rng.choice(ASIDES + ASIDES_ON_ALL_KEYS * self._may_list).format(client.prefix.decode())
             commands = [filled(aside, client.keys, rng, self._numbers)]
@@ -196,7 +199,7 @@ class Pipelines:
     def _observe(self, marked: list[_Operation]) -> None:
         """Keep reading two marks of a pipeline until `marked` is empty."""
         rng, cluster = self._rng, self._cluster
-        if len(marked) < 2 or not (self._active and cluster.processes):
+        if len(marked) < 2 or not (self._active and (alive := self._upgraded())):
             return
         earlier, later = (marked[at] for at in sorted(rng.sample(range(len(marked)), 2)))
         marks = dict(each.mark for each in (earlier, later) if each.mark)
@@ -213,7 +216,7 @@ class Pipelines:
 
         self.unanswered += 1
         rival = [[b"MULTI"], *([b"INCRBY", key, b"0"] for key in marks), [b"EXEC"]]
-        rng.choice(cluster.processes).server.call(rng.choice((rival, [[b"MGET", *marks]])), answered)
+        rng.choice(alive).server.call(rng.choice((rival, [[b"MGET", *marks]])), answered)
 
     def _check_reply(self, client: _Client, operation: _Operation, reply: bytes) -> None:
         outcome = outcome_of(reply)

@@ -66,6 +66,8 @@ class Server:
         self.sessions: dict[int, Session] = {}
         """The open client connections, keyed by the file descriptor of the client's end."""
         self.idle: list[Session] = []
+        self.partly_answered_us = 0
+        """When a pipeline last got some of its replies, but not yet all."""
         self._sockets: list[socket.socket] = []
         self._replies = select.epoll()
         self._reactor = _Reactor()
@@ -177,7 +179,9 @@ class Session:
             return
         self._received += data
         replies = split_replies(self._received)
-        if len(replies) >= self._count:
+        if len(replies) < self._count:
+            self._server.partly_answered_us = self._server.events.now_us
+        else:
             assert self._then is not None, f"a reply without a request: {self._received!r}"
             assert len(replies) == self._count, f"too many replies: {replies}"
             if self._greeting and not replies.pop(0).startswith(b"%"):

@@ -146,6 +146,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         },
     },
     "deliveries": {"node.keys.change_delivery": {"DELIVERY_BYTES": 400}},
+    "edits": {"transactions.workspace.workspace": {"SMALL_EDIT_BYTES_MAX": 300}},
 }  # fmt: skip
 """The values, by family and by the module that defines them.  Related values share a family."""
 
