@@ -350,3 +350,7 @@ RANDOM_KEYS: Final[Peers] = RELEASE_0_8
 """One query fetches the keys for several RANDOMKEYs of a script."""
 LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
 """A node sends StillReading while it builds the reply to a forwarded read in slices."""
+ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8
+"""The messages of transactions that share a key are delivered in the order of their commits."""
+ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
+"""A change stream records only changes, and tells its readers of every loss and of its end."""
