@@ -163,6 +163,11 @@ class Context:
         """Encode a double as a reply for the current RESP and semantics versions."""
         return double(self.proto, number, shortest=self.shortest_doubles)
 
+    @property
+    def clock_base_ms(self) -> int:
+        """The group's clock minus the steady time, in which times pass between groups."""
+        return self.clock_offset_ms - self.keyspace.clock_steps_ms
+
     def from_unix(self, unix_ms: int) -> int:
         """Convert a Unix time in a command's arguments to the group's clock."""
         if not self.clock_offset_ms:

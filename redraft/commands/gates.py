@@ -348,6 +348,8 @@ LOCK_NOTICES: Final[Peers] = RELEASE_0_8
 """A leader takes WaitingBatch, and sends Unlocked."""
 RANDOM_KEYS: Final[Peers] = RELEASE_0_8
 """One query fetches the keys for several RANDOMKEYs of a script."""
+RECORDED_CLOCK_STEPS: Final[Peers] = RELEASE_0_8
+"""The topology records the steps of the wall clocks, groups log them, and a TimeReport gets an answer."""
 LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
 """A node sends StillReading while it builds the reply to a forwarded read in slices."""
 ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8

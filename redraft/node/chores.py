@@ -36,7 +36,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (EVERY_TICK, node.heartbeat.note_health),
         (EVERY_TICK, lambda: context.pacer.tick(now_ms(), context.awake.replicas)),
         (SELDOM_MS, node.health.measure_lag),
-        (SECOND_MS, lambda: node.clock_sync.save(lambda: node.ready)),
+        (SECOND_MS, lambda: node.clock_sync.follow_steps(node.leaders.led, lambda: node.ready)),
         # Storage
         (SECOND_MS, node.file_check.start_if_due),
         (EVERY_TICK, node.snapshots.sender.review_followers),

@@ -101,16 +101,17 @@ class NodeApi:
         replica = self._node.replicas.get(TOPOLOGY_GROUP)
         return direct_reads.latest_record(replica, key) if replica is not None else None
 
-    def leader_time(self, group: int) -> tuple[int, int] | None:
-        """Return a group's clock and its offset from Unix time, or None unless this node leads the group.
+    def leader_time(self, group: int) -> tuple[int, int, int] | None:
+        """Return a group's clock, its offset and its base, or None unless this node leads the group.
 
-        Both are in milliseconds.  Leadership is not confirmed with a quorum.
+        All are in milliseconds.  Leadership is not confirmed with a quorum.
         """
         replica = self._node.replicas.get(group)
         if replica is None or not replica.leads or replica.clock is None:
             return None  # A new leader has no clock until it has applied its own first entry.
         applier = replica.applier
-        return applier.begin_reads(self.heartbeat.group_clock_ms(replica)), applier.clock_offset_ms
+        clock_ms = applier.begin_reads(self.heartbeat.group_clock_ms(replica))
+        return clock_ms, applier.clock_offset_ms, applier.clock_base_ms
 
     def leased_view(self, group: int) -> LeasedView | None:
         """Return what a read lease shows of a group.  Without a lease, ask for one and return None."""

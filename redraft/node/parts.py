@@ -129,6 +129,7 @@ class NodeParts:
         write_window = BatchWindow(work.timers, context.now_ms, context.overload, WRITE_CLIENTS_MAX)
         self.requests = RequestRouter(context, gateways, work, write_window)
         client = TopologyClient(context, self.requests.submit)
+        self.clock_sync.change_topology = client.put
         self.users = ClusterUsers(context, startup, links, self.requests.submit)
         self.submit_save: Submit = partial(store.worker.submit, lane=Lane.METADATA)
         loader = ReplicaLoader(
@@ -228,7 +229,7 @@ class NodeParts:
             replicas,
             links,
             self.requests,
-            heartbeat.wall_ms,
+            self.clock_sync.hold_clock,
             self.settings_changed,
         )
         self.topology.users_changed = self.users.changed

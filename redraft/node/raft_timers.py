@@ -124,7 +124,7 @@ class RaftTimers:
         for group, replica in awake.replicas.items():
             if replica.clock is not None:
                 self._gateways[group].expire_keys()
-                self._gateways[group].follow_wall_clocks()
+                self._gateways[group].follow_steps()
             elif replica.needs_clock:
                 self._gateways[group].start_clock(replica)
 
@@ -166,11 +166,10 @@ class RaftTimers:
         if not replica.leads:
             return NEVER if self._watch_leader(replica, now_ms) else ALWAYS
         if (
-            replica.clock is None
+            not gateway.is_in_step(replica)
             or replica.quorum_checked != (self._liveness.change_count, raft.configuration_index)
             or raft.next_deadline_ms() < inf
             or any(each.state is ProgressState.SNAPSHOT for each in raft.progress.values())
-            or not (self._context.role.is_standby or replica.clock.agrees(self._heartbeat.wall_ms(), now_ms))
         ):
             return ALWAYS
         return now_ms + gateway.until_expiry_ms(replica)

@@ -44,6 +44,7 @@ from redraft.replica.request_batch import (
     RequestBatch,
     decode_batches,
     decode_clock_offset,
+    decode_clock_steps,
     decode_ended_sessions,
     decode_evicted,
     decode_header,
@@ -280,6 +281,7 @@ class Applier:
         elif entry.kind == EntryKind.CLOCK_OFFSET:
             self._advance(decode_header(entry.data))
             self.clock_offset_ms = decode_clock_offset(entry.data)
+            self.keyspace.clock_steps_ms = decode_clock_steps(entry.data)
         elif entry.kind == EntryKind.SPLIT:
             self._apply_split(entry)
 
@@ -289,6 +291,11 @@ class Applier:
         self._apply_batches(payload, results)
         self.keyspace.interceptor = inner
         crash_marker.note_request(Suspect())
+
+    @property
+    def clock_base_ms(self) -> int:
+        """The group's clock minus the steady time (`redraft.replica.group_clock`)."""
+        return self.clock_offset_ms - self.keyspace.clock_steps_ms
 
     def begin_reads(self, clock_ms: int) -> int:
         """Return the time at which reads execute, given the leader's clock, and drop expired reservations."""

@@ -68,6 +68,8 @@ class DigestBuilder:
             self._sum += _hash(b"timelines", msgspec.msgpack.encode(keyspace.timelines))
         if applier.clock_offset_ms:
             self._sum += _hash(b"clock offset", b"%d" % applier.clock_offset_ms)
+        if keyspace.clock_steps_ms:
+            self._sum += _hash(b"clock steps", b"%d" % keyspace.clock_steps_ms)
 
     def open(self) -> None:
         """Open a read view of the keys.

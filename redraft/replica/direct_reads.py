@@ -29,12 +29,17 @@ def index_of(replica: Replica) -> int:
     return replica.applier.keyspace.index
 
 
-def begin_leased(replica: Replica, clock_ms: int) -> tuple[int, int, int]:
-    """Count a read under a lease, and return its log index, its time and that time's offset."""
+def begin_leased(replica: Replica, clock_ms: int) -> tuple[int, int, int, int]:
+    """Count a read under a lease, and return its log index, its time, and that time's offset and base."""
     applier = replica.applier
     applier.reads += 1
     applier.local_reads += 1
-    return applier.keyspace.index, applier.begin_reads(clock_ms), applier.clock_offset_ms
+    return (
+        applier.keyspace.index,
+        applier.begin_reads(clock_ms),
+        applier.clock_offset_ms,
+        applier.clock_base_ms,
+    )
 
 
 def can_read(

@@ -1,12 +1,15 @@
-"""The clock that a group's leader stamps on entries, in ms since the Unix epoch plus an offset.
+"""The clock that a group's leader stamps on entries.
 
-The clock follows monotonic time, slewed towards the cluster time (`redraft.node.runtime.cluster_time`).  It
-never runs backwards, even across leaders.  Whatever it gains shortens every time to live, so it makes up only
-the last NEAR_MS of a lag quickly, and the rest at the rate GAIN.  A new leader inherits the lag.  When slots
-arrive from a group whose clock is ahead, the clock advances to that group's time.
+It shows the steady time (`redraft.node.runtime.cluster_time`) plus a constant, the group's *base*.  It
+follows monotonic time, slewed towards that sum, and never runs backwards, even across leaders.  When slots
+arrive from a group whose clock is ahead, it advances to that group's time.
 
-A large error that lasts is corrected by a log entry that changes the offset, while the group's time continues
-steadily.  Remaining TTLs are thus preserved, and Unix times in commands match the wall clocks again.
+The clock's *offset* from Unix time is its base plus the recorded steps, which each group copies into its log.
+Times pass between groups by their bases, so it doesn't matter which has logged a step first.
+
+The base is 0, unless the group's clock has once been too far off to be slewed.  That takes a jump of the wall
+clocks that was not recorded, or a node whose steady time was wrong.  A log entry then changes the base while
+the group's time goes on, which preserves the remaining TTLs.
 """
 
 from __future__ import annotations
@@ -16,17 +19,17 @@ from typing import Final
 SLEW: Final = 0.1
 """The largest fraction by which a group's clock runs fast or slow.  Lease holders rely on it."""
 GAIN: Final = 0.01
-"""The fraction by which a group's clock runs fast while it lags by more than NEAR_MS."""
+"""The fraction by which a clock runs fast while it lags by more than NEAR_MS."""
 NEAR_MS: Final = 100.0
 """The lag that counts as drift or jitter.  It is also the largest correction per clock reading."""
 AGREES_MS: Final = NEAR_MS / 2
 """Clocks that are this close to each other need no periodic correction."""
 STEP_MS: Final = 5000
-"""A clock that is ahead by more than this is corrected by its offset, since slewing would take over 50 s."""
+"""A clock that is ahead by more than this is corrected by a step, since slewing would take over 50 s."""
 LAG_MS_MAX: Final = 250
-"""A clock that lags by more than this is corrected by its offset too."""
+"""A clock that lags by more than this is corrected by a step too."""
 STEP_LASTS_MS: Final = 10_000
-"""How long a group clock's error must last before its offset is changed."""
+"""How long the wall clocks must be far off before that counts as a step."""
 
 
 def correction_ms(lag_ms: float, elapsed_ms: float) -> float:
@@ -35,57 +38,61 @@ def correction_ms(lag_ms: float, elapsed_ms: float) -> float:
     return max(-most_ms, min(lag_ms, most_ms))
 
 
+def is_step(lag_ms: float) -> bool:
+    """Return whether a lag is too large to be made up.  It is negative for a clock that is ahead."""
+    return not -STEP_MS <= lag_ms <= LAG_MS_MAX
+
+
 class GroupClock:
     """The clock of one group while this node leads it."""
 
-    __slots__ = ("_read_ms", "_stepped_ms", "_value", "offset_ms")
+    __slots__ = ("_far_since_ms", "_read_ms", "_value", "base_ms", "steps_ms")
 
-    def __init__(self, last_entry_ms: int, unix_ms: float, now_ms: float, offset_ms: int = 0) -> None:
-        self._value = max(float(last_entry_ms), unix_ms + offset_ms)
+    def __init__(
+        self, last_entry_ms: int, steady_ms: float, now_ms: float, base_ms: int = 0, steps_ms: int = 0
+    ) -> None:
+        self._value = max(float(last_entry_ms), steady_ms + base_ms)
         self._read_ms = now_ms
-        self._stepped_ms: float | None = None
-        """The time since which the clock has been too far off to be slewed, or None."""
-        self.offset_ms = offset_ms
-        """The group's time minus Unix time, as of the last entry."""
+        self._far_since_ms: float | None = None
+        """When the clock was found too far off to be slewed, or None if it isn't."""
+        self.base_ms, self.steps_ms = base_ms, steps_ms
+        """The values as of the last proposal."""
 
-    def read(self, unix_ms: float, now_ms: float) -> int:
-        """Return the group's time at monotonic `now_ms`, given the cluster time then."""
+    def read(self, steady_ms: float, now_ms: float) -> int:
+        """Return the group's time at monotonic `now_ms`, given the steady time then."""
         elapsed = now_ms - self._read_ms
         if elapsed > 0:
             self._read_ms = now_ms
-            off = unix_ms + self.offset_ms - (self._value + elapsed)
+            off = steady_ms + self.base_ms - (self._value + elapsed)
             # This runs for every entry, and an error far below the resolution is not worth a call.
             self._value += elapsed if -0.25 < off < 0.25 else elapsed + correction_ms(off, elapsed)
         return int(self._value)
 
-    def agrees(self, unix_ms: float, now_ms: float) -> bool:
-        """Return whether the clock is close enough to the cluster time to need no correction."""
-        off_ms = self.read(unix_ms, now_ms) - unix_ms - self.offset_ms
-        return abs(off_ms) <= AGREES_MS and self._stepped_ms is None
+    def agrees(self, steady_ms: float, now_ms: float) -> bool:
+        """Return whether the clock is close enough to the steady time to need no correction."""
+        off_ms = self.read(steady_ms, now_ms) - steady_ms - self.base_ms
+        return abs(off_ms) <= AGREES_MS and self._far_since_ms is None
 
-    def new_offset(self, unix_ms: float, now_ms: float) -> int | None:
-        """Return a new clock offset to propose if the cluster time has made a lasting step, or None.
+    def suitable_base(self, steady_ms: float, now_ms: float, lasts_ms: float) -> int:
+        """Return the base, or a new one if the clock has been far off for `lasts_ms`.  Call this often."""
+        base_ms = self.read(steady_ms, now_ms) - int(steady_ms)
+        if not is_step(self.base_ms - base_ms):
+            self._far_since_ms = None
+            return self.base_ms
+        if self._far_since_ms is None:
+            self._far_since_ms = now_ms
+        if now_ms - self._far_since_ms < lasts_ms:
+            return self.base_ms
+        self._far_since_ms = None
+        return 0 if -NEAR_MS <= base_ms <= STEP_MS else base_ms
 
-        Call this regularly, because it measures how long the step has lasted.
-        """
-        offset_ms = self.read(unix_ms, now_ms) - int(unix_ms)
-        if -LAG_MS_MAX <= offset_ms - self.offset_ms <= STEP_MS:
-            self._stepped_ms = None
-            return None
-        if self._stepped_ms is None:
-            self._stepped_ms = now_ms
-        if now_ms - self._stepped_ms < STEP_LASTS_MS:
-            return None
-        self._stepped_ms = None
-        return 0 if -NEAR_MS <= offset_ms <= STEP_MS else offset_ms
-
-    def jump_to(self, unix_ms: float, now_ms: float) -> int:
-        """Advance the clock to a Unix time, regardless of elapsed time, and return the group's time.
+    def jump_to(self, steady_ms: float, now_ms: float) -> int:
+        """Advance the clock to a steady time, regardless of elapsed time, and return the group's time.
 
         A standby cluster calls this instead of `read`, so its clocks stand still between calls.
         """
-        self.advance_to(int(unix_ms) + self.offset_ms)
-        self._read_ms, self._stepped_ms = now_ms, None
+        self.advance_to(int(steady_ms) + self.base_ms)
+        self._read_ms, self._far_since_ms = now_ms, None
         return int(self._value)
 
     def advance_to(self, entry_ms: int) -> None:

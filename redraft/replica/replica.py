@@ -22,12 +22,12 @@ from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.denial import Denial
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, MIB
-from redraft.commands.gates import CLOCK_OFFSETS, KEY_RESERVATIONS, REMOTE_WAKING_AHEAD, SMALL_EXPIRY_ENTRIES
+from redraft.commands.gates import KEY_RESERVATIONS, REMOTE_WAKING_AHEAD, SMALL_EXPIRY_ENTRIES
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult, Select
 from redraft.replica.crash_marker import ENTRY, GROUP_BITS
-from redraft.replica.group_clock import NEAR_MS, GroupClock
+from redraft.replica.group_clock import GroupClock
 from redraft.replica.request_batch import (
     PAYLOAD_BATCHES_MAX,
     decode_batches,
@@ -76,7 +76,6 @@ class Replica:
     """The interface through which a node drives one group's Raft core and state machine."""
 
     __slots__ = (
-        "_known_time",
         "_random_seed",
         "_semantics",
         "_started_index",
@@ -87,7 +86,6 @@ class Replica:
         "borrows",
         "clock",
         "delays_writes",
-        "former_leaders",
         "group",
         "known_leadership",
         "lagging_indexes",
@@ -151,10 +149,6 @@ class Replica:
         self._random_seed = random_seed
         self._semantics = semantics
         self.known_leadership = (0, 0)
-        self.former_leaders: set[int] = set()
-        """The earlier leaders that this replica has seen since it last started the group's clock."""
-        self._known_time = (0, inf)
-        """A (group time, local monotonic time) pair, from which a new leader can extrapolate."""
         self._started_index = 0
 
     @property
@@ -411,8 +405,6 @@ class Replica:
         leadership = (self.raft.term, self.raft.leader_id)
         if leadership == self.known_leadership:
             return False
-        if self.known_leadership[1]:
-            self.former_leaders.add(self.known_leadership[1])
         self.known_leadership = leadership
         self.clock = None
         self._started_index = self.raft.last_index
@@ -426,25 +418,11 @@ class Replica:
         """Whether this node is a new leader that has applied the first entry of its term."""
         return self.clock is None and self.leads and self.applier.applied_index >= self._started_index
 
-    def start_clock(self, unix_ms: float, steady_ms: float, now_ms: float) -> float:
-        """Start the group's clock as near to `unix_ms` as is safe, and return by how much it lags.
-
-        Two times shorten no TTL: the steady time (`redraft.node.runtime.cluster_time`), and the time of the
-        last entry plus what has passed since this node applied it.
-        """
-        entry_ms, offset_ms = self.applier.clock_ms, self.applier.clock_offset_ms
-        seen_ms, since_ms = self._known_time
-        start_ms = max(steady_ms, seen_ms + (now_ms - since_ms) - offset_ms)
-        if unix_ms - start_ms <= NEAR_MS or not entry_ms:
-            start_ms = unix_ms
-        self.clock = GroupClock(entry_ms, start_ms, now_ms, offset_ms)
-        self.former_leaders.clear()
-        return unix_ms - start_ms
-
-    def observe_time(self, now_ms: float) -> None:
-        """Remember when the time of the last applied entry was first seen, in case this node gets to lead."""
-        if self.applier.clock_ms != self._known_time[0]:
-            self._known_time = (self.applier.clock_ms, now_ms)
+    def start_clock(self, steady_ms: float, now_ms: float) -> None:
+        """Start the group's clock at the steady time, or at the last entry's time if that is later."""
+        applier = self.applier
+        steps_ms = applier.keyspace.clock_steps_ms
+        self.clock = GroupClock(applier.clock_ms, steady_ms, now_ms, applier.clock_base_ms, steps_ms)
 
     def delay_writes(self, cause: str, *, delays: bool) -> None:
         """Add a cause to `delays_writes`, or remove it."""
@@ -520,17 +498,12 @@ class Replica:
             step = replace(step, counts=(keyspace.count(slots), *keyspace.weights.of(slots)))
         return self.raft.propose(EntryKind.SPLIT, encode_split(clock_ms, step, self._semantics()))
 
-    def follow_wall_clocks(self, unix_ms: float, now_ms: float) -> bool:
-        """Propose a new offset of the group's clock if wall clocks have stepped.  Returns whether it did."""
-        clock, version = self.clock, self._semantics()
-        if clock is None or self.raft.transferring_to or version < CLOCK_OFFSETS:
-            return False
-        offset_ms = clock.new_offset(unix_ms, now_ms)
-        if offset_ms is None:
-            return False
-        clock_ms = clock.read(unix_ms, now_ms)
-        self.raft.propose(EntryKind.CLOCK_OFFSET, encode_clock_offset(clock_ms, offset_ms, version))
-        return True
+    def propose_clock_offset(self, clock_ms: int, base_ms: int, steps_ms: int) -> None:
+        """Propose the entry that changes the two parts of the offset of the group's clock."""
+        assert self.clock is not None
+        self.clock.base_ms, self.clock.steps_ms = base_ms, steps_ms
+        payload = encode_clock_offset(clock_ms, base_ms + steps_ms, self._semantics(), steps_ms)
+        self.raft.propose(EntryKind.CLOCK_OFFSET, payload)
 
     def propose_end_of_sessions(self, clock_ms: int, origins: Sequence[int]) -> None:
         """Propose the entry that ends the sessions of removed nodes."""
@@ -565,5 +538,4 @@ class Replica:
             keyspace.hits, keyspace.misses = lookups
         if self.clock is not None:
             self.clock.advance_to(self.applier.clock_ms)
-            self.clock.offset_ms = self.applier.clock_offset_ms
         return results

@@ -8,7 +8,7 @@
     evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
     split    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of `SplitStep`
     ended    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, { origin u32 }
-    offset   = version u8, flags u8, 0 u16, clock_ms u64, seed u64, clock_offset_ms i64
+    offset   = version u8, flags u8, 0 u16, clock_ms u64, seed u64, clock_offset_ms i64, [steps_ms i64]
     batch    = origin u32, incarnation u64, sequence u64, acknowledged_below u64, flags u8, marks u32,
                { mark u32 }, commands
     mark     = commands of one connection << 1 | (1 when the connection speaks RESP3)
@@ -250,9 +250,14 @@ def decode_batches(payload: bytes, count: int) -> list[RequestBatch]:
     return batches
 
 
-def encode_clock_offset(clock_ms: int, offset_ms: int, version: int) -> bytes:
-    """Return the payload that changes the offset of the group's clock from Unix time."""
-    return encode_payload(clock_ms, 0, False, [], version) + CLOCK_OFFSET.pack(offset_ms)
+def encode_clock_offset(clock_ms: int, offset_ms: int, version: int, steps_ms: int = 0) -> bytes:
+    """Return the payload that sets the group clock's offset from Unix time, which includes `steps_ms`."""
+    steps = CLOCK_OFFSET.pack(steps_ms) if steps_ms else b""
+    return encode_payload(clock_ms, 0, False, [], version) + CLOCK_OFFSET.pack(offset_ms) + steps
+
+
+def decode_clock_steps(payload: bytes) -> int:
+    return int.from_bytes(payload[PAYLOAD_HEADER.size + CLOCK_OFFSET.size :], "little", signed=True)
 
 
 def decode_clock_offset(payload: bytes) -> int:

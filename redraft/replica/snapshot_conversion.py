@@ -191,6 +191,7 @@ class SnapshotLoader:
         applier.clock_ms = header.clock_ms
         applier.semantics = header.semantics
         applier.clock_offset_ms = header.clock_offset_ms
+        applier.keyspace.clock_steps_ms = header.clock_steps_ms
         applier.keyspace.expired_keys = header.expired_keys
         applier.keyspace.collections_made = header.collections_made
         applier.keyspace.index = header.index
@@ -237,6 +238,7 @@ def _state_without_keys(applier: Applier, group: int, term: int, configuration: 
         applier.keyspace.collections_made,
         applier.semantics,
         applier.clock_offset_ms,
+        applier.keyspace.clock_steps_ms,
     )
     items: list[Item] = [header]
     if applier.keyspace.ownership is not None:

@@ -221,6 +221,12 @@ class Topology(msgspec.Struct, frozen=True):
     """The cluster-wide settings from CONFIG SET, omitted from the encoding until one is set."""
     stored_gathering: Gathering | msgspec.UnsetType = field(name="gathering", default=msgspec.UNSET)
     """The controller's slot layout, omitted until first set, which needs release 0.3 on all nodes."""
+    stored_clock_steps_ms: int | msgspec.UnsetType = field(name="clock_steps_ms", default=msgspec.UNSET)
+
+    @property
+    def clock_steps_ms(self) -> int:
+        """The steady time minus Unix time, which is 0 until most wall clocks have jumped."""
+        return self.stored_clock_steps_ms or 0
 
     @property
     def gathering(self) -> Gathering:

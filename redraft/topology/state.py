@@ -200,6 +200,12 @@ class SetGathering(msgspec.Struct, frozen=True, tag="set_gathering"):
     gathering: Gathering
 
 
+class SetClockSteps(msgspec.Struct, frozen=True, tag="set_clock_steps"):
+    """Record the sum of all jumps of the wall clocks.  Requires release 0.8 semantics."""
+
+    steps_ms: int
+
+
 Command = (
     Join
     | Announce
@@ -226,6 +232,7 @@ Command = (
     | ChangeUsers
     | ChangeSettings
     | SetGathering
+    | SetClockSteps
 )
 
 
@@ -346,6 +353,8 @@ def apply(
             return replace(topology, epoch=index, settings=settings), index
         case SetGathering():
             return replace(topology, epoch=index, stored_gathering=command.gathering), index
+        case SetClockSteps():
+            return replace(topology, epoch=index, stored_clock_steps_ms=command.steps_ms), index
 
 
 def _join(topology: Topology, command: Join, index: int, nodes_max: int) -> tuple[Topology, Answer]:

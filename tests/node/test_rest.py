@@ -201,6 +201,6 @@ def test_time_report_does_not_end_a_doze() -> None:
     """Reports come with every heartbeat for as long as no majority of the clocks agrees."""
     cluster = dozing_cluster()
     node = cluster.nodes[2]
-    cluster.nodes[1].clock_sync.report_to(2)
+    cluster.nodes[1].clock_sync._report_to(2)
     cluster.settle()
     assert node.doze.is_on

@@ -300,19 +300,25 @@ PEERS_HEARD_AFTER_PAUSE = Rule(
 TIME = Section("Time")
 
 MAJORITY_MOVES_TIME = Rule(
-    "A node's monotonic clock carries the cluster time. Only a majority of all machines' wall clocks moves "
+    "A node's monotonic clock carries the steady time. Only a majority of all machines' wall clocks moves "
     "it forward or back. A node that has rebooted takes it from a peer.",
     without_it="While one node is down, one wrong clock sets the time for the other two.",
-    mutations=("median-of-linked-clocks",),
+    mutations=("median-of-linked-clocks", "new-node-goes-by-the-clocks"),
+)
+DELAY_MOVES_NO_TIME = Rule(
+    "A node reads another's time as the range between its question and the answer. It changes its own time "
+    "only if that lies outside the range.",
+    without_it="A late message is taken for a clock that lags, and expiry times move by the delay.",
+    mutations=("delay-counts-as-lag",),
 )
 TTL_NEVER_ENDS_EARLY = Rule(
-    "A group's clock makes up a lag of over 100 ms at 1%, or by changing its offset. A new leader inherits "
-    "the lag, and a migration waits until it is corrected.",
+    "All groups follow the steady time, which makes up a lag of over 100 ms at 1%. A node that the clocks "
+    "don't bear out takes the time of a peer that they do, or else the earliest. A group that is far from "
+    "its leader's time changes its base instead of jumping, and a migration waits for that.",
     without_it="A lagging clock jumps to the right time, and a lock goes to a second client.",
-    mutations=("new-leader-jumps-to-cluster-time",),
 )
 GROUP_CLOCK_IS_MONOTONIC = Rule(
-    "A group's clock continues from its last entry, by monotonic time. It is slowly adjusted to the cluster "
+    "A group's clock continues from its last entry, by monotonic time. It is slowly adjusted to the steady "
     "time. The target of a migration advances its clock to the source's.",
     without_it="A wall clock steps forward and back. The group's time then stands still for as long, or keys "
     "expire early.",
@@ -332,14 +338,16 @@ FIELDS_EXPIRE_THROUGH_LOG = Rule(
     mutations=("hidden-fields-come-back", "field-keeps-its-first-deadline"),
 )
 CLOCK_JUMP_SETS_OFFSET = Rule(
-    "If the cluster time jumps and stays there for ten seconds, the group's clock continues steadily, "
-    "and a log entry sets its offset from Unix time. Migrated keys keep their expiry times in Unix time.",
+    "If most wall clocks jump and stay there for ten seconds, the steady time goes on, and one record in the "
+    "topology sets its offset from Unix time. Each group copies that into its log. Keys that pass between "
+    "groups keep their expiry times in steady time.",
     without_it="The wall clocks were wrong and are corrected. From then on, `EXAT` with a time an hour ahead "
-    "is treated as past. Or keys set with `EX` expire immediately.",
+    "is treated as past. Or groups disagree, and a slot that moves between them expires keys.",
+    mutations=("groups-follow-steps-alone",),
 )
 EARLIEST_CLOCK_ACROSS_GROUPS = Rule(
     "A command that combines keys of several groups uses the earliest of their clocks. A key that it takes "
-    "to another group keeps its expiry time in Unix time.",
+    "to another group keeps its expiry time.",
     without_it="`SUNION` deletes a key that has not yet expired in its own group, or `RENAME` changes an "
     "expiry time.",
     mutations=("first-key-sets-the-clock", "written-deadline-not-shifted"),

@@ -67,6 +67,11 @@ DEPENDENT_JOBS_SHARE_OUTCOME = Rule(
     without_it="A script commits what it has read from another one, which is left out and runs again.",
     mutations=("dependent-jobs-apart", "mixed-jobs-unwatched"),
 )
+TIME_FOLLOWS_READS = Rule(
+    "The `TIME` of a script is no earlier than its view of any group. A run that views a group after it has "
+    "called `TIME` is repeated with a new time.",
+    without_it="A rate limiter reads a stamp that is later than its own time, and computes a negative age.",
+)
 SCRIPT_TIME_CHECKED = Rule(
     "When a script starts without a read round, its entry, vote or read also checks that the script's time "
     "is at most 500 ms behind the group's clock. Otherwise the script runs again after a read round.",

@@ -223,6 +223,25 @@ def test_nothing_is_guessed_beside_nodes_of_release_0_6(site):
     assert not any(b"Gather" in data for _group, data, _count, _write in site.node.submitted)
 
 
+@checks(transaction_rules.TIME_FOLLOWS_READS)
+@pytest.mark.parametrize("has_replicas", [False, True])
+@pytest.mark.parametrize(
+    "steps", ["R('b') T()", "T() R('b')", "R('b') R(R('a') and 'c') T()", "R('a') T() R('b') R('c')"]
+)
+def test_time_is_no_earlier_than_the_views_of_a_script(monkeypatch, steps, has_replicas):
+    """Time passes whenever a group is viewed, and a view may have a stamp of that time."""
+    with Site() as site:
+        site.client().ask("MSET", "a", "1", "b", "1", "c", "1")
+        if not has_replicas:
+            without_replicas(site)
+        views, add_view = [], ReadSet._add_view
+        monkeypatch.setattr(ReadSet, "_add_view", lambda *words: views.append(add_view(*words)))
+        monkeypatch.setattr(site.node, "wall_ms", lambda: 1000.0 * len(views))
+        script = "local now local function T() now = redis.call('time')[1] end "
+        script += f"local function R(key) return redis.call('get', key) end {steps} return tonumber(now)"
+        assert run_all(site, [script]) == [b":%d\r\n" % len(views)]
+
+
 def test_script_that_polls_the_time_keeps_only_one_reading(site, monkeypatch):
     readings = []
     monkeypatch.setattr(guesses.GuessingReads, "wall_ms", lambda _reads: readings.append(0) or 0)

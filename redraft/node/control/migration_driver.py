@@ -45,7 +45,7 @@ from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.questions import Answer, Submit, ask, send, send_all
 from redraft.node.runtime.scheduler import Event, Task, defer, sleep, wait, wait_until
-from redraft.replica.group_clock import NEAR_MS
+from redraft.replica.group_clock import NEAR_MS, STEP_MS
 from redraft.replica.replica import Replica
 from redraft.replica.state.migration.imported_keys import (
     encode_operations,
@@ -94,7 +94,7 @@ FREEZE_BYTES_MAX: Final = 512 * 1024
 """The unsent bytes at which the slots may be frozen, estimated from the mean size of the keys sent."""
 CLOCK_WAIT_MS: Final = 250.0
 CLOCK_WAITS_MAX: Final = 60
-"""How often a migration waits CLOCK_WAIT_MS for a lagging clock, which is enough to correct any lag."""
+"""How often a migration waits CLOCK_WAIT_MS for a clock that is off, which is enough to correct it."""
 CATCH_UP_MS: Final = 1000.0
 """While client writes outpace the copy, the backlog allowed at the freeze doubles at this interval."""
 URGENCY_MAX: Final = 16.0
@@ -170,7 +170,7 @@ class SlotMigration:
         self._starts_over = False
         """Whether the next attempt must discard the keys that the target has already imported."""
         self._why_again = "the source has a new leader"
-        self._attempt = self._import_number = self._clock_offset_ms = 0
+        self._attempt = self._import_number = self._clock_base_ms = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
         self._began_ms = self._frozen_ms = self._next_import_ms = 0.0
         self._clock_waits = 0
@@ -225,7 +225,7 @@ class SlotMigration:
             self._put(record.target, "IMPORT", self._ranges, self._attempt, 1, encode_operations([]))
         self._starts_over = False
         self._put(record.source, "BEGIN", self._ranges, record.target, self._attempt)
-        self._clock_offset_ms = (progress or self.replica.applier).clock_offset_ms
+        self._clock_base_ms = (progress or self.replica.applier).clock_base_ms
         self._check_clock()
         copy = self.copy = self.replica.begin_copy(record, progress)
         if self.replica.disk is not None:
@@ -290,22 +290,26 @@ class SlotMigration:
             copy.note_checked(slots)
 
     def _await_clocks(self) -> None:
-        """Wait until neither group's clock lags, since the handover would take the lag off its keys' TTLs."""
+        """Wait until both groups' clocks are in step, since the handover takes a difference off some TTLs."""
         if (outgoing := self.replica.outgoing(self.record.migration_id)) is not None and outgoing.frozen:
             return  # An earlier attempt has frozen the slots, and their clients are waiting.
-        while self._clock_waits < CLOCK_WAITS_MAX and not self.record.cancelled and self._does_a_clock_lag():
+        while self._clock_waits < CLOCK_WAITS_MAX and not self.record.cancelled and self._is_a_clock_off():
             self._clock_waits += 1
             sleep(CLOCK_WAIT_MS)
 
-    def _does_a_clock_lag(self) -> bool:
+    def _is_a_clock_off(self) -> bool:
         context = self._context
         if context.semantics < STORED_READS or context.role.is_standby:
             return False
-        least_ms = context.now_ms() + context.cluster_time.offset_ms - NEAR_MS
-        requests = dict.fromkeys((self.record.source, self.record.target), INDEX_REQUEST)
+        requests, asked_ms = (
+            dict.fromkeys((self.record.source, self.record.target), INDEX_REQUEST),
+            context.now_ms(),
+        )
         answers = send_all(self._submit, requests).result().values()
         times = [decode_answer(each.reply) for each in answers if each.is_bulk]
-        return any(each.clock_ms - each.clock_offset_ms < least_ms for each in times)
+        followed_ms = context.cluster_time.followed_ms
+        least_ms, most_ms = asked_ms + followed_ms - NEAR_MS, context.now_ms() + followed_ms + STEP_MS
+        return not all(least_ms <= each.clock_ms - each.clock_base_ms <= most_ms for each in times)
 
     def _await_indexes(self, copy: SlotCopy, outrun_ms: float) -> None:
         """Keep sending changes until the target's replicas have indexed the copied documents."""
@@ -409,11 +413,11 @@ class SlotMigration:
         self._sent_items += items
         self._copied_keys = copy.keys
         self._import_number += 1
-        progress = [copy.progress(self._clock_offset_ms)] if self._may_resume else []
-        in_unix_time = shift_deadlines(
-            operations if progress else key_by_key(operations), -self.replica.applier.clock_offset_ms
+        progress = [copy.progress(self._clock_base_ms)] if self._may_resume else []
+        in_steady_time = shift_deadlines(
+            operations if progress else key_by_key(operations), -self.replica.applier.clock_base_ms
         )
-        encoded = encode_operations(in_unix_time)
+        encoded = encode_operations(in_steady_time)
         command = move_command(
             "IMPORT",
             self.record.migration_id,
@@ -438,8 +442,8 @@ class SlotMigration:
         self._prefetch.fetch(missed)
 
     def _check_clock(self) -> None:
-        """Restart the copy if the source's clock offset changed, which invalidates the expiry times sent."""
-        if self.replica.applier.clock_offset_ms != self._clock_offset_ms:
+        """Restart the copy if the source's clock has a new base, which invalidates the expiry times sent."""
+        if self.replica.applier.clock_base_ms != self._clock_base_ms:
             self._starts_over = True
             raise _AttemptError("the clock jumped")
 

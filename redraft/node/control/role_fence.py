@@ -41,7 +41,7 @@ class RoleFence(msgspec.Struct):
     replicas: Mapping[int, Replica]
     links: Links
     requests: RequestRouter
-    wall_ms: Callable[[], float]
+    hold_clock: Callable[[Replica], object]
     settings_changed: Callable[[], None]
 
     def follow_log(self) -> None:
@@ -67,7 +67,7 @@ class RoleFence(msgspec.Struct):
             self.report_to(peer)
         for replica in self.replicas.values():
             if old.is_standby and replica.clock is not None:
-                replica.clock.jump_to(role.group_time_ms(self.wall_ms()), context.now_ms())
+                self.hold_clock(replica)
         context.drains_writes |= role.epoch != old.epoch
         context.clients.map_changed()
         context.scheduler.spawn(self._drain, only_while=lambda: context.drains_writes)

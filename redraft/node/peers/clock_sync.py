@@ -1,27 +1,29 @@
-"""Keeps the cluster time (`redraft.node.runtime.cluster_time`) up to date, and starts group clocks from it.
+"""Keeps the cluster time (`redraft.node.runtime.cluster_time`) up to date, and the groups' clocks in step.
 
-Heartbeat replies supply the readings of the peers' clocks.  A node reports its own estimate on each new link,
-and with its heartbeats for as long as the clocks alone would not lead a peer to it.  It also saves the steady
-time, which stays valid until the machine reboots.  A guess is never saved.
+Heartbeat replies supply the readings of the peers' wall clocks.  A TimeReport that is not settled asks for
+the receiver's, and a node sends one with its heartbeats for as long as it is not settled.  It also saves the
+steady time, which stays valid until the machine reboots.  A guess is never saved.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from math import inf
 from typing import Final
 
-from redraft.commands.gates import TIME_REPORTS
+from redraft.base.wiring import unwired
+from redraft.commands.gates import CLOCK_OFFSETS, RECORDED_CLOCK_STEPS, TIME_REPORTS
 from redraft.node.peers.peer_links import Links
-from redraft.node.runtime.cluster_time import Reading
+from redraft.node.runtime.cluster_time import VAGUE_MS, Reading
 from redraft.node.runtime.context import NodeContext
 from redraft.node.startup.startup_state import NodeMetadata
 from redraft.node.transport.node_messages import NO_GROUP, TimeBasis, TimeReport
 from redraft.raft.liveness import Liveness
-from redraft.replica.group_clock import AGREES_MS
+from redraft.replica.group_clock import AGREES_MS, STEP_LASTS_MS, STEP_MS, is_step
 from redraft.replica.replica import Replica
 from redraft.topology.records import Topology
+from redraft.topology.state import TOPOLOGY_GROUP, Command, SetClockSteps
 
 SAVED_ERROR_MS_MAX: Final = AGREES_MS / 2
 
@@ -43,87 +45,178 @@ class ClockSync:
         self._liveness = liveness
         self._metadata = metadata
         self._topology = topology
-        self._owed: set[int] = set()
-        """The peers that have yet to hear that this node's time is settled."""
-        self._unsettled: dict[int, float] = {}
-        """The steady time of each peer whose last report was not settled."""
+        self._heard: set[int] = set()
+        """The peers that have answered since this node was last settled."""
         self._needed_ms = inf
-        """When a leader on this node first had to wait for an estimate."""
+        """When a leader first had to wait for their answers."""
         self._saved_ms = metadata.wall_offset_ms
         if self._saved_ms is not None:
             self._time.resume(self._saved_ms)
+        self.change_topology: Callable[[Command], None] = unwired
+
+    # ---- the node's time ----
 
     def _readings(self) -> tuple[list[Reading], int]:
-        """Return the newest reading of each machine that has one, and the number of all machines."""
+        """Return the newest reading of each machine that has one, this one first, and the number of all."""
         context, peers, topology = self._context, self._liveness.peers, self._topology()
         newest: dict[str, tuple[float, Reading]] = {}
         for node in topology.nodes:
             if (peer := peers.get(node.node_id)) is not None and peer.wall_range_ms is not None:
                 sample = peer.contact_ms, peer.wall_range_ms
                 newest[node.machine] = max(sample, newest.get(node.machine, sample))
-        own = topology.node(context.node_id)
+        machine = own.machine if (own := topology.node(context.node_id)) else ""
         before_ms, wall_ms, after_ms = context.now_ms(), context.clock.wall_ms(), context.now_ms()
-        newest[own.machine if own else ""] = after_ms, (wall_ms - after_ms, wall_ms - before_ms)
-        machines = {node.machine for node in topology.nodes}.union(newest)
-        return [reading for _ms, reading in newest.values()], len(machines)
+        others = [reading for each, (_ms, reading) in newest.items() if each != machine]
+        machines = {machine, *(node.machine for node in topology.nodes)}
+        return [(wall_ms - after_ms, wall_ms - before_ms), *others], len(machines)
+
+    def _update(self) -> None:
+        context, time = self._context, self._time
+        time.steps_ms = self._topology().clock_steps_ms
+        time.update(*self._readings(), context.now_ms())
+        time.allow_records(context.semantics >= RECORDED_CLOCK_STEPS and not context.role.is_standby)
+        if time.is_settled:
+            self._heard.clear()
+            self._needed_ms = inf
 
     def beat(self, pinged: Iterable[int]) -> None:
-        """Update the time, and report it for as long as it is not settled, and once afterward."""
-        self._time.update(*self._readings(), self._context.now_ms())
-        for peer in sorted(self._owed if self._time.is_settled else pinged):
-            self.report_to(peer)
+        """Update the time, and ask peers for theirs unless it is settled."""
+        self._update()
+        if not self._time.is_settled:
+            for peer in sorted(filter(self._answers, {*pinged, *self._unheard()})):
+                self._report_to(peer)
 
-    def report_to(self, peer: int) -> None:
-        """Send this node's estimate to a peer, if there is one."""
-        time, now_ms = self._time, self._context.now_ms()
-        (self._owed.discard if time.is_settled else self._owed.add)(peer)
-        if time.basis and self._links.semantics(peer) >= TIME_REPORTS:
-            steady_ms = min(time.steady_ms, time.offset_ms)
-            report = TimeReport(now_ms + time.offset_ms, now_ms + steady_ms, time.is_settled, time.basis)
-            self._links.send(peer, NO_GROUP, report)
-
-    def on_report(self, peer: int, _group: int, report: TimeReport) -> None:
-        """Note a peer's estimate."""
-        time, now_ms = self._time, self._context.now_ms()
-        # An estimate that this node's own clock bears out is as good as a peer's unsettled one.
-        fits = abs(now_ms + time.steady_ms - self._context.clock.wall_ms()) <= AGREES_MS
-        if report.is_settled or time.basis < TimeBasis.KNOWN or not fits:
-            time.adopt(report.cluster_ms - now_ms, report.steady_ms - now_ms, report.basis)
-        if report.is_settled:
-            self._unsettled.pop(peer, None)
-        else:
-            self._unsettled[peer] = report.steady_ms - now_ms
-            if self._time.is_settled:
-                self.report_to(peer)
-
-    def save(self, is_ready: Callable[[], bool]) -> None:
-        """Save the steady time if it has moved.  `is_ready` says whether all groups have leaders."""
+    def follow_steps(self, led: Container[int], have_leaders: Callable[[], bool]) -> None:
+        """Close a large gap that has lasted, and save the steady time if it has moved."""
         time = self._time
-        if time.steady_lags and not is_ready():
-            time.postpone_step(self._context.now_ms())
+        if is_step(time.gap_ms):
+            time.close_unrecorded_gap(have_leaders=have_leaders())
+            if TOPOLOGY_GROUP in led and (steps_ms := time.steps_to_record()) is not None:
+                log.warning(
+                    "most clocks have jumped by %.1f s, and expiry times move along", time.gap_ms / 1000
+                )
+                self.change_topology(SetClockSteps(steps_ms))
         if time.basis is TimeBasis.KNOWN and (
             self._saved_ms is None or abs(time.steady_ms - self._saved_ms) > SAVED_ERROR_MS_MAX
         ):
             self._saved_ms = time.steady_ms
             self._metadata.save_wall_offset(time.steady_ms)
 
-    def start_clock(self, replica: Replica) -> None:
-        """Start a new leader's clock, unless it is worth waiting for an estimate of the time."""
-        context, time, now_ms = self._context, self._time, self._context.now_ms()
+    # ---- peers ----
+
+    def _answers(self, peer: int) -> bool:
+        return self._links.semantics(peer) >= RECORDED_CLOCK_STEPS
+
+    def _unheard(self) -> list[int]:
+        return list(filter(self._answers, self._links.by_peer.keys() - self._heard))
+
+    def link_up(self, peer: int) -> None:
+        """Ask a newly linked peer for its time, or tell an older one, which may not ask."""
+        self._heard.discard(peer)
+        if not (self._time.is_settled and self._answers(peer)):
+            self._report_to(peer)
+
+    def _report_to(self, peer: int, asked_ms: float | None = None) -> None:
+        time, now_ms = self._time, self._context.now_ms()
+        report = TimeReport(now_ms + time.clocks_ms, now_ms + time.steady_ms, time.is_settled, time.basis)
+        if self._answers(peer):
+            report.sent_ms, report.asked_ms = now_ms, asked_ms
+        elif time.basis and self._links.semantics(peer) >= TIME_REPORTS:
+            # Release 0.7 would start its groups' clocks at an unsettled time, however late that arrives.
+            report.steady_ms, report.is_settled = min(report.steady_ms, report.cluster_ms), True
+        else:
+            return
+        self._links.send(peer, NO_GROUP, report)
+
+    def on_report(self, peer: int, _group: int, report: TimeReport) -> None:
+        """Answer a peer's question, or note its answer."""
+        time, now_ms = self._time, self._context.now_ms()
+        low = report.steady_ms - now_ms
+        if report.asked_ms is not None:
+            high = report.steady_ms - report.asked_ms
+            if high - low <= VAGUE_MS:
+                self._heard.add(peer)
+        elif report.sent_ms is None and not time.basis:
+            high = low  # Release 0.7 reports unasked, which is better than nothing.
+        else:
+            if not report.is_settled:
+                self._report_to(peer, report.sent_ms)
+            if report.basis > time.basis and report.sent_ms is not None:
+                self._report_to(peer)
+            return
         if not time.is_settled:
-            self.beat(())
-        if not time.basis:
+            self._update()
+            time.hear((low, high), report.basis, now_ms, is_settled=report.is_settled)
+            self._update()
+
+    # ---- the groups' clocks ----
+
+    def start_clock(self, replica: Replica) -> None:
+        """Start a new leader's clock, unless it is worth waiting for the time of peers."""
+        context, time, applier = self._context, self._time, replica.applier
+        self._update()
+        now_ms = context.now_ms()
+        if not time.is_settled:
             self._needed_ms = min(self._needed_ms, now_ms)
-            if now_ms - self._needed_ms < context.config.election_timeout_ms:
+            # A node that goes by the clocks must know all steps, and its topology may be old.
+            has_time = time.basis or (time.is_confirmed and applier.keyspace.clock_steps_ms == time.steps_ms)
+            is_patient = now_ms - self._needed_ms < context.config.election_timeout_ms
+            if is_patient and (self._unheard() or not has_time):
                 return
-            logged_ms = replica.applier.clock_ms - replica.applier.clock_offset_ms - now_ms
-            time.guess(self._readings()[0], logged_ms)
-            log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
-        # The group's clock may lag as much as the steady time of any former leader, since the last one may
-        # have had no time to report its lag.  In doubt, the earliest steady time of any peer is the safe one.
-        peers = replica.former_leaders.copy()
-        if not (peers and time.is_confirmed):
-            peers.update(self._links.by_peer)
-        steady_ms = min([time.steady_ms, *(self._unsettled.get(peer, inf) for peer in peers)])
-        unix_ms = context.role.group_time_ms(now_ms + time.offset_ms)
-        time.note_start(replica.start_clock(unix_ms, now_ms + steady_ms, now_ms))
+        if not time.basis:
+            time.go_by_clocks(self._readings()[0], applier.clock_ms - applier.clock_offset_ms - now_ms)
+            if time.basis is TimeBasis.GUESS:
+                log.warning("no majority of the clocks agrees on the time, so this node goes by the earliest")
+            self._update()
+            for peer in sorted(self._links.by_peer):  # They ask right away, in case this node fails.
+                self._report_to(peer)
+        # The two times differ only during an unrecorded step.  The last entry shows if the group took it.
+        is_behind = applier.clock_ms - applier.clock_base_ms - now_ms - time.steady_ms > STEP_MS
+        offset_ms = time.followed_ms if is_behind or not applier.clock_ms else time.steady_ms
+        unix_ms = context.role.group_time_ms(now_ms + offset_ms - time.steps_ms)
+        replica.start_clock(unix_ms + time.steps_ms, now_ms)
+
+    def group_clock_ms(self, replica: Replica) -> int:
+        """Return the current time on the clock of a group that this node leads."""
+        assert replica.clock is not None
+        context, time = self._context, self._time
+        now_ms = context.now_ms()
+        return (
+            self.hold_clock(replica)
+            if context.role.is_standby
+            else replica.clock.read(now_ms + time.followed_ms, now_ms)
+        )
+
+    def hold_clock(self, replica: Replica) -> int:
+        """Advance a leader's clock to the time that the cluster's role allows, and return its time."""
+        assert replica.clock is not None
+        context, time = self._context, self._time
+        now_ms = context.now_ms()
+        return replica.clock.jump_to(
+            context.role.group_time_ms(now_ms + time.offset_ms) + time.steps_ms, now_ms
+        )
+
+    def is_in_step(self, replica: Replica) -> bool:
+        """Return whether a leader's clock needs no attention."""
+        clock, time, now_ms = replica.clock, self._time, self._context.now_ms()
+        return (
+            clock is not None
+            and clock.steps_ms == time.steps_ms
+            and (self._context.role.is_standby or clock.agrees(now_ms + time.followed_ms, now_ms))
+        )
+
+    def keep_in_step(self, replica: Replica) -> bool:
+        """Have a leader log new steps, or a new base for a clock that is far off.  Return whether it did."""
+        context, time, clock = self._context, self._time, replica.clock
+        if clock is None or replica.raft.transferring_to or context.semantics < CLOCK_OFFSETS:
+            return False
+        now_ms, base_ms = context.now_ms(), clock.base_ms
+        if not context.role.is_standby:
+            lasts_ms = 0 if time.records_steps else STEP_LASTS_MS
+            base_ms = clock.suitable_base(now_ms + time.followed_ms, now_ms, lasts_ms)
+        # A large gap may mean that this node's topology is older than the group's last entry.
+        steps_ms = clock.steps_ms if is_step(time.gap_ms) else time.steps_ms
+        if (base_ms, steps_ms) == (clock.base_ms, clock.steps_ms):
+            return False
+        replica.propose_clock_offset(self.group_clock_ms(replica), base_ms, steps_ms)
+        return True

@@ -76,6 +76,7 @@ class Heartbeat:
         clock_sync: ClockSync,
     ) -> None:
         self._clock_sync = clock_sync
+        self.group_clock_ms = clock_sync.group_clock_ms
         self._context = context
         self._links = links
         self._leaders = leaders
@@ -146,7 +147,7 @@ class Heartbeat:
         self._liveness.link_up(peer, context.now_ms(), lease_ms)
         self._choose_interval()
         self.open_round((peer,))
-        self._clock_sync.report_to(peer)
+        self._clock_sync.link_up(peer)
 
     def _choose_interval(self) -> None:
         wanted = [link.timing.heartbeat_ms or inf for link in self._links.by_peer.values()]
@@ -272,17 +273,9 @@ class Heartbeat:
 
     @property
     def wall_offset_ms(self) -> float:
-        """The cluster time minus this node's wall clock."""
-        return round(self.wall_ms() - self._context.clock.wall_ms(), 1)
-
-    def group_clock_ms(self, replica: Replica) -> int:
-        """Return the current time on the clock of a group that this node leads."""
-        assert replica.clock is not None
+        """The time of most wall clocks minus that of this node's."""
         context = self._context
-        if context.role.is_standby:
-            return replica.clock.jump_to(context.role.group_time_ms(self.wall_ms()), context.now_ms())
-        now_ms = context.now_ms()
-        return replica.clock.read(now_ms + context.cluster_time.offset_ms, now_ms)
+        return round(context.now_ms() + context.cluster_time.clocks_ms - context.clock.wall_ms(), 1)
 
     # ---- what is known of peers ----
 

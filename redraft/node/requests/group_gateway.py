@@ -220,7 +220,6 @@ class GroupGateway(GroupQueues):
             self._apply_slice(replica)
             if self.holds.waiting.applied.waiters:
                 self.holds.waiting.applied.notify()
-            replica.observe_time(services.context.now_ms())
             reads = self.read_queue
             if replica.clock is None and replica.raft.role is LEADER:
                 self.start_clock(replica)
@@ -293,17 +292,17 @@ class GroupGateway(GroupQueues):
         """Let a new leader begin to serve, if it has applied its log and knows the time."""
         if replica.needs_clock:
             self._services.clock_sync.start_clock(replica)
+            self.follow_steps()
         self._work.touch(self)
 
-    def follow_wall_clocks(self) -> None:
+    def follow_steps(self) -> None:
         """If this node leads the group, realign the group's Unix time after the wall clocks have stepped."""
-        replica, services = self.replica, self._services
-        if (
-            replica is not None
-            and not services.context.role.is_standby
-            and replica.follow_wall_clocks(services.heartbeat.wall_ms(), services.context.now_ms())
-        ):
+        if (replica := self.replica) is not None and self._services.clock_sync.keep_in_step(replica):
             self._work.touch(self)
+
+    def is_in_step(self, replica: Replica) -> bool:
+        """Return whether this node leads the group, and the group's clock needs no attention."""
+        return self._services.clock_sync.is_in_step(replica)
 
     # ---- the replica and the group come and go ----
 

@@ -1,16 +1,21 @@
-"""A node's estimate of Unix time, which a minority of wrong wall clocks can't move.
+"""The one time that all groups follow, and its relation to the wall clocks.
 
-The monotonic clock carries the *cluster time*, and wall clocks only limit it.  It moves forward to a time
-that a majority of all machines' clocks has reached, and back to one that such a majority has not passed.
-Every majority contains a right clock, so with one machine down and another wrong, time just goes on.
+The *steady time* runs by the monotonic clock, and never follows a jump of the wall clocks.  The *cluster
+time* is the steady time minus the *steps* that the topology has recorded, and stands for Unix time.
 
-The *steady time* follows the cluster time no faster than a group's clock does, and takes a step forward only
-after the groups have logged it (`redraft.replica.group_clock`).  A new leader can therefore start its group's
-clock at the steady time without shortening any time to live.
+1. Only a majority of all machines' wall clocks counts.  The *gap* is how far it is ahead of the cluster time.
+   Every majority contains a right clock, so with one machine down and another wrong, there is no gap.
+2. The steady time makes up a gap slowly.  A large gap that lasts is recorded as a step, which moves the
+   cluster time and leaves the steady time alone.
+3. A node whose time the clocks bear out is *settled*.  Any other asks its peers for their steady time.  It
+   takes that of a settled peer, or else the earliest.
+4. A node starts from its previous run, or from a peer.  If nobody knows the time, it goes by the clocks.
 
-A node gets its first estimate from its previous run, from a peer, or from a majority of clocks that agree.
-Without any of these, nobody can tell which clock is right, and it has to `guess`.  Peers adopt a guess only
-as a guess, and any estimate with a better `TimeBasis` replaces it.
+Every reading of another node's time is a range between a question and its answer.  A delay makes the range
+wider, but never moves a time that lies in it.
+
+Older releases and standby clusters record no steps.  Each group then follows a gap by itself
+(`redraft.replica.group_clock`), and the steady time closes it afterward.
 
 All times here are offsets from this node's monotonic clock.  `redraft.node.peers.clock_sync` does the I/O.
 """
@@ -22,104 +27,119 @@ from math import inf
 from typing import Final
 
 from redraft.node.transport.node_messages import TimeBasis
-from redraft.replica.group_clock import AGREES_MS, NEAR_MS, STEP_LASTS_MS, STEP_MS, correction_ms
+from redraft.replica.group_clock import AGREES_MS, NEAR_MS, STEP_LASTS_MS, STEP_MS, correction_ms, is_step
 
-STEADY_STEP_MS: Final = 3 * STEP_LASTS_MS
-"""How long the steady time must lag, while all groups have leaders, before it steps forward."""
-STEADY_STEP_BACK_MS: Final = STEP_LASTS_MS / 2
-"""How long the steady time must be ahead before it steps back, which it has to do before any group does."""
 VAGUE_MS: Final = 500.0
 """A reading that took longer than this still limits the time, but does not confirm it."""
 
 Reading = tuple[float, float]
-"""The least and the greatest offset that a wall clock can have, which are a round trip apart."""
+"""The least and the greatest offset that a clock can have, which are a round trip apart."""
 
 
 class ClusterTime:
     def __init__(self, own_ms: float, now_ms: float) -> None:
-        self.offset_ms = self.steady_ms = own_ms
+        self.steady_ms = own_ms
+        self.steps_ms = 0
+        self.gap_ms = 0.0
         self.basis = TimeBasis.NONE
         self.is_confirmed = False
-        """Whether a majority of the clocks determined the time at the last update."""
-        self._trusts_peers, self._keeps_lag = True, False
-        self._updated_ms = self._level_ms = self._unready_ms = now_ms
+        """Whether a majority of the clocks agreed at the last update."""
+        self.records_steps = False
+        self._updated_ms = self._level_ms = now_ms
+        self._guided_ms = -inf
+        """When a settled peer last gave its time."""
 
     @property
-    def steady_lags(self) -> bool:
-        """Whether the steady time has yet to follow a step of the cluster time."""
-        return self.offset_ms - self.steady_ms > NEAR_MS
+    def followed_ms(self) -> float:
+        """The time that groups follow.  It is the steady time, unless they must follow gaps themselves."""
+        return self.steady_ms if self.records_steps else self.steady_ms + self.gap_ms
+
+    @property
+    def offset_ms(self) -> float:
+        """The cluster time."""
+        return self.followed_ms - self.steps_ms
+
+    @property
+    def clocks_ms(self) -> float:
+        """The time that is nearest to the cluster time, of those that a majority of the clocks allows."""
+        return self.steady_ms - self.steps_ms + self.gap_ms
 
     @property
     def is_settled(self) -> bool:
-        """Whether the clocks alone lead other nodes to this node's steady time."""
-        return self.is_confirmed and not self.steady_lags
+        return self.basis is TimeBasis.KNOWN and self.is_confirmed and abs(self.gap_ms) <= NEAR_MS
+
+    # ---- the first time ----
 
     def resume(self, steady_ms: float) -> None:
         """Continue from the steady time of this node's previous run."""
-        self.offset_ms = self.steady_ms = steady_ms
-        self.basis = TimeBasis.KNOWN
+        self.steady_ms, self.basis = steady_ms, TimeBasis.KNOWN
 
-    def _replace(self, offset_ms: float, steady_ms: float, basis: TimeBasis) -> None:
-        # Groups may have run by a guess, so their lag has to outlast it.
-        self.steady_ms = min(self.steady_ms, steady_ms) if self.basis else steady_ms
-        self.offset_ms, self.basis = offset_ms, basis
-        self._keeps_lag |= basis < TimeBasis.KNOWN
-
-    def adopt(self, offset_ms: float, steady_ms: float, basis: TimeBasis) -> None:
-        """Take over a peer's times, unless this node's own have a better basis or have ever been settled.
-
-        The delay of a message makes its times too early, so the latest ones are the best.
-        """
-        if basis > self.basis:
-            self._replace(offset_ms, steady_ms, basis)
-        elif basis == self.basis and self._trusts_peers:
-            self.offset_ms = max(self.offset_ms, offset_ms)
-            if not self._keeps_lag:
-                self.steady_ms = max(self.steady_ms, steady_ms)
-
-    def note_start(self, lag_ms: float) -> None:
-        """Keep the steady time from running ahead of a group's clock that has just started with a lag."""
-        self.steady_ms, self._keeps_lag = min(self.steady_ms, self.offset_ms - lag_ms), True
-
-    def guess(self, readings: Sequence[Reading], logged_ms: float) -> None:
-        """Go by the earliest clock that fits the time of a log entry, since expiry can't be undone."""
+    def go_by_clocks(self, readings: Sequence[Reading], logged_ms: float) -> None:
+        """Take the time of a majority, or else guess the earliest that fits the Unix time of a log entry."""
+        if self.is_confirmed:
+            self.basis = TimeBasis.KNOWN
+            return
         clocks = [low for low, _high in readings]
-        time_ms = min((each for each in clocks if each >= logged_ms - STEP_MS), default=max(clocks))
-        self._replace(time_ms, time_ms, TimeBasis.GUESS)
+        unix_ms = min((each for each in clocks if each >= logged_ms - STEP_MS), default=max(clocks))
+        self.steady_ms, self.basis = unix_ms + self.steps_ms, TimeBasis.GUESS
+
+    # ---- peers and clocks ----
+
+    def hear(self, steady: Reading, basis: TimeBasis, now_ms: float, *, is_settled: bool) -> None:
+        """Correct the steady time by that of a peer."""
+        (low, high), before_ms = steady, self.steady_ms
+        if basis > self.basis and high - low <= VAGUE_MS:
+            # Too late a time is soon corrected by the next answers, but too early a time would spread.
+            self.steady_ms, self.basis = before_ms if low <= before_ms <= high else high, basis
+        elif basis == self.basis != TimeBasis.NONE and not self.is_settled:
+            if is_settled:
+                self.steady_ms, self._guided_ms = min(max(before_ms, low), high), now_ms
+            # Nodes that make up a gap together would hold each other back by their small differences.
+            elif now_ms - self._guided_ms > VAGUE_MS and high < before_ms - AGREES_MS:
+                self.steady_ms = high
 
     def update(self, readings: Sequence[Reading], machines: int, now_ms: float) -> None:
-        """Correct the time by one reading from each machine that has answered, out of `machines`."""
+        """Measure the gap by this node's clock and those of the other machines that have answered."""
         majority, earliest_ms, latest_ms = machines // 2 + 1, -inf, inf
         if len(readings) >= majority:
             earliest_ms = sorted([low for low, _high in readings])[-majority]
             latest_ms = sorted([high for _low, high in readings])[majority - 1]
-        self.offset_ms = time_ms = min(max(self.offset_ms, earliest_ms), latest_ms)
+        unix_ms = self.steady_ms - self.steps_ms if self.basis else readings[0][0]
+        clocks_ms = min(max(unix_ms, earliest_ms), latest_ms)
         self.is_confirmed = latest_ms - earliest_ms <= NEAR_MS or majority <= sum(
-            low - AGREES_MS <= time_ms <= high + AGREES_MS and high - low <= VAGUE_MS
+            low - AGREES_MS <= clocks_ms <= high + AGREES_MS and high - low <= VAGUE_MS
             for low, high in readings
         )
-        if self.basis < TimeBasis.KNOWN and self.is_confirmed:
-            self._replace(time_ms, time_ms, TimeBasis.KNOWN)
-        if self.basis:
-            self._follow(now_ms)
+        # Nothing expires early if a guess goes back.
+        if not self.basis or (self.basis is TimeBasis.GUESS and clocks_ms < unix_ms):
+            unix_ms = clocks_ms
         else:
-            self._updated_ms = self._level_ms = now_ms
-
-    def _follow(self, now_ms: float) -> None:
-        lag_ms = self.offset_ms - self.steady_ms
-        if lag_ms > 0:
-            steps = now_ms - max(self._level_ms, self._unready_ms) >= STEADY_STEP_MS
-        else:
-            steps = lag_ms >= -NEAR_MS or now_ms - self._level_ms >= STEADY_STEP_BACK_MS
-        if steps:
-            self.steady_ms = self.offset_ms
-        else:
-            self.steady_ms += correction_ms(lag_ms, now_ms - self._updated_ms)
-        self._updated_ms = now_ms
-        if abs(self.offset_ms - self.steady_ms) <= NEAR_MS:
+            unix_ms += correction_ms(clocks_ms - unix_ms, now_ms - self._updated_ms)
+        self.steady_ms, self.gap_ms, self._updated_ms = unix_ms + self.steps_ms, clocks_ms - unix_ms, now_ms
+        if not is_step(self.gap_ms):
             self._level_ms = now_ms
-            self._trusts_peers &= not self.is_confirmed
+            if self.basis and self.is_confirmed:
+                self.basis = TimeBasis.KNOWN
 
-    def postpone_step(self, now_ms: float) -> None:
-        """Keep the steady time from stepping, because a group without a leader can't follow."""
-        self._unready_ms = now_ms
+    # ---- steps ----
+
+    def allow_records(self, is_allowed: bool) -> None:
+        """Say whether the topology may record steps.  A step that groups have begun to follow is finished."""
+        self.records_steps = is_allowed and (self.records_steps or not is_step(self.gap_ms))
+
+    def steps_to_record(self) -> int | None:
+        """Return the sum of all steps that would close the gap, if the gap is large and has lasted."""
+        if not self.records_steps or self._updated_ms - self._level_ms < STEP_LASTS_MS:
+            return None
+        steps_ms = round(self.steps_ms - self.gap_ms)
+        # Clocks that are set right again give all expiry times back exactly.
+        return steps_ms if is_step(-steps_ms) else 0
+
+    def close_unrecorded_gap(self, *, have_leaders: bool) -> None:
+        """Step back before any group does, or forward after all have, so that a new leader never leaps."""
+        if self.records_steps:
+            return
+        if self.gap_ms > 0 and not have_leaders:
+            self._level_ms = self._updated_ms
+        if self._updated_ms - self._level_ms >= STEP_LASTS_MS * (3 if self.gap_ms > 0 else 0.5):
+            self.steady_ms, self.gap_ms = self.steady_ms + self.gap_ms, 0.0

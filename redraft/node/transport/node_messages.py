@@ -216,12 +216,16 @@ class TimeBasis(IntEnum):
 
 
 class TimeReport(msgspec.Struct, array_like=True):
-    """The sender's cluster time and steady time (`redraft.node.runtime.cluster_time`), as Unix times."""
+    """The time of most wall clocks, and the sender's steady time (`redraft.node.runtime.cluster_time`)."""
 
     cluster_ms: float
     steady_ms: float
     is_settled: bool
     basis: TimeBasis
+    sent_ms: float | None = None
+    """The sender's monotonic time, from release 0.8 on."""
+    asked_ms: float | None = None
+    """The `sent_ms` of the report that this one answers."""
 
 
 class ProbeRequest(msgspec.Struct, array_like=True):

@@ -339,6 +339,11 @@ class Answer(msgspec.Struct, array_like=True):
     clock_ms: int
     clock_offset_ms: int
     found: Any
+    clock_steps_ms: int = 0
+
+    @property
+    def clock_base_ms(self) -> int:
+        return self.clock_offset_ms - self.clock_steps_ms
 
 
 _decode_query: Final = msgspec.msgpack.Decoder(
@@ -389,4 +394,5 @@ def fetch(ctx: Context, words: list[bytes]) -> bytes:
         found = query.execute(ctx, index)
     except ConflictError:
         return CHANGED
-    return bulk(msgspec.msgpack.encode(Answer(index, ctx.now_ms, ctx.clock_offset_ms, found)))
+    answer = Answer(index, ctx.now_ms, ctx.clock_offset_ms, found, ctx.keyspace.clock_steps_ms)
+    return bulk(msgspec.msgpack.encode(answer))

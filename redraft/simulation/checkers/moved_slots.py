@@ -26,7 +26,7 @@ class _Frozen(NamedTuple):
     slots: list[int]
     contents: Contents
     clock_ms: int
-    clock_offset_ms: int
+    clock_base_ms: int
 
 
 class MovedSlots:
@@ -62,11 +62,11 @@ class MovedSlots:
 def _frozen(applier: Applier, attempt: int, slots: list[int]) -> _Frozen | None:
     if applier.disk is not None:
         return None
-    return _Frozen(attempt, slots, _contents(applier, slots), applier.clock_ms, applier.clock_offset_ms)
+    return _Frozen(attempt, slots, _contents(applier, slots), applier.clock_ms, applier.clock_base_ms)
 
 
 def _check_arrival(number: int, source: _Frozen, target: Applier) -> None:
-    shift_ms, keyspace = target.clock_offset_ms - source.clock_offset_ms, target.keyspace
+    shift_ms, keyspace = target.clock_base_ms - source.clock_base_ms, target.keyspace
     expected = {
         key: (shifted(record, shift_ms), members) for key, (record, members) in source.contents.items()
     }

@@ -171,7 +171,7 @@ def _state(applier: Applier) -> dict[str, Any]:
     keys = {(slot, key): record for slot in used_slots(keyspace) for key, record in engine.items(slot)}
     return {
         "applied_index": applier.applied_index,
-        "clock": (applier.clock_ms, applier.clock_offset_ms),
+        "clock": (applier.clock_ms, applier.clock_offset_ms, applier.clock_base_ms),
         "semantics": applier.semantics,
         "timelines": keyspace.timelines,
         "keys": keys,

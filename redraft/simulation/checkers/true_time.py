@@ -1,68 +1,105 @@
-"""Checks after each turn that a minority of wrong clocks has not moved a node's cluster time from true time.
+"""Checks the nodes' steady time against true time after each turn, in runs in which most wall clocks agree.
 
-Nothing is promised once the wrong clocks are a majority, because other members have left.  A node that has
-had to guess may have picked a wrong clock, but locks must last even then, unless that clock was ahead or a
-node that has run since then restarts.  It can't tell the correction of a guess from time that has passed.
+While most clocks are right, the steady time is true time, and no group moves its expiry times.  If all clocks
+jump, it still gains no more than a time to live may lose.
+
+The guarantee has one exception: a node that has to go by the clocks can't tell that they are wrong.  If they
+are behind, locks must last even then, until some node has a later time.  The stamps of the entries don't show
+that node that they were early.  Nor is anything promised once removals have made the wrong clocks a majority.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from math import inf
 
+from redraft.node.runtime.cluster_time import VAGUE_MS, ClusterTime, Reading
 from redraft.node.transport.node_messages import TimeBasis
-from redraft.simulation.world.clock import DRIFT, EPOCH_MS
+from redraft.replica.group_clock import GAIN, LAG_MS_MAX, NEAR_MS
+from redraft.simulation.world.clock import EPOCH_MS
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 
-DELAY_MS = 1000
-"""The error allowed for the delay of the message from which a node has learned the time.
-
-A node that has never been settled may also be behind by as long as that message has waited, in a partition
-or during the node's longest stall.
-"""
+EXACT_MS = 2
+"""The error allowed if all clocks are right, which comes from rounding."""
 
 
 class TrueTime:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._applies = self.protects_locks = True
-        self._turned_ms: dict[int, float] = {}
-        self._stall_ms: dict[int, float] = {}
-        """The longest time so far from each node's start or turn to the end of its next turn."""
-        self._since_guess: set[int] = set()
-        """The nodes that have run since a wrong guess."""
+        self.is_true = self.protects_locks = cluster.wrong_clocks is not None
+        """Whether the steady time must follow true time, and whether a time to live must last."""
+        self._passed_ms = 0.0
+        self._guessers: list[ClusterTime] = []
+        self._guess_error_ms = inf
         self.counts = Counter[str]()
-        if cluster.wrong_clocks is not None:
+        if self.is_true:
             cluster.on_turn.append(self._turned)
-            cluster.on_start.append(self._started)
 
-    def _started(self, process: Process) -> None:
-        self._turned_ms[process.number] = self._cluster.events.now_us / MS
-        self.protects_locks &= process.number not in self._since_guess
+    def now_ms(self, process: Process) -> float:
+        """Return the true Unix time, including what the process's current turn has taken."""
+        return EPOCH_MS + (self._cluster.events.now_us + process.machine.clock.ahead_us) / MS
+
+    @property
+    def error_ms_max(self) -> float:
+        """How far the steady time may be off: by a round trip to a peer, drift, and the slew after jumps."""
+        cluster = self._cluster
+        if not (cluster.wrong_clocks or cluster.clock_jumps):
+            return EXACT_MS
+        passed_ms = self._passed_ms
+        slewed_ms = cluster.clock_jumps and GAIN * passed_ms + NEAR_MS * cluster.clock_jumps
+        return VAGUE_MS + cluster.drift * passed_ms + slewed_ms
+
+    @property
+    def keeps_expiry_times(self) -> bool:
+        """Whether no clock can have made a step, which two that drift apart for long also do."""
+        cluster = self._cluster
+        has_drifted = 2 * cluster.drift * self._passed_ms > LAG_MS_MAX
+        return self.is_true and not (cluster.clock_jumps or has_drifted)
+
+    def _error_ms(self, process: Process) -> float:
+        context = process.node.context
+        return context.now_ms() + context.cluster_time.steady_ms - self.now_ms(process)
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Notice the nodes that go by the clocks, within the context."""
+        original = ClusterTime.go_by_clocks
+
+        def go_by_clocks(time: ClusterTime, readings: Sequence[Reading], logged_ms: float) -> None:
+            original(time, readings, logged_ms)
+            if time.basis is TimeBasis.GUESS or self._cluster.clock_jumps:
+                self._guessers.append(time)
+
+        with replaced(ClusterTime, go_by_clocks=go_by_clocks):
+            yield
 
     def _turned(self, process: Process) -> None:
-        node, wrong = process.node, self._cluster.wrong_clocks or ()
-        time, members = node.context.cluster_time, node.topology.current.nodes
-        passed_ms = (self._cluster.events.now_us + process.machine.clock.ahead_us) / MS
-        error_ms = node.heartbeat.wall_ms() - EPOCH_MS - passed_ms
-        number = process.number
-        stall_ms = max(self._stall_ms.get(number, 0), passed_ms - self._turned_ms.get(number, 0))
-        self._stall_ms[number], self._turned_ms[number] = stall_ms, passed_ms
-        if self.counts["wrong_guess_of_time"]:
-            self._since_guess.add(number)
-        if not time.basis or abs(error_ms) <= DELAY_MS + DRIFT * passed_ms:
-            return
+        node, cluster = process.node, self._cluster
+        self._passed_ms = max(self._passed_ms, self.now_ms(process) - EPOCH_MS)
+        members, wrong = node.topology.current.nodes, cluster.wrong_clocks or ()
         if 2 * sum(each.node_id in wrong for each in members) > len({each.machine for each in members}):
-            self._applies = self.protects_locks = False
-        if time.basis < TimeBasis.KNOWN:
-            self._applies = False
-            self.protects_locks &= error_ms < 0
-            self.counts["wrong_guess_of_time"] = 1
-        waited_ms = stall_ms + self._cluster.network.report_delay_us.get(number, 0) / MS
-        was_told_late = time._trusts_peers and 0 < -error_ms <= waited_ms + DELAY_MS + DRIFT * passed_ms
+            self.is_true = self.protects_locks = False
+        if not node.context.cluster_time.basis:
+            return
+        error_ms = self._error_ms(process)
+        if node.context.cluster_time in self._guessers:
+            self._guessers.remove(node.context.cluster_time)
+            if abs(error_ms) > NEAR_MS:
+                self.is_true, self._guess_error_ms = False, min(self._guess_error_ms, error_ms)
+                self.protects_locks &= error_ms < 0
+                self.counts["wrong_guess_of_time"] = 1
+        self.protects_locks &= error_ms <= self._guess_error_ms + NEAR_MS
+        off_ms = max(abs(error_ms), abs(error_ms + node.context.cluster_time.gap_ms))
         Checker.CLUSTER_TIME.require(
-            was_told_late or not self._applies,
-            f"the cluster time of node {number} is off by {error_ms:.0f} ms",
+            not self.is_true or (error_ms if cluster.clock_jumps else off_ms) <= self.error_ms_max,
+            f"the time of node {process.number} is off by {off_ms:.0f} ms",
         )
+        if self.keeps_expiry_times:
+            moved = [group for group, each in node.replicas.items() if each.applier.clock_offset_ms]
+            Checker.CLUSTER_TIME.require(not moved, f"groups {moved} have moved their expiry times")

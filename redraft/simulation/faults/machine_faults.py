@@ -19,7 +19,7 @@ from redraft.replica.replica import Replica
 from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.context import FaultContext
 from redraft.simulation.faults.damage import damage
-from redraft.simulation.world.clock import DRIFT, EPOCH_MS
+from redraft.simulation.world.clock import EPOCH_MS
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls, SimulatedFileSystem
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import LOG_END, LOG_OPTIONS, SNAPSHOTS, Machine, Process, segments_on
@@ -35,6 +35,7 @@ JOB_EFFECTS_MAX = 12
 TRIES = 4
 """How often a disk loss is retried if the cluster can't afford it yet."""
 HOUR_MS = 3_600_000.0
+JUMPS_MS = (400.0, -400.0, 3000.0, -3000.0, 120_000.0, -120_000.0)
 CLOCK_ERRORS_MS = (0.0, 4000.0, -4000.0, HOUR_MS, -HOUR_MS)
 """The errors of the wrong clocks in a run whose other clocks are exact."""
 ERRORS = (errno.ENOSPC, errno.EMFILE, errno.EIO, errno.EINVAL, errno.ENOBUFS, errno.ENOMEM)
@@ -182,10 +183,31 @@ class MachineFaults:
         """Step a random machine's wall clock to the correct time, or to up to an hour off."""
         number, rng = self._context.any_machine(), self._context.rng
         offset_ms = rng.choice((0.0, rng.uniform(-1000, 1000), HOUR_MS, -HOUR_MS))
-        if wrong := self._context.cluster.wrong_clocks:
+        if (wrong := self._context.cluster.wrong_clocks) is not None:
+            if not wrong:
+                return
             number, offset_ms = rng.choice(sorted(wrong)), rng.choice(CLOCK_ERRORS_MS)
+            offset_ms += self._context.cluster.jumped_ms
         self._context.cluster.trace_event(number, f"wall clock is off by {offset_ms:.0f} ms")
         self._context.cluster.machines[number].clock.offset_ms = offset_ms
+
+    def jump_all_clocks(self, by_ms: float) -> None:
+        """Step all wall clocks together, as a correction of the time service does."""
+        cluster = self._context.cluster
+        cluster.trace_event(0, f"all wall clocks jump by {by_ms:.0f} ms")
+        cluster.clock_jumps, cluster.jumped_ms = cluster.clock_jumps + 1, cluster.jumped_ms + by_ms
+        for machine in cluster.machines.values():
+            machine.clock.offset_ms += by_ms
+
+    def keep_clocks_jumping(self, rng: random.Random) -> None:
+        """Let all wall clocks jump now and then, until the faults end."""
+
+        def jump() -> None:
+            if self._context.active:
+                self.jump_all_clocks(rng.choice(JUMPS_MS))
+                self.keep_clocks_jumping(rng)
+
+        self._context.cluster.events.after(rng.randrange(3000 * MS), jump)
 
     def skew_groups(self) -> None:
         """Put the clock of one group ahead of the others."""
@@ -204,7 +226,7 @@ class MachineFaults:
     def drift(self) -> None:
         """Change the rate of a monotonic clock."""
         self._context.cluster.machines[self._context.any_machine()].clock.drift(
-            self._context.rng.uniform(1 - DRIFT, 1 + DRIFT)
+            self._context.rng.uniform(1 - self._context.cluster.drift, 1 + self._context.cluster.drift)
         )
 
     # ---- disks ----

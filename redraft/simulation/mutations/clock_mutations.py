@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
+from redraft.node.control import migration_driver
 from redraft.node.runtime.cluster_time import ClusterTime, Reading
-from redraft.replica.replica import Replica
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 
@@ -21,10 +22,27 @@ def median_of_linked_clocks() -> Iterator[None]:
         yield
 
 
-@mutation("a new leader inherits the lag of its group's clock")
-def new_leader_jumps_to_cluster_time() -> Iterator[None]:
-    start = Replica.start_clock
-    with replaced(
-        Replica, start_clock=lambda self, unix_ms, _, now_ms: start(self, unix_ms, unix_ms, now_ms)
+@mutation("a node that starts takes the steady time of its peers, even if the clocks show another")
+def new_node_goes_by_the_clocks() -> Iterator[None]:
+    with replaced(ClusterTime, hear=lambda *_arguments, **_options: None):
+        yield
+
+
+@mutation("a late answer widens the reading of a peer's time, and doesn't make it earlier")
+def delay_counts_as_lag() -> Iterator[None]:
+    hear = ClusterTime.hear
+
+    def at_face_value(self: ClusterTime, steady: Reading, *arguments: Any, is_settled: bool) -> None:
+        hear(self, (steady[0], steady[0]), *arguments, is_settled=is_settled)
+
+    with replaced(ClusterTime, hear=at_face_value):
+        yield
+
+
+@mutation("one record in the topology tells all groups of a step of the clocks")
+def groups_follow_steps_alone() -> Iterator[None]:
+    with (
+        replaced(ClusterTime, allow_records=lambda _self, _is_allowed: None),
+        replaced(migration_driver, CLOCK_WAITS_MAX=0),
     ):
         yield

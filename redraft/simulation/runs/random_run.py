@@ -176,6 +176,9 @@ class RandomRun(Run):
             wrong = clocks.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2)
             errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
             shape = replace(shape, wrong_clocks={number: clocks.choice(errors_ms) for number in wrong})
+            if (draw := clocks.random()) < 0.5:
+                shape = replace(shape, wrong_clocks={})
+            shape = replace(shape, clocks_jump=self.kind is not Kind.BUSY and 0.3 < draw < 0.65)
         changes = random.Random(f"{seed} change streams")
         may_record = self.kind not in NO_CHANGES and not shape.old_nodes
         if self.kind is Kind.CHANGES or (may_record and changes.random() < CHANGES_SHARE):
@@ -214,7 +217,7 @@ class RandomRun(Run):
                 self.values.start(mean_ms=values.choice((15, 60)))
             if values.random() < DIGESTS_SHARE:
                 self.digests.start()
-            if self.shape.wrong_clocks:
+            if self.shape.wrong_clocks is not None:
                 self.locks.start(mean_ms=20)
         if kind is Kind.LONG:
             operations = LongOperations(self.cluster, self.administration, rng, rng.sample(OPERATIONS, 2))
@@ -240,7 +243,7 @@ class RandomRun(Run):
         cluster, shape = self.cluster, self.shape
         if (cluster.has_front_ends or self.kind is Kind.CACHES) and not shape.old_nodes:
             cluster.events.run(START_MS * MS, cluster.is_upgraded, every_us=10 * MS)
-        if shape.front_ends and not shape.wrong_clocks and self.rng_of("skew").random() < SKEW_SHARE:
+        if shape.front_ends and shape.wrong_clocks is None and self.rng_of("skew").random() < SKEW_SHARE:
             self.faults.machines.skew_groups()  # A clock must not jump once a reader holds a lease.
         if shape.changes:
             self._start_changes()
@@ -257,6 +260,8 @@ class RandomRun(Run):
             events.step()
 
     def _start_front_end_clients(self) -> None:
+        if self.shape.wrong_clocks is not None and not self.shape.all_slots:
+            self.expiry_times.start(mean_ms=15)
         rng, is_for_queues = self._rng, self.kind is Kind.QUEUES
         self.transactions.protocols = self.queues.protocols = (2, 3)
         if not self.shape.all_slots and self.rng_of("logins").random() < USERS_SHARE:
@@ -316,6 +321,8 @@ class RandomRun(Run):
         return kinds + [kind for mix in rng.sample(mixes, rng.choice((1, 1, 2))) for kind in mix]
 
     def _start_faults(self) -> None:
+        if self.shape.clocks_jump:
+            self.faults.machines.keep_clocks_jumping(self.rng_of("jumps"))
         rng, cluster, faults = self.rng_of("steps"), self.cluster, self.faults
         if self.kind not in ACROSS_GROUPS or rng.random() >= ONLY_AIMED_SHARE:
             faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)

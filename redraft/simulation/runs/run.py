@@ -19,7 +19,7 @@ from redraft.commands import semantics
 from redraft.node.hosting import transfer_directories
 from redraft.node.keys import change_delivery, change_feed
 from redraft.node.requests import thrifty
-from redraft.node.runtime import overload
+from redraft.node.runtime import cluster_time, overload
 from redraft.node.snapshots import snapshot_receiver
 from redraft.replica.state import change_streams
 from redraft.simulation.checkers import leftovers, progress
@@ -53,6 +53,7 @@ from redraft.simulation.workloads.change_streams import ChangeStreams
 from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.digests import Digests
 from redraft.simulation.workloads.expiring_fields import FieldClients
+from redraft.simulation.workloads.expiry_times import ExpiryTimes
 from redraft.simulation.workloads.overloads import overloaded_nodes
 from redraft.simulation.workloads.pipelines import Pipelines
 from redraft.simulation.workloads.queues import LIST, Queues
@@ -128,6 +129,8 @@ class Shape:
     wrong_clocks: Mapping[int, float] | None = None
     """The first error of each clock that may be wrong, in ms.  If given, the other clocks are exact, and the
     run is checked against true time."""
+    clocks_jump: bool = False
+    """Whether all wall clocks jump together now and then.  A jump is then recorded sooner."""
 
 
 @dataclass
@@ -208,10 +211,12 @@ class Run(ABC):
         self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
         self.scaled_down: Collection[str] = ()
         """The families of thresholds that were drawn."""
-        true_time = TrueTime(cluster)
+        self.true_time = true_time = TrueTime(cluster)
         self.locks = TimedLocks(cluster, self.rng_of("locks"), true_time)
+        self.expiry_times = ExpiryTimes(cluster, self.rng_of("expiry times"), true_time)
         self._workloads = (
             self.locks,
+            self.expiry_times,
             self.digests,
             self.queues,
             self.transactions,
@@ -286,7 +291,7 @@ class Run(ABC):
             stack.enter_context(capture_logs(self.cluster.trace))
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
-            for watcher in (self.points, self._applies, *checkers, ReadValues(self.cluster)):
+            for watcher in (self.points, self._applies, *checkers, ReadValues(self.cluster), self.true_time):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
             # are too short to leave gaps in the change feed.
@@ -294,6 +299,8 @@ class Run(ABC):
             stack.enter_context(replaced(change_feed, KEPT_MS=100.0))
             for module in (snapshot_receiver, transfer_directories):
                 stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
+            if self.shape.clocks_jump:
+                stack.enter_context(replaced(cluster_time, STEP_LASTS_MS=500))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
             if not self.shape.mixes_writes:
@@ -342,6 +349,7 @@ class Run(ABC):
         self.races.read_all()
         self.pipelines.read_all()
         self.fields.read_all()
+        self.expiry_times.read_all()
         self.values.read_all()
         self._converge()
 
@@ -358,6 +366,7 @@ class Run(ABC):
             self.searches,
             self.values,
             self.changes,
+            self.expiry_times,
         )
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.replica.group_clock import STEP_LASTS_MS, STEP_MS
+from redraft.replica.group_clock import STEP_MS
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.workloads.caches import SMALL_CACHE
@@ -64,7 +64,6 @@ def groups_have_different_offsets(stage: Stage) -> None:
     """A key is renamed into a group whose clock has another offset from Unix time, and back."""
     stage.faults.machines.advance_group_clock(stage.replica(1), 10 * STEP_MS)
     stage.write(1)
-    stage.wait(STEP_LASTS_MS)
     stage.until(lambda: stage.replica(1).applier.clock_offset_ms, "the new offset")
     first, second = names_in_each_group(stage.cluster, b"renamed", 1)
     before = stage.call(3, [b"SET", first, b"", b"EX", b"1000"], [b"PEXPIRETIME", first])[-1]

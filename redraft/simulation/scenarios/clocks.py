@@ -1,9 +1,12 @@
-"""Scenarios in which one of three wall clocks is wrong while another node is down."""
+"""Scenarios with wrong wall clocks, with their correction, and with late news of the time."""
 
 from __future__ import annotations
 
+from redraft.node.transport.node_messages import TimeReport
+from redraft.replica.group_clock import STEP_LASTS_MS
 from redraft.simulation.runs.run import Shape
-from redraft.simulation.scenarios.stage import Stage, scenario
+from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.world.violations import Checker
 
 ONE_WRONG = Shape(wrong_clocks={3: 0.0})
 """The clock of node 3 is right until the scenario changes it."""
@@ -26,6 +29,7 @@ def slow_clock_reboots_while_a_node_is_down(stage: Stage) -> None:
     stage.restart(1)
     stage.transfer(1)
     stage.wait(300)
+    Checker.CLUSTER_TIME.require(stage.true_time.is_true, "a node has guessed although a peer knew the time")
 
 
 @scenario(ONE_WRONG, is_swept=False)
@@ -43,3 +47,41 @@ def third_clock_corrects_a_guess(stage: Stage) -> None:
     stage.restart(1)
     stage.transfer(1)
     stage.wait(500)
+
+
+@scenario(Shape(nodes=5, groups=2, front_ends=True, wrong_clocks={}), is_swept=False)
+def news_of_the_time_is_late(stage: Stage) -> None:
+    """All clocks are right.  The nodes restart, and the first leader hears the time seconds late."""
+    stage.expiry_times.start(mean_ms=20)
+    stage.wait(1200)
+    for number in (2, 3, 4, 5):
+        stage.cluster.kill(number, power=number != 2)
+    stage.restart(1, power=stage.rng_of("reboot").random() < 0.5)
+    stage.hold(Match(TimeReport, sender=2))
+    stage.restart(2)
+    stage.wait(200)
+    stage.pause(2)
+    stage.wait(3000)
+    stage.release()
+    stage.restart(3)
+    stage.transfer(1)
+    stage.process(2).resume()
+    for number in (4, 5):
+        stage.restart(number)
+    stage.wait(500)
+    stage.expiry_times.stop()
+    stage.wait(STEP_LASTS_MS + 1000)
+
+
+@scenario(Shape(groups=2, front_ends=True, wrong_clocks={}), is_swept=False)
+def slots_move_after_a_correction(stage: Stage) -> None:
+    """All clocks are set back.  One group gets a new leader, and slots move just as the other follows."""
+    stage.expiry_times.start(mean_ms=100)
+    stage.wait(2000)
+    stage.faults.machines.jump_all_clocks(-120_000)
+    stage.wait(6000)
+    stage.transfer(3, group=1)
+    stage.wait(STEP_LASTS_MS - 6000)
+    for slot in range(40, 48):
+        stage.call(2, [b"REDRAFT", b"MOVE-SLOTS", b"%d" % slot, b"2"])
+        stage.wait(250)

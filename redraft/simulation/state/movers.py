@@ -148,7 +148,7 @@ class _Migration:
         if not (operations := copy.step(self._rng.choice((2, 8, 100)), self._rng.choice((30, 10_000)))):
             return []
         self._imports += 1
-        offset_ms = self._leader.clock_offset_ms
+        offset_ms = self._leader.clock_base_ms
         encoded = encode_operations(shift_deadlines(operations, -offset_ms))
         return [self._ranges, self._attempt, self._imports, encoded, copy.progress(offset_ms)]
 

@@ -76,7 +76,6 @@ def is_adapted(topology: Topology, node: int) -> bool:
     if home is None or node == CLUSTER_CLIENTS:
         return node == CLUSTER_CLIENTS and (len(topology.nodes) == 1 or (home is None and not state.leader))
     is_gathered = all(slot_count(each.slots) <= 1 for each in groups if each is not home)
-    is_gathered &= len(groups) >= len(topology.nodes) and all(each.slots for each in groups)
     return is_gathered and (state.leader == node or home.voters == (node,))
 
 
@@ -153,7 +152,12 @@ class Layouts:
             cluster.events.run(CALM_MS * MS)
             after = cluster.topology()
             assert after is not None
-            is_calm = after.gathering.changed_ms == before.gathering.changed_ms and not after.migrations
+            # A gathered layout still gives one slot to each new group, so that every node can have one.
+            slotless = {each.group_id for each in after.groups if not each.slots}
+            is_calm = after.gathering.changed_ms == before.gathering.changed_ms and all(
+                slot_count(each.slots) == 1 and (each.target in slotless or not before.group(each.target))
+                for each in after.migrations
+            )
             Checker.LAYOUT.require(is_calm, "the layout changes although the clients do not")
             self.counts["layout_adapted"] += 1
         self._node = None

@@ -92,6 +92,10 @@ class Cluster:
         self.busy_max_s = BUSY_MAX_S
         """How long a node may be busy before its keepalives end; less than in production in some runs."""
         self.wrong_clocks = wrong_clocks
+        self.drift = 0.0 if wrong_clocks == {} else DRIFT
+        """How far a monotonic clock may run off.  Linux slews it along with a wall clock that is right."""
+        self.clock_jumps, self.jumped_ms = 0, 0.0
+        """How often all wall clocks have jumped together, and how far in all."""
         self.disk_engines = disk_engines
         self.process_starts = 0
         self.running: Process | None = None
@@ -122,11 +126,11 @@ class Cluster:
         clock = SimulatedClock(
             self.events,
             uptime_ms=rng.uniform(1000, 1_000_000),
-            rate=rng.uniform(1 - DRIFT, 1 + DRIFT),
+            rate=rng.uniform(1 - self.drift, 1 + self.drift),
             offset_ms=rng.choice((0.0, rng.uniform(-500, 500))),
         )
         if self.wrong_clocks is not None:
-            clock.offset_ms = self.wrong_clocks.get(number, 0.0)
+            clock.offset_ms = self.wrong_clocks.get(number, 0.0) + self.jumped_ms
         machine = Machine(number, replace(member, node_id=number), clock, rng)
         draw = rng.random()
         machine.has_disk_engine = draw < self.disk_engines

@@ -27,7 +27,7 @@ from redraft.commands.gates import KEEPALIVE_CONNECTIONS
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.frames import URGENT
 from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
-from redraft.node.transport.node_messages import CancelWait, TimeReport, Wait, Wake
+from redraft.node.transport.node_messages import CancelWait, Wait, Wake
 from redraft.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -144,7 +144,7 @@ class Link:
         self.there = there
         self.link_id = session
         self.queue: list[Message] = []
-        self.held: list[tuple[int, list[Message]]] = []
+        self.held: list[list[Message]] = []
         """The batches of messages that wait until a partition ends, each with the time it was sent."""
         self.arrival_us = 0
         """The earliest time at which the next message may arrive."""
@@ -185,8 +185,6 @@ class Network:
         """The partitioned (sender, receiver) pairs whose keepalives still get through."""
         self.late_keepalive_us: dict[int, int] = {}
         """Maps each node to the last time that it was sent a keepalive which a partition had delayed."""
-        self.report_delay_us: dict[int, int] = {}
-        """Maps each node to the longest time that a partition has delayed a `TimeReport` for it."""
         self.links: dict[tuple[int, int], Link] = {}
         self.intercept: Callable[[Link, Message], bool] | None = None
         """A hook that returns True to take a message off its link.  `deliver_late` can still deliver it."""
@@ -262,10 +260,7 @@ class Network:
             if link is None or link.closed:
                 continue
             held, link.held = link.held, []
-            for sent_us, messages in held:
-                if any(type(message) is TimeReport for _group, message in messages):
-                    longest_us = self.report_delay_us.get(link.there.number, 0)
-                    self.report_delay_us[link.there.number] = max(longest_us, self._events.now_us - sent_us)
+            for messages in held:
                 self.transmit(link, messages)
             if link.held_keepalive >= 0:
                 self.late_keepalive_us[link.there.number] = self._events.now_us
@@ -278,7 +273,7 @@ class Network:
         if link.closed:
             return
         if (link.here.number, link.there.number) in self.blocked:
-            link.held.append((self._events.now_us, messages))
+            link.held.append(messages)
             return
         conditions, rng, events = self.conditions, self._rng, self._events
         if self.intercept is not None:

@@ -102,6 +102,7 @@ class Keyspace:
         "capture",
         "changes",
         "clock_offset_ms",
+        "clock_steps_ms",
         "collections_made",
         "counts_expired",
         "data_bytes",
@@ -195,6 +196,8 @@ class Keyspace:
         """The settings that the last log entry with commands carried."""
         self.hits = self.misses = 0
         """The numbers of successful and failed key lookups by reads on this replica."""
+        self.clock_steps_ms = 0
+        """The part of the clock's offset from Unix time that all groups share."""
         self.now_ms = self.clock_offset_ms = 0
         self.writing = False
         self.expired_keys = 0

@@ -52,6 +52,8 @@ class OutgoingMigration(msgspec.Struct):
     frozen: bool = False
     split: SplitPoint | None = None
     """The starting point if this is a split in place (`replica.state.splits`), whose slots never unfreeze."""
+    clock_steps_ms: int | msgspec.UnsetType = msgspec.UNSET
+    """The steps in the clock's offset at that point.  0 is omitted, as it is by older releases."""
 
 
 class IncomingMigration(msgspec.Struct):

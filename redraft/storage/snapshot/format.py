@@ -79,6 +79,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     """The newest semantics version of the entries applied (`redraft.commands.semantics`)."""
     clock_offset_ms: int = 0
     """The group's clock minus Unix time."""
+    clock_steps_ms: int = 0
+    """The part of that offset which all groups share."""
 
 
 class SessionState(msgspec.Struct, frozen=True, array_like=True):

@@ -11,6 +11,7 @@ guesses (`redraft.transactions.workspace.loops`).
    matters only when a run reads it again.
 3. A guessed time is right only if the group's clock has reached it, and the run has neither shown nor stored
    a time.
+4. TIME is no earlier than any view of the run, because a view may contain a time that another script stored.
 
 Guessing stops once the discarded runs have cost more than it can have saved, or at a limit.  A long script
 resumes it when its round trips have taken longer than running it again would.  A wrong guess may lead to
@@ -97,6 +98,8 @@ class GuessingReads(ReadSet):
         """The groups that have failed to answer for their misses."""
         self._held: list[Callable[[], object]] = []
         self._times_ms: list[float] = []
+        self._timed_views = 0
+        """The number of fetched views at the first of these times."""
         self._listed = ListedKeys(())
         self._stand_ins: StandIns | None = None
         """The run's stand-ins, once the jobs seem to have a loop."""
@@ -111,6 +114,8 @@ class GuessingReads(ReadSet):
             self._discarded_ms, self._member_reads = now_ms - self._began_ms, 0
             self.wanted, self._held, self._is_wrong, self._stand_ins = [], [], False, None
             self.size = self._times_shown = self._pending_bytes = 0
+            if self._count_views() > self._timed_views:
+                self._times_ms.clear()
             for view in self.views.values():
                 view.records.clear()
         else:
@@ -154,6 +159,8 @@ class GuessingReads(ReadSet):
             del self.clocks[group]  # A script that waits must pass checkpoints, which commands in C skip.
         if self.misses:
             self._verify(uses_time)
+        if self._times_shown and self._count_views() > self._timed_views:
+            raise WrongGuessError
         held, self._held, self._pending_bytes = self._held, [], 0
         for action in held:
             self._has_traced = True
@@ -161,7 +168,7 @@ class GuessingReads(ReadSet):
 
     def drop_guesses(self) -> None:
         """Let the run end with a failure that doesn't depend on its guesses, such as SCRIPT KILL."""
-        self.misses, self._held = {}, []
+        self.misses, self._held, self._timed_views = {}, [], len(self.views)
 
     def note_loss(self) -> None:
         """After the last run, compare the discarded ones with a round trip for each of its reads."""
@@ -182,11 +189,16 @@ class GuessingReads(ReadSet):
             self.settle()
 
     def wall_ms(self) -> float:
-        """Return the time for TIME.  Reruns get the same times, so that they read what was fetched."""
+        """Return the time for TIME.  Reruns on the same views get the same times, and so the same keys."""
+        if not self._times_ms:
+            self._timed_views = self._count_views()
         if self._times_shown == len(self._times_ms):
             self._times_ms.append(self._node.wall_ms())
         self._times_shown += 1
         return self._times_ms[self._times_shown - 1]
+
+    def _count_views(self) -> int:
+        return sum(view.index != _NO_INDEX for view in self.views.values())
 
     # ---- misses ----
 
@@ -235,7 +247,8 @@ class GuessingReads(ReadSet):
     def _fetch_view(self, group: int) -> None:
         if self.views and self._guesses_in(group):
             self._miss(group, 0)
-            self._add_view(group, _NO_INDEX, next(iter(self.views.values())).clock_ms, self.clock_offset_ms)
+            clock_ms = next(iter(self.views.values())).clock_ms
+            self._add_view(group, _NO_INDEX, clock_ms, self.clock_offset_ms, self._clock_base_ms)
         else:
             super()._fetch_view(group)
 

@@ -70,7 +70,7 @@ class GroupView(Struct):
     index: int
     clock_ms: int
     shift_ms: int
-    """The amount added to convert group time to workspace time.  It is 0 unless clock offsets differ."""
+    """The amount added to convert group time to workspace time.  It is 0 unless the clocks' bases differ."""
     taken_ms: float | None = None
     """The monotonic time at which the view was taken without a linearizable read, or None if it had one."""
     records: dict[bytes, bytes | None] = field(default_factory=dict)
@@ -128,7 +128,7 @@ class ReadSet:
         """The total bytes of the keys and records that the attempt has read."""
         self.fetched_bytes = self.fetches = 0
         """The number of times that the attempt has waited for groups to answer its reads."""
-        self.clock_offset_ms = 0
+        self._clock_base_ms = self.clock_offset_ms = 0
         """The offset of the workspace's clock from Unix time, taken from the first group accessed."""
 
     def leads(self, groups: Iterable[int]) -> bool:
@@ -232,13 +232,19 @@ class ReadSet:
         }
 
     def _add_view(
-        self, group: int, index: int, clock_ms: int, offset_ms: int, taken_ms: float | None = None
+        self,
+        group: int,
+        index: int,
+        clock_ms: int,
+        offset_ms: int,
+        base_ms: int,
+        taken_ms: float | None = None,
     ) -> None:
         assert group not in self.views, "an attempt sees each group at one index"
         assert taken_ms is None or self._may_skip_round
         if not self.views:
-            self.clock_offset_ms = offset_ms
-        view = self.views[group] = GroupView(index, clock_ms, self.clock_offset_ms - offset_ms, taken_ms)
+            self.clock_offset_ms, self._clock_base_ms = offset_ms, base_ms
+        view = self.views[group] = GroupView(index, clock_ms, self._clock_base_ms - base_ms, taken_ms)
         if self.is_guessing or group in self._replicas:
             self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
 
@@ -384,7 +390,7 @@ class ReadSet:
         self.fetched_bytes += len(fetched.reply)
         answer, view = decode_answer(fetched.reply), self.views.get(group)
         if view is None:
-            self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms)
+            self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms, answer.clock_base_ms)
         elif (latest_ms := self.latest_clock_ms(view)) is not None and answer.clock_ms > latest_ms:
             raise ConflictError
         return answer.found

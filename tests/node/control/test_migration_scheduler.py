@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
+from redraft.commands.semantics import NEWEST
 from redraft.node.control import migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
@@ -119,8 +120,11 @@ def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
 
 @pytest.mark.slow
 @checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
-def test_keys_keep_their_time_in_a_group_whose_clock_has_another_offset() -> None:
-    """A group's clock stays ahead after a wrong wall clock was corrected; that of a newer group never was."""
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_keys_keep_their_time_in_a_group_founded_after_a_step(monkeypatch, is_recorded: bool) -> None:
+    """Unless the step was recorded, only the older group's clock stays ahead of the corrected wall clocks."""
+    if not is_recorded:
+        monkeypatch.setattr("redraft.node.peers.clock_sync.RECORDED_CLOCK_STEPS", NEWEST + 1)
     cluster = Cluster(groups=1, seed=3)
     for clock in cluster.clocks.values():
         clock.offset_ms = 4e10
@@ -137,7 +141,7 @@ def test_keys_keep_their_time_in_a_group_whose_clock_has_another_offset() -> Non
     cluster.change(1, BeginMigration(SLOTS, 1, 2))
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations)
     offsets = [cluster.nodes[1].replicas[group].applier.clock_offset_ms for group in (1, 2)]
-    assert offsets == [pytest.approx(4e10, abs=10_000), 0]
+    assert offsets == [pytest.approx(4e10, abs=10_000), offsets[0] if is_recorded else 0]
     assert cluster.call(1, [b"PEXPIRETIME", KEY], write=False, group=2) == [expires]
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.node.runtime.cluster_time import ClusterTime
-from redraft.node.transport.node_messages import TimeBasis, TimeReport
+from redraft.node.transport.node_messages import TimeBasis
 from redraft.replica.group_clock import GAIN, NEAR_MS, SLEW
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
@@ -130,12 +130,12 @@ def test_lock_keeps_its_time_through_a_step_and_new_leaders(step_ms: int, after_
 
 
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
-def test_new_leader_inherits_the_lag_of_one_whose_monotonic_clock_stood_still() -> None:
+def test_lock_keeps_its_time_after_the_monotonic_clock_of_a_leader_stood_still() -> None:
     cluster = Cluster()
     cluster.elect()
     cluster.run(4000)
     node = cluster.nodes[1]
-    node.context.cluster_time.resume(node.context.cluster_time.offset_ms - 800)
+    node.context.cluster_time.resume(node.context.cluster_time.steady_ms - 800)
     node.replicas[1].clock._value -= 800
     cluster.run(1000)
     asked_ms = take_lock(cluster, 1)
@@ -160,12 +160,24 @@ def test_lock_keeps_its_time_in_a_group_that_was_created_after_a_step() -> None:
 
 
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
-def test_peer_corrects_a_guess_without_moving_the_steady_time_of_a_leader() -> None:
+def test_guess_goes_back_to_a_majority_at_once_but_forward_only_by_a_step() -> None:
+    for guessed_ms, steady_ms in ((9000, 0), (-9000, -9000)):
+        time = ClusterTime(0, 0)
+        time.go_by_clocks([(guessed_ms, guessed_ms)], -20_000)
+        time.update([(guessed_ms, guessed_ms), (0, 0), (0, 0)], 3, 0)
+        assert (time.steady_ms, time.clocks_ms) == (steady_ms, 0)
+
+
+@checks(raft_rules.DELAY_MOVES_NO_TIME)
+@given(st.lists(st.tuples(st.floats(0, 1e5), st.floats(0, 1e5), st.booleans(), st.booleans()), max_size=20))
+def test_no_delay_moves_a_right_time(delays: list[tuple[float, float, bool, bool]]) -> None:
     time = ClusterTime(0, 0)
-    time.guess([(0, 0), (-4000, -4000)], -5000)
-    time.note_start(0)
-    time.adopt(0, 0, TimeBasis.KNOWN)
-    assert (time.offset_ms, time.steady_ms) == (0, -4000)
+    time.allow_records(True)
+    for second, (there_ms, back_ms, is_settled, has_majority) in enumerate(delays):
+        reading = -back_ms, there_ms
+        time.update([(0, 0), *[reading] * (1 + has_majority)], 5, 1000 * second)
+        time.hear(reading, TimeBasis.KNOWN, 1000 * second, is_settled=is_settled)
+        assert (time.steady_ms, time.gap_ms, time.steps_to_record()) == (0, 0, None)
 
 
 @checks(raft_rules.MAJORITY_MOVES_TIME)
@@ -205,9 +217,8 @@ def test_lock_keeps_its_time_under_a_new_leader_whose_time_has_drifted_ahead() -
     cluster.clocks[follower].offset_ms = 4000
     time = cluster.nodes[follower].context.cluster_time
     for _ in range(20):
-        time.resume(time.offset_ms + 40)
+        time.resume(time.steady_ms + 40)
         cluster.run(100)
-    assert time.offset_ms - cluster.nodes[cluster.leader()].context.cluster_time.offset_ms > 700
     asked_ms = take_lock(cluster, follower)
     hand_over(cluster, follower)
     assert_lock_keeps_time(cluster, follower, asked_ms)
@@ -246,15 +257,11 @@ def test_rebooted_quorum_with_one_clock_ahead_keeps_the_time(alone_ms: int, rebo
 
 
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
-def test_guess_keeps_its_lag_and_never_replaces_knowledge() -> None:
+def test_guess_never_replaces_knowledge() -> None:
     time = ClusterTime(0, 0)
-    time.adopt(9000, -7000, TimeBasis.GUESS)
-    time.update([(9000, 9000)], 5, 0)
-    for _ in range(2):
-        time.adopt(0, 0, TimeBasis.KNOWN)
-    time.adopt(9000, 9000, TimeBasis.GUESS)
-    time.update([(0, 0)], 5, 0)
-    assert (time.offset_ms, time.steady_ms) == (0, -7000)
+    for steady_ms, basis in ((-7000, TimeBasis.GUESS), (0, TimeBasis.KNOWN), (-9000, TimeBasis.GUESS)):
+        time.hear((steady_ms, steady_ms), basis, 0, is_settled=False)
+    assert time.steady_ms == 0
 
 
 @pytest.mark.slow
@@ -278,19 +285,24 @@ def test_restart_after_the_clocks_were_behind_for_a_while(wrong_for_ms: int) -> 
     assert -NEAR_MS <= int(left[1:]) - LIFE_MS + cluster.now - asked_ms <= SLEW * wrong_for_ms + NEAR_MS
 
 
-@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
-def test_brief_leader_does_not_hide_the_lag_of_the_one_before() -> None:
-    """Node 1 has led with a clock that lags, and node 2 was deposed before it could report that."""
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
+@pytest.mark.slow
+@pytest.mark.parametrize("step_ms", [3000, 120_000, -120_000])
+def test_all_groups_take_one_step_at_one_time(step_ms: int) -> None:
+    """The second group is founded during the step, and the first changes its leader."""
     cluster = Cluster()
     cluster.elect()
-    take_lock(cluster, 1)
+    step_all(cluster, step_ms)
+    cluster.run(6000)
+    cluster.change(1, CreateGroup())
+    hand_over(cluster, 1 + cluster.leader() % 3)
+    node = cluster.nodes[1]
+    assert cluster.run(6000, until=lambda: bool(node.topology.current.clock_steps_ms))
     cluster.run(500)
-    node, unix_ms = cluster.nodes[3], cluster.nodes[3].heartbeat.wall_ms()
-    replica, time = node.replicas[1], node.context.cluster_time
-    node.clock_sync.on_report(1, 0, TimeReport(unix_ms, unix_ms - 4000, False, TimeBasis.KNOWN))
-    replica._known_time = unix_ms - 4000, node.context.now_ms()
-    for replica.raft.leader_id in (2, 3):
-        assert replica.leadership_changed()
-    assert time.is_settled
-    node.clock_sync.start_clock(replica)
-    assert time.offset_ms - time.steady_ms == pytest.approx(4000, abs=20)
+    steps_ms = node.topology.current.clock_steps_ms
+    assert steps_ms == pytest.approx(-step_ms, abs=11_000 * SLEW)
+    for group in (1, 2):
+        assert (node.replicas[group].applier.clock_offset_ms, node.replicas[group].applier.clock_base_ms) == (
+            steps_ms,
+            0,
+        )

@@ -173,8 +173,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, BrokenLinks([2]), "3:4 78 00 65535:2 91 91 02"),
     (
         65535,
-        TimeReport(2.0, 0.0, True, TimeBasis.KNOWN),
-        "21:4 6f 00 65535:2 94 cb 40 00 00 00 00 00 00 00 cb 0:8 c3 02",
+        TimeReport(2.0, 0.0, True, TimeBasis.KNOWN, 0.0),
+        "31:4 6f 00 65535:2 96 cb 40 00 00 00 00 00 00 00 cb 0:8 c3 02 cb 0:8 c0",
     ),
     (9, CancelRead(3), "2:4 68 00 9:2 91 03"),
     (9, DeferRead(3), "2:4 6a 00 9:2 91 03"),

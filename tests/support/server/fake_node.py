@@ -344,12 +344,12 @@ class FakeNode:
     def barrier_in(self, *_work: object) -> None:
         return None
 
-    def leader_time(self, group: int) -> tuple[int, int] | None:
+    def leader_time(self, group: int) -> tuple[int, int, int] | None:
         if self.led_by.get(group) != self.node_id or group not in self.replicas:
             return None
         context = self.contexts[group]
         context.begin(now_ms=self.unix_ms, write=False)
-        return context.now_ms, context.clock_offset_ms
+        return context.now_ms, context.clock_offset_ms, context.clock_base_ms
 
     def applied_index(self, group: int) -> int:
         return self.contexts[group].keyspace.index if group in self.replicas else 0

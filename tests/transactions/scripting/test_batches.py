@@ -104,7 +104,7 @@ def test_script_does_not_keep_the_time_of_a_deposed_leader(
     """Its machine was frozen for a minute, with all clocks."""
     client = site.client()
     client.ask("SET", "a", "1", "PX", "9000")
-    monkeypatch.setattr(site.node, "leader_time", lambda _group: (site.node.unix_ms - 60_000, 0))
+    monkeypatch.setattr(site.node, "leader_time", lambda _group: (site.node.unix_ms - 60_000, 0, 0))
     assert client.ask("EVAL", script + " return redis.call('pttl', 'a')", "0") == b":9000\r\n"
     assert client.ask("PTTL", "a") == b":9000\r\n"
 
@@ -119,7 +119,7 @@ def test_vote_checks_the_time_of_a_script_in_several_groups(
     site.node.submitted = []
     assert client.ask("EVAL", script, "0") == b":9000\r\n"
     assert all(write for group, _data, _count, write in site.node.submitted if group)
-    monkeypatch.setattr(site.node, "leader_time", lambda _group: (site.node.unix_ms - 60_000, 0))
+    monkeypatch.setattr(site.node, "leader_time", lambda _group: (site.node.unix_ms - 60_000, 0, 0))
     assert client.ask("EVAL", script, "0") == b":9000\r\n"
 
 

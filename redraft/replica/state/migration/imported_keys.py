@@ -10,7 +10,7 @@ An import is a list of operations, executed in order:
     ["x", slot, id]                      delete a collection
     ["e", slot]                          delete everything in a slot
 
-Expiry times in an import are Unix times, because the two groups' clocks may have different offsets.
+Expiry times in an import are steady times, because the two groups' clocks may have different bases.
 
 A collection's record and its members may arrive in different imports, and are consistent only when the copy
 is complete.  Imported keys count towards `Keyspace.data_bytes`, but not towards the key counts.  They are

@@ -168,7 +168,7 @@ def _freeze(ctx: Context, number: int, args: list[bytes]) -> bytes:
     if not known.frozen:
         known.frozen = True
         keyspace.set_ownership(ownership)
-    return integer(ctx.to_unix(ctx.now_ms))
+    return integer(ctx.now_ms - ctx.clock_base_ms)
 
 
 def _release(ctx: Context, number: int, args: list[bytes]) -> bytes:
@@ -230,7 +230,7 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
         # Another leader has used this attempt number to resume the copy, and kept the imported keys.
         raise CommandError(GAP)
     if count == known.number + 1:
-        apply_operations(keyspace, known, shift_deadlines(operations, ctx.clock_offset_ms))
+        apply_operations(keyspace, known, shift_deadlines(operations, ctx.clock_base_ms))
         known.number, known.progress = count, progress
     return OK
 
@@ -266,7 +266,7 @@ def _accept(ctx: Context, number: int, args: list[bytes]) -> bytes:
     del ownership.incoming[number]
     ownership.decided[number] = ImportDecision(True, *adopt_keys(keyspace, known))
     ownership.owned = sorted((*ownership.owned, *known.slots))
-    source_ms = ctx.from_unix(source.clock_ms)
+    source_ms = max(0, source.clock_ms + ctx.clock_base_ms)
     ownership.clock_ms = max(ownership.clock_ms, source_ms)
     ctx.now_ms = keyspace.now_ms = max(ctx.now_ms, source_ms)
     # Imported collections keep their ids, so this group must never assign those ids again.

@@ -40,8 +40,8 @@ class Progress(msgspec.Struct, array_like=True, frozen=True):
     index: int
     """The index in the source's log through which all changes to already copied keys have been sent."""
     cursor: Cursor
-    clock_offset_ms: int
-    """The source group's clock offset, which was used to convert the copied expiry times."""
+    clock_base_ms: int
+    """The base of the source group's clock, which was used to convert the copied expiry times."""
 
 
 class SlotCopy:
@@ -146,12 +146,10 @@ class SlotCopy:
         missed, self._copier.missed = self._copier.missed, None
         return missed
 
-    def progress(self, clock_offset_ms: int) -> bytes:
+    def progress(self, clock_base_ms: int) -> bytes:
         """Return the encoded `Progress` that covers all operations returned so far."""
         assert not self._outdated
-        return msgspec.msgpack.encode(
-            Progress(self._tracker.sent_index, self._copier.cursor, clock_offset_ms)
-        )
+        return msgspec.msgpack.encode(Progress(self._tracker.sent_index, self._copier.cursor, clock_base_ms))
 
 
 def decode_progress(encoded: bytes) -> Progress | None:
