@@ -114,6 +114,10 @@ KEEPALIVE_SECONDS_MAX: Final = 32767
 """The longest idle time before the first TCP keepalive probe that the kernel accepts."""
 LEADERS_REFRESH_MS: Final = 100
 """The interval for refreshing the view of group leaders, which bounds how stale a redirect can be."""
+MASTERS_ROUND_MS: Final = 1000
+"""The time in which a cluster client is assumed to get the replies of all masters to one command."""
+SCAN_CURSORS_MAX: Final = 1024
+"""The most unfinished scans that the primary port or the replica port remembers."""
 REDIRECT_RETRY_MS: Final = 10
 """The initial delay before a command is resent to a group that rejected it.  Each retry waits longer."""
 REDIRECT_RETRY_MS_MAX: Final = 100

@@ -15,6 +15,7 @@ from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_repor
 from redraft.node.control import controller
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
+from redraft.server.ports.moved_slots import JUST_MOVED
 from redraft.simulation.world.stand_ins import bare_front_end
 from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.slots import SLOTS, slot_count
@@ -114,6 +115,7 @@ def test_chosen_groups_share_a_leader_behind_their_primaries():
         site.cluster.crash(3)
         assert site.cluster.run(5000, until=lambda: masters(site, 2) == [1, 2, 2])
         site.run(10 * TICK_MS)
+        assert str(second.call("KEYS", "a")) == JUST_MOVED
         assert (second.call("GET", "a"), second.call("KEYS", "a")) == ("1", ["a"])
         assert len({each[2][1] for each in second.call("CLUSTER", "SLOTS")}) == 2
 

@@ -67,11 +67,18 @@ def _unchanged(_connection: Session, _args: list[bytes], content: Encoded) -> Va
     return content
 
 
+_slots_of_groups = _cached(CachedSlots, _unchanged)
 _shards_of_groups = _cached(CachedShards, _unchanged)
 _shards_of_primaries = _cached(CachedPrimaryShards, _unchanged)
 
 
+def _slots(connection: Session, args: list[bytes]) -> Value | Reply:
+    connection.note_masters()
+    return _slots_of_groups(connection, args)
+
+
 def _shards(connection: Session, args: list[bytes]) -> Value | Reply:
+    connection.note_masters()
     return (_shards_of_primaries if has_shards_by_primary(connection.front) else _shards_of_groups)(
         connection, args
     )
@@ -286,7 +293,7 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"shards": _shards,
     b"slaves": _cached(CachedNodeRoles, _replicas),
     b"slot-stats": slot_stats,
-    b"slots": _cached(CachedSlots, _unchanged),
+    b"slots": _slots,
     b"set-config-epoch": _set_config_epoch,
     **{name: _unsupported(name, instead) for name, instead in _INSTEAD.items()},
 }

@@ -4,13 +4,14 @@ Each group is asked about the slots that it owns in the current map.  Slots that
 requested from their new group (`redraft.server.execution.redirects`), so each slot is counted once.
 
 The client port's scope is all groups.  The scope of the primary or replica port is the groups that this node
-leads or follows, because cluster clients add up the replies of all nodes.
+leads or follows, because cluster clients add up the replies of all nodes.  `redraft.server.ports.moved_slots`
+allows for the slots that move meanwhile.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -31,6 +32,7 @@ from redraft.commands.reply import NIL, OK, array, bulk, bulk_array
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
+from redraft.server.ports.moved_slots import ALL_SLOTS, Scan, bits_of, ranges_in
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
 from redraft.server.sessions.handler import Handler, ask_groups, call_groups, in_task, run, wait_for
@@ -55,16 +57,46 @@ def _scope(connection: Session, *, write: bool) -> Sequence[int]:
     return list(connection.port.scope())
 
 
-def _requests(connection: Session, args: list[bytes], *, write: bool) -> list[GroupRequest]:
-    """Return a request for each group in the port's scope that has slots.  The list may be empty."""
-    groups = connection.port.leaders.groups
-    in_scope = [groups[number] for number in _scope(connection, write=write)]
-    return [(group.group_id, for_slots(group.slots, args)) for group in in_scope if group.slots]
+def _slots(connection: Session) -> int:
+    """Return the slots to cover with a command whose effects or replies may overlap with other nodes'."""
+    front = connection.front
+    front.refresh()
+    if connection.seen_masters is not None:
+        return connection.seen_masters.to_cover(front.leaders.masters, front.node.node_id)
+    if not connection.is_cluster_client:
+        return ALL_SLOTS
+    return sum(bits_of(front.leaders.groups[each].slots) for each in connection.port.scope())
+
+
+def _summed_slots(connection: Session) -> int:
+    """Return the slots to cover with DBSIZE or KEYS.  Raises CommandError if the sum may be wrong."""
+    front, seen = connection.front, connection.seen_masters
+    if seen is None:
+        return _slots(connection)
+    front.refresh()
+    masters, node = front.leaders.masters, front.node
+    unchanged_ms = node.now_ms() - front.leaders.own_slots_changed_ms
+    seen.check_sum(
+        masters, node.node_id, unchanged_ms, reloads_map=connection.lib_name.startswith(b"go-redis")
+    )
+    return masters.slots.get(node.node_id, 0)
+
+
+def _requests(connection: Session, args: list[bytes], slots: int) -> list[GroupRequest]:
+    """Return a request for each group that has some of the slots.  The list may be empty."""
+    leaders, requests = connection.port.leaders, list[GroupRequest]()
+    for number in leaders.all_groups:
+        ranges: Sequence[tuple[int, int]] = leaders.groups[number].slots
+        if slots != ALL_SLOTS and (common := (owned := bits_of(ranges)) & slots) != owned:
+            ranges = ranges_in(common)
+        if ranges:
+            requests.append((number, for_slots(ranges, args)))
+    return requests
 
 
 def _read_all(connection: Session, args: list[bytes]) -> Value:
     """Execute DBSIZE or KEYS over all groups in the port's scope."""
-    requests = _requests(connection, args, write=False)
+    requests = _requests(connection, args, _summed_slots(connection))
     if not requests:
         return 0 if args[0].lower() == b"dbsize" else []
     if len(requests) < 2 or not connection.writes_several_groups:
@@ -102,15 +134,19 @@ def flush(connection: Session, args: list[bytes]) -> Value:
 
 def _write_all(connection: Session, args: list[bytes]) -> bytes:
     """Execute a write in all groups in scope, as one transaction if there are several."""
-    if connection.writes_several_groups and len(_scope(connection, write=True)) > 1:
+    if len(_scope(connection, write=True)) > 1 and connection.writes_several_groups:
         command = ClientCommand(encode_request(args), connection.proto)
         outcome: Outcome = wait_for(
             connection, BlockedOn.GROUPS, partial(connection.front.coordinator.execute, [command])
         )
         return outcome.reply
-    if not (requests := _requests(connection, args, write=True)):
+    if not (requests := _requests(connection, args, _slots(connection))):
         raise CommandError(SLOT_UNSERVED)
-    return merge_replies(args[0].lower(), ask_groups(connection, requests, write=True))
+    masters = connection.port.leaders.masters
+    reply = merge_replies(args[0].lower(), ask_groups(connection, requests, write=True))
+    if reply == OK and connection.seen_masters is not None:
+        connection.seen_masters.covered = masters
+    return reply
 
 
 def _randomkey(connection: Session, args: list[bytes]) -> Value:
@@ -119,8 +155,9 @@ def _randomkey(connection: Session, args: list[bytes]) -> Value:
     Another group is tried if the chosen group has since become empty, or holds only unfinished uploads
     (`redraft.commands.strings.uploads`).
     """
-    sizes = _requests(connection, [b"DBSIZE", *args[1:]], write=False)
-    requests = _requests(connection, args, write=False)
+    slots = _slots(connection)
+    sizes = _requests(connection, [b"DBSIZE", *args[1:]], slots)
+    requests = _requests(connection, args, slots)
     weights = [1]
     if len(requests) != 1:
         weights = [int(reply[1:-2]) for reply in call_groups(connection, sizes, write=False)]
@@ -135,7 +172,20 @@ def _randomkey(connection: Session, args: list[bytes]) -> Value:
 
 def _scan_in_scope(connection: Session, args: list[bytes]) -> Value:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
-    return _scan(connection, args, frozenset(_scope(connection, write=False)))
+    connection.front.refresh()
+    scans, masters = connection.front.scans.get(connection.port), connection.port.leaders.masters
+    if scans is None:
+        return _scan(connection, args, Scan(ALL_SLOTS, 0, masters))
+    slot, position = parse_cursor(args[1])
+    if slot or position:
+        # An unknown cursor may date from before a restart, when this node had other slots.
+        scan = scans.take(connection.number, format_cursor(slot, position))
+        scan = scan or Scan(ALL_SLOTS, (1 << slot) - 1, masters)
+    else:
+        scan = Scan(_slots(connection), 0, masters)
+        if connection.seen_masters is not None:
+            connection.seen_masters.covered = masters
+    return _scan(connection, args, scan, record=partial(scans.record, connection.number))
 
 
 READ_TOGETHER: dict[bytes, Handler] = {
@@ -196,33 +246,50 @@ def clusterscan(connection: Session, args: list[bytes]) -> Value:
         raise CommandError("ERR Cursor slot mismatch with SLOT argument")
     words = stored_words(_SCAN, [b"SCAN", cursor, *options], connection.database, connection.databases)
     connection.front.refresh()
-    return _scan(connection, words, frozenset(connection.port.leaders.all_groups), slot)
+    return _scan(connection, words, Scan(ALL_SLOTS, 0, connection.port.leaders.masters), slot)
 
 
 def _scan(
-    connection: Session, args: list[bytes], scope: frozenset[int], only_slot: int | None = None
+    connection: Session,
+    args: list[bytes],
+    scan: Scan,
+    only_slot: int | None = None,
+    record: Callable[[bytes, Scan], None] | None = None,
 ) -> Value:
-    """Scan the slots of the groups in `scope` in order, asking the group that owns the cursor's slot.
+    """Scan the wanted slots in order, asking the group that owns the cursor's slot.
 
     Where one group's slots end, the scan continues with the next group, until it has COUNT keys.  A group
     also stops silently at a slot that a transaction has locked, so each group may get a second request, which
     waits for the lock.
+
+    A scan with `record` takes on the slots that move, and returns at the end to those that it had passed.
     """
     group_of_slot = connection.port.slot_map
     options = split_database(args)[1][2:]
     found: list[bytes] = []
     asked_twice: set[int] = set()
     count_option: list[bytes] = []
-    cursor = _skip_unserved(args[1], group_of_slot, scope)
+
+    def advance(cursor: bytes | None) -> bytes | None:
+        nonlocal scan
+        if record is not None:
+            connection.front.refresh()
+            scan = scan.following(connection.port.leaders.masters)
+        left = scan.wanted & ~scan.done
+        ahead = None if cursor is None else _skip_unserved(cursor, group_of_slot, left)
+        return _skip_unserved(b"0", group_of_slot, left) if ahead is None and record is not None else ahead
+
+    cursor = advance(b"0" if scan.rewinds else args[1])
     for _ in range(SCAN_REQUESTS_MAX):
         if cursor is None or connection.closed:
             break
-        group = group_of_slot[parse_cursor(cursor)[0]]
+        group = group_of_slot[first := parse_cursor(cursor)[0]]
         words = [args[0], cursor, *options, *count_option, *args[2 + len(options) :]]
         [reply] = ask_groups(connection, [(group, encode_request(words))], write=False)
-        # An error after the first request is left for the next SCAN call.
         if not reply.startswith(b"*2\r\n$"):
-            return _scan_reply(connection, cursor, found) if count_option else Encoded(reply)
+            if count_option:
+                break  # An error after the first request is left for the next SCAN call.
+            return Encoded(reply)
         _two, _length, shown, names = reply.split(b"\r\n", 3)
         following = stored_cursor(shown)
         if names != _NO_NAMES:
@@ -230,13 +297,19 @@ def _scan(
         slot = parse_cursor(following)[0]
         if only_slot is not None and (following == b"0" or slot != only_slot):
             return _scan_reply(connection, b"0", [each for each in found if key_slot(each) == only_slot])
-        cursor = None if following == b"0" else _skip_unserved(following, group_of_slot, scope)
+        end = SLOTS if following == b"0" else slot
+        scan = scan._replace(done=scan.done | (1 << end) - (1 << first))
+        cursor = advance(None if following == b"0" else following)
         missing, is_same_group = count_of_scan(options) - len(found), group_of_slot[slot] == group
         if missing <= 0 or (is_same_group and group in asked_twice):
             break
         if is_same_group:
             asked_twice.add(group)
         count_option = [b"COUNT", b"%d" % missing]
+    if cursor is not None and record is not None:
+        rewinds = cursor == b"0"
+        cursor = format_cursor(0, 1) if rewinds else format_cursor(*parse_cursor(cursor))
+        record(cursor, scan._replace(rewinds=rewinds))
     return _scan_reply(connection, b"0" if cursor is None else cursor, found)
 
 
@@ -245,14 +318,16 @@ def _scan_reply(connection: Session, cursor: bytes, keys: list[bytes]) -> Encode
     return Encoded(array([bulk(shown), bulk_array(keys)]))
 
 
-def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], scope: frozenset[int]) -> bytes | None:
-    """Advance a cursor past slots that no group in `scope` owns.  Return None if no slots remain."""
+def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], slots: int) -> bytes | None:
+    """Advance a cursor to the next of `slots` that a group owns.  Return None if there is none."""
     slot = served = parse_cursor(cursor)[0]
-    while served < SLOTS and group_of_slot[served] not in scope:
-        served += 1
-    if served == SLOTS:
-        return None
-    return cursor if served == slot else format_cursor(served, 0)
+    while ahead := slots >> served:
+        served += (ahead & -ahead).bit_length() - 1
+        if group_of_slot[served]:
+            return cursor if served == slot else format_cursor(served, 0)
+        while served < SLOTS and not group_of_slot[served]:
+            served += 1
+    return None
 
 
 @in_task

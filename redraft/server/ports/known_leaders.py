@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from redraft.base.address import AnnouncedAddress, Audience, TlsPorts
 from redraft.node.node_api import NodeApi
+from redraft.server.ports.moved_slots import Masters, bits_of
 from redraft.topology.changes import edit_of
 from redraft.topology.cluster_map import Group, Member
 from redraft.topology.records import GROUP_ID, NODE_ID, position_of
@@ -57,8 +58,8 @@ class KnownLeaders:
         self._changed_for: dict[object, set[int]] = {}
         self._led: set[int] = set()
         self._voted: set[int] = set()  # The groups in which this node is a voter.
-        self._sharing: set[int] = set()  # The voters of all groups that have ever had a separate primary.
-        self._answering: set[int] = set()  # The nodes in `_sharing` that were up at the last refresh.
+        self._voters: set[int] = set()  # The nodes that have ever been a voter of a group.
+        self._answering: set[int] = set()  # The nodes in `_voters` that were up at the last refresh.
         self._groups: Sequence[Group] = ()
         self.group_of_slot: Sequence[int] = ()
         self._slot_table = array("H")
@@ -68,6 +69,9 @@ class KnownLeaders:
         """The groups that this node leads."""
         self.followed: tuple[int, ...] = ()
         """The groups that this node has a replica of and can serve, but does not lead."""
+        self.masters = Masters({}, {})
+        """The slots of each acting leader.  A change replaces the whole object."""
+        self.own_slots_changed_ms = 0.0
         self.tls_ports: Mapping[int, TlsPorts] = {}
         """Maps each node with TLS to the ports that it last announced.
 
@@ -91,7 +95,7 @@ class KnownLeaders:
         self._collect()
         if node.groups is not self._groups:
             self._unchecked.update(self._follow_groups())
-        if self._sharing and (answering := set(filter(self._answers, self._sharing))) != self._answering:
+        if (answering := set(filter(self._answers, self._voters))) != self._answering:
             self._answering = answering
             self._unchecked.update(self.groups)
         if self._links_version != self._reachability.version:
@@ -130,7 +134,15 @@ class KnownLeaders:
             self._led.add(group)
         else:
             self._led.discard(group)
+        self._follow_master(group)
         return before != (self._last_leaders[group], group in self._led)
+
+    def _follow_master(self, group: int) -> None:
+        master, before, node = self._acting_leader_id(group), self.masters, self._node
+        if master and (moved := bits_of(self.groups[group].slots) & ~before.slots.get(master, 0)):
+            self.masters = before.after(master, moved, node.now_ms())
+            if master == node.node_id or moved & before.slots.get(node.node_id, 0):
+                self.own_slots_changed_ms = node.now_ms()
 
     def _follow_groups(self) -> list[int]:
         """Update the groups from the node, and return the ids of those that were added or changed."""
@@ -143,7 +155,7 @@ class KnownLeaders:
             self._voted.discard(number)
         for group in edit.written:
             self.groups[group.group_id] = group
-            self._sharing.update(group.voters if group.primary else ())
+            self._voters.update(group.voters)
             if self._node.node_id in group.voters:
                 self._voted.add(group.group_id)
             else:

@@ -50,6 +50,7 @@ from redraft.server.ports.client_ports import ClientPort, Port, PrimaryPort, Rep
 from redraft.server.ports.connection_room import fixed_bytes
 from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.server.ports.listeners import Listeners
+from redraft.server.ports.moved_slots import Scans, SeenMasters
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.pubsub.channels import ChannelKind, Channels
 from redraft.server.pubsub.key_events import KeyEvents
@@ -107,8 +108,8 @@ class Session(Connection):
         "_fast_path", "author", "bursts", "capabilities", "connected_ms", "database", "dialect", "front",
         "has_waited", "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name",
         "lib_version", "name", "needs_admission", "no_evict", "no_touch", "readonly", "reply_mode", "scanner",
-        "standby_owner", "subscriptions", "tracking", "transaction", "user", "wants_functions_only",
-        "wants_rdb_only", "watched",
+        "seen_masters", "standby_owner", "subscriptions", "tracking", "transaction", "user",
+        "wants_functions_only", "wants_rdb_only", "watched",
     )  # fmt: skip
 
     def __init__(
@@ -140,7 +141,15 @@ class Session(Connection):
         self.is_restricted = True  # Whether each command must pass `command_checks`.
         self.is_checked = True  # Whether commands need checks beyond the user's permissions.
         self.needs_admission = front.clients.admission.is_on
+        self.seen_masters: SeenMasters | None = None  # Only the primary port keeps this.
+        self.note_masters()
         self.reset()
+
+    def note_masters(self) -> None:
+        """Assume that the client has the current slot map."""
+        if self.port is self.front.primary_port:
+            self.front.refresh()
+            self.seen_masters = SeenMasters(self.front.leaders.masters)
 
     def reset(self) -> None:
         """Return to the state of a new connection (RESET)."""
@@ -409,6 +418,7 @@ class Services:
         self.ports: tuple[Port, ...] = (self.client_port, self.primary_port, self.replica_port)
         if node.config.sentinel_port:
             self.ports += (self.sentinel_replica_port,)
+        self.scans = {port: Scans() for port in self.ports if port.cluster_enabled}
         self.migrations = MigrationHistory(node)
         self.reply_cache = ReplyCache(clients, self.leaders)
         self.peer_clients = PeerClients(node.questions, reactor)

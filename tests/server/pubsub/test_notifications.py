@@ -199,3 +199,13 @@ def test_messages_for_a_node_that_is_cut_off_are_counted(four):
         cut_off(four, 0, "PUBLISH", channel, "x")
     assert four.client().call("PUBLISH", "news", "x") == 1
     assert four.client().info("pubsub_messages_dropped") == "1"
+
+
+def test_a_client_that_subscribes_at_every_master_gets_each_event_from_each():
+    with ServedCluster(notify_keyspace_events="K$") as served:
+        listeners = [served.client(node, port="primary_port") for node in served.fronts]
+        for listener in listeners:
+            listener.call("PSUBSCRIBE", "__keyspace*")
+        served.client().call("SET", "a", 1)
+        served.run(300)
+        assert [events(listener) for listener in listeners] == [["__keyspace@0__:a set"]] * 3

@@ -1,0 +1,168 @@
+"""Commands that a cluster client sends to all masters are whole or fail, although its slot map is old."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.accel.scan import key_slot
+from redraft.base.limits import MASTERS_ROUND_MS, TICK_MS
+from redraft.server.ports.moved_slots import JUST_MOVED, MAP_IS_OLD
+from tests.support.server.served_cluster import ServedCluster
+
+KEYS = {"", *(f"key:{number}" for number in range(60))}
+"""The empty key is the very first of slot 0."""
+
+
+@pytest.fixture
+def site():
+    with ServedCluster() as served:
+        served.admin = served.client()
+        for group in (1, 2, 3):
+            lead(served, group, group)
+        served.admin.call("MSET", *[word for key in KEYS for word in (key, 1)])
+        yield served
+
+
+def master_of(site, slot, node=1):
+    client = site.client(node)
+    (found,) = [
+        master[2] for first, last, master, *_ in client.call("CLUSTER", "SLOTS") if first <= slot <= last
+    ]
+    return next(each.node_id for each in site.cluster.nodes[node].api.members if each.hex_id == found)
+
+
+def until_master(site, slot, node):
+    for _ in range(200):
+        if all(master_of(site, slot, each) == node for each in site.cluster.nodes):
+            return
+        site.run(5 * TICK_MS)
+    raise AssertionError(f"node {node} did not become the master of slot {slot}")
+
+
+def lead(site, group, node):
+    others = [each for each in (1, 2, 3) if each != node][:2]
+    site.admin.call("REDRAFT", "MOVE-GROUP", group, node, *others)
+    until_master(site, key_slot(b" bca"[group : group + 1]), node)
+
+
+def migrate(site):
+    site.admin.call("REDRAFT", "MOVE-SLOTS", "5461-8000", 1)
+    until_master(site, 8000, 1)
+
+
+def merge(site):
+    site.admin.call("REDRAFT", "MERGE-GROUPS", 2, 1)
+    until_master(site, 8000, 1)
+
+
+CHANGES = {
+    "later slots move to the first master": lambda site: lead(site, 2, 1),
+    "slot 0 moves to the second master": lambda site: lead(site, 1, 2),
+    "slots migrate": migrate,
+    "groups merge": merge,
+}
+with_changes = pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
+
+
+def masters(site, *nodes):
+    return [site.client(node, port="primary_port") for node in nodes or (1, 2, 3)]
+
+
+def page(client, cursor="0", count=1):
+    return client.call("SCAN", cursor, "COUNT", count)
+
+
+def scan(connect, cursor=None, count=4):
+    """Return the rest of a scan, with the connection that `connect` gives for each page."""
+    found = []
+    while cursor != "0":
+        cursor, keys = page(connect(), cursor or "0", count)
+        found += keys
+        assert len(found) <= 2 * len(KEYS)
+    return found
+
+
+def own(site, node):
+    return sorted(masters(site, node)[0].call("KEYS", "*"))
+
+
+@with_changes
+def test_a_scan_keeps_its_slots_on_any_connection(site, change):
+    """Meanwhile, a scan that begins after the change has the same cursors, but only the master's keys."""
+    before = {node: own(site, node) for node in (1, 2, 3)}
+    begun = {node: page(masters(site, node)[0]) for node in before}
+    change(site)
+    for node, (cursor, keys) in begun.items():
+        (fresh,) = masters(site, node)
+        assert sorted(scan(lambda fresh=fresh: fresh, count=1)) == own(site, node)
+        found = keys + scan(lambda node=node: masters(site, node)[0], cursor)
+        assert len(found) == len(set(found))
+        assert set(found) >= {*before[node], *own(site, node)}
+
+
+def test_a_scan_on_a_replica_port_covers_what_the_node_follows_at_its_end(site):
+    """GLIDE counts these slots as scanned."""
+    client = site.client(1, port="replica_port")
+    cursor, keys = page(client)
+    lead(site, 1, 2)
+    assert sorted(keys + scan(lambda: client, cursor, count=1)) == sorted(KEYS)
+
+
+def test_a_scan_continues_with_all_slots_after_a_restart(site):
+    cursor, keys = page(masters(site, 1)[0])
+    site.restart(1)
+    assert sorted(keys + scan(lambda: masters(site, 1)[0], cursor)) == sorted(KEYS)
+
+
+@with_changes
+@pytest.mark.parametrize("command", ["SCAN", "FLUSHALL"])
+def test_a_change_between_two_masters_leaves_no_gap(site, change, command):
+    first, *others = masters(
+        site, *((2, 1, 3) if change is CHANGES["slot 0 moves to the second master"] else ())
+    )
+    found = scan(lambda: first) if command == "SCAN" else [first.call(command)]
+    change(site)
+    for client in others:
+        found += scan(lambda client=client: client) if command == "SCAN" else [client.call(command)]
+    if command == "SCAN":
+        assert set(found) == KEYS
+    else:
+        assert (found, site.admin.call("DBSIZE")) == (["OK"] * 3, 0)
+
+
+def test_one_old_connection_reaches_the_slots_of_an_unknown_master(site):
+    """It does so until it asks for the map, although the slots of its own master have never changed."""
+    lead(site, 3, 2)
+    (old,) = masters(site, 1)
+    lead(site, 3, 3)
+    expected = sorted(own(site, 1) + own(site, 3))
+    assert [sorted(scan(lambda: old)) for _ in range(2)] == [expected, expected]
+    assert old.call("FLUSHDB") == "OK"
+    assert sorted(site.admin.call("KEYS", "*")) == own(site, 2) != []
+    site.admin.call("SET", "a", 1)
+    assert old.call("RANDOMKEY") == "a"
+    assert (str(old.call("DBSIZE")), old.call("DBSIZE")) == (MAP_IS_OLD, 0)
+    old.call("CLUSTER", "SLOTS")
+    assert (old.call("FLUSHALL"), site.admin.call("GET", "a")) == ("OK", "1")
+
+
+@pytest.mark.parametrize("command", [["DBSIZE"], ["KEYS", "*"]], ids=" ".join)
+def test_a_sum_fails_once_at_the_masters_whose_slots_have_changed(site, command):
+    early, late, (reloading,) = masters(site), masters(site), masters(site, 1)
+    reloading.call("CLIENT", "SETINFO", "LIB-NAME", "go-redis(,go1.24)")
+    migrate(site)
+    expected = [each.call(*command) for each in masters(site)]
+    assert [str(each.call(*command)) for each in early] == [JUST_MOVED, JUST_MOVED, str(expected[2])]
+    site.run(MASTERS_ROUND_MS)
+    assert [str(each.call(*command)) for each in late] == [MAP_IS_OLD, MAP_IS_OLD, str(expected[2])]
+    assert [each.call(*command) for each in (*early, *late, reloading)] == [*expected, *expected, expected[0]]
+
+
+def test_the_node_that_stands_in_during_an_election_covers_the_group(site):
+    site.cluster.crash(3)
+    until_master(site, key_slot(b"a"), 1)
+    clients = masters(site, 1, 2)
+    assert not site.cluster.leader(3)
+    for client in clients:
+        client.post("DBSIZE")
+    assert sum(client.next() for client in clients) == len(KEYS)
