@@ -116,6 +116,8 @@ LEADERS_REFRESH_MS: Final = 100
 """The interval for refreshing the view of group leaders, which bounds how stale a redirect can be."""
 MASTERS_ROUND_MS: Final = 1000
 """The time in which a cluster client is assumed to get the replies of all masters to one command."""
+IDLE_CLIENTS_MAX: Final = 1024
+"""The most cluster clients without a connection whose slot maps a node remembers."""
 SCAN_CURSORS_MAX: Final = 1024
 """The most unfinished scans that the primary port or the replica port remembers."""
 REDIRECT_RETRY_MS: Final = 10

@@ -57,29 +57,26 @@ def _scope(connection: Session, *, write: bool) -> Sequence[int]:
     return list(connection.port.scope())
 
 
-def _slots(connection: Session) -> int:
-    """Return the slots to cover with a command whose effects or replies may overlap with other nodes'."""
-    front = connection.front
+def _slots(connection: Session, *, is_summed: bool = False) -> int:
+    """Return the slots that a command covers.  Raises CommandError if the client must start again.
+
+    Unless clients sum up the replies, the slots may overlap with those of other masters.
+    """
+    front, seen = connection.front, connection.seen_masters
     front.refresh()
-    if connection.seen_masters is not None:
-        return connection.seen_masters.to_cover(front.leaders.masters, front.node.node_id)
+    leaders, node = front.leaders, front.node
     if not connection.is_cluster_client:
         return ALL_SLOTS
-    return sum(bits_of(front.leaders.groups[each].slots) for each in connection.port.scope())
-
-
-def _summed_slots(connection: Session) -> int:
-    """Return the slots to cover with DBSIZE or KEYS.  Raises CommandError if the sum may be wrong."""
-    front, seen = connection.front, connection.seen_masters
     if seen is None:
-        return _slots(connection)
-    front.refresh()
-    masters, node = front.leaders.masters, front.node
-    unchanged_ms = node.now_ms() - front.leaders.own_slots_changed_ms
-    seen.check_sum(
-        masters, node.node_id, unchanged_ms, reloads_map=connection.lib_name.startswith(b"go-redis")
-    )
-    return masters.slots.get(node.node_id, 0)
+        return sum(bits_of(leaders.groups[each].slots) for each in connection.port.scope())
+    reloads_map = connection.lib_name.startswith(b"go-redis")
+    if not reloads_map:
+        front.idle_clients.check(connection.host_and_library, seen, leaders.masters)
+    if not is_summed:
+        return seen.to_cover(leaders.masters, node.node_id)
+    unchanged_ms = node.now_ms() - leaders.own_slots_changed_ms
+    seen.check_sum(leaders.masters, node.node_id, unchanged_ms, reloads_map=reloads_map)
+    return leaders.masters.slots.get(node.node_id, 0)
 
 
 def _requests(connection: Session, args: list[bytes], slots: int) -> list[GroupRequest]:
@@ -96,7 +93,7 @@ def _requests(connection: Session, args: list[bytes], slots: int) -> list[GroupR
 
 def _read_all(connection: Session, args: list[bytes]) -> Value:
     """Execute DBSIZE or KEYS over all groups in the port's scope."""
-    requests = _requests(connection, args, _summed_slots(connection))
+    requests = _requests(connection, args, _slots(connection, is_summed=True))
     if not requests:
         return 0 if args[0].lower() == b"dbsize" else []
     if len(requests) < 2 or not connection.writes_several_groups:

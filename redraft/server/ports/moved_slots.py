@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import reduce
 from typing import Final, NamedTuple
 
-from redraft.base.limits import MASTERS_ROUND_MS, SCAN_CURSORS_MAX
+from redraft.base.limits import IDLE_CLIENTS_MAX, MASTERS_ROUND_MS, SCAN_CURSORS_MAX
 from redraft.base.resp import CommandError
 from redraft.topology.slots import SLOTS
 
@@ -66,9 +66,10 @@ class Masters(NamedTuple):
 class SeenMasters:
     """The masters that the client of one connection may have seen."""
 
-    __slots__ = ("covered", "known", "summed", "told")
+    __slots__ = ("covered", "has_reloaded", "known", "summed", "told")
 
-    def __init__(self, masters: Masters) -> None:
+    def __init__(self, masters: Masters, *, has_reloaded: bool) -> None:
+        self.has_reloaded = has_reloaded  # Whether the client's map is at least as new as the connection.
         self.known = masters  # The masters when the connection was opened, or last asked for the map.
         self.covered = masters  # The masters when it last began a scan or completed a flush.
         self.summed = masters  # The masters at its last KEYS or DBSIZE.
@@ -91,7 +92,33 @@ class SeenMasters:
         if has_changed and unchanged_ms < MASTERS_ROUND_MS:
             raise CommandError(JUST_MOVED)
         if not reloads_map and (has_changed or masters.hidden_from(self.told) & ~own):
-            self.told = masters
+            self.told, self.has_reloaded = masters, True
+            raise CommandError(MAP_IS_OLD)
+
+
+class IdleClients:
+    """The clients that have a slot map, but no connection by which its age could be told.
+
+    redis-py loads the map, sends COMMAND to one master and disconnects.  When it comes back, only its host
+    and its library's name identify it.
+    """
+
+    def __init__(self) -> None:
+        self._clients: deque[tuple[tuple[str, bytes], Masters]] = deque(maxlen=IDLE_CLIENTS_MAX)
+
+    def add(self, client: tuple[str, bytes], masters: Masters) -> None:
+        self._clients.append((client, masters))
+
+    def check(self, client: tuple[str, bytes], seen: SeenMasters, masters: Masters) -> None:
+        """Raise CommandError, once for each connection, if it may belong to a client that lacks a master.
+
+        Each error accounts for one idle client.  That is the latest, so that new clients don't use up the
+        errors of older ones.
+        """
+        alike = [] if seen.has_reloaded else [each for each in self._clients if each[0] == client]
+        if alike and masters.hidden_from(alike[0][1]) & ~masters.hidden_from(seen.known):
+            self._clients.remove(alike[-1])
+            seen.told, seen.summed, seen.has_reloaded = masters, masters, True
             raise CommandError(MAP_IS_OLD)
 
 

@@ -19,6 +19,7 @@ from redraft.commands.acl.permissions import User
 from redraft.commands.errors import ARGUMENT_TOO_LONG
 from redraft.commands.gates import NUMBERED_DATABASES
 from redraft.commands.generic.dialects import Dialect
+from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.node_messages import Published
@@ -50,7 +51,7 @@ from redraft.server.ports.client_ports import ClientPort, Port, PrimaryPort, Rep
 from redraft.server.ports.connection_room import fixed_bytes
 from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.server.ports.listeners import Listeners
-from redraft.server.ports.moved_slots import Scans, SeenMasters
+from redraft.server.ports.moved_slots import IdleClients, Scans, SeenMasters
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.pubsub.channels import ChannelKind, Channels
 from redraft.server.pubsub.key_events import KeyEvents
@@ -142,14 +143,18 @@ class Session(Connection):
         self.is_checked = True  # Whether commands need checks beyond the user's permissions.
         self.needs_admission = front.clients.admission.is_on
         self.seen_masters: SeenMasters | None = None  # Only the primary port keeps this.
-        self.note_masters()
+        self.note_masters(has_reloaded=False)
         self.reset()
 
-    def note_masters(self) -> None:
+    def note_masters(self, *, has_reloaded: bool = True) -> None:
         """Assume that the client has the current slot map."""
         if self.port is self.front.primary_port:
             self.front.refresh()
-            self.seen_masters = SeenMasters(self.front.leaders.masters)
+            self.seen_masters = SeenMasters(self.front.leaders.masters, has_reloaded=has_reloaded)
+
+    @property
+    def host_and_library(self) -> tuple[str, bytes]:
+        return self.address.rpartition(":")[0], self.lib_name
 
     def reset(self) -> None:
         """Return to the state of a new connection (RESET)."""
@@ -379,6 +384,8 @@ class Session(Connection):
 
     def _on_close(self) -> None:
         self._forget()
+        if self.seen_masters and self.lib_name and self.last_command == COMMAND_IDS[b"command"]:
+            self.front.idle_clients.add(self.host_and_library, self.seen_masters.known)
         del self.front.connections[self.number]
         self.front.listeners.room.used_bytes -= fixed_bytes(self.sock)
         self.front.rdb_sync.forget(self)
@@ -419,6 +426,7 @@ class Services:
         if node.config.sentinel_port:
             self.ports += (self.sentinel_replica_port,)
         self.scans = {port: Scans() for port in self.ports if port.cluster_enabled}
+        self.idle_clients = IdleClients()
         self.migrations = MigrationHistory(node)
         self.reply_cache = ReplyCache(clients, self.leaders)
         self.peer_clients = PeerClients(node.questions, reactor)

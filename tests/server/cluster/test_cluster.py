@@ -7,6 +7,7 @@ import re
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
@@ -15,6 +16,7 @@ from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 
 from redraft.accel.scan import key_slot
 from redraft.base.address import AnnouncedAddress
+from redraft.base.limits import MASTERS_ROUND_MS
 from redraft.node.transport.reactor import Reactor
 from redraft.server.cluster.cluster_addresses import id_of_port, replica_id
 from redraft.simulation.world.stand_ins import bare_front_end
@@ -325,6 +327,34 @@ def test_redis_py_cluster_client_works_from_a_client_port(three: Trio, protocol:
         assert len(set(cluster.scan_iter(target_nodes=RedisCluster.PRIMARIES))) == 100
         assert cluster.delete("key:1", "key:2", "key:3") == 3
         assert cluster.flushall()
+        assert three.fronts[0].node.info()["keyspace"] == {}
+
+
+@pytest.mark.parametrize("is_connected", [False, True], ids=["idle", "connected"])
+def test_redis_py_cluster_client_reaches_a_master_that_has_returned(three: Trio, is_connected: bool) -> None:
+    """Each command has its own client, whose map dates from when the third node was away."""
+
+    def set_leaders(led_by: dict[int, int]) -> None:
+        for front in three.fronts:
+            front.node.led_by = led_by
+            front.node.clock_ms += MASTERS_ROUND_MS
+
+    def connect() -> RedisCluster:
+        client = stack.enter_context(RedisCluster("127.0.0.1", three.members[0].client_port))
+        if is_connected:
+            client.get("b")
+        return client
+
+    keys = {b"key:%d" % number for number in range(30)}
+    with ExitStack() as stack:
+        set_leaders({1: 1, 2: 2, 3: 2})
+        writer, scanning, counting, flushing = (connect() for _ in range(4))
+        writer.mset_nonatomic(dict.fromkeys(keys, 1))
+        set_leaders({1: 1, 2: 2, 3: 3})
+        assert sorted(connect().scan_iter()) == sorted(keys)
+        assert set(scanning.scan_iter(count=5)) == keys
+        assert counting.dbsize(target_nodes=RedisCluster.PRIMARIES) == len(keys)
+        assert flushing.flushall()
         assert three.fronts[0].node.info()["keyspace"] == {}
 
 

@@ -339,13 +339,12 @@ def test_whole_keyspace_on_the_primary_port_is_what_is_led_here(shared: Site) ->
     third = [n.encode() for n in names if shared.node.group_of_slot[key_slot(n.encode())] == 3]
     assert client.ask("DBSIZE").startswith(b"-ERR This master's slots have just changed")
     assert client.ask("DBSIZE") == b":%d\r\n" % len(third)
-    assert sorted(scanned(client, "COUNT", "1000")[0]) == sorted(own + third)  # Both groups have moved.
     assert sorted(scanned(client, "COUNT", "1000")[0]) == sorted(third)
     everything.ask("FLUSHALL")
     shared.node.led_by = {1: 1, 2: 2, 3: 2}
     for name in names:
         everything.ask("SET", name, "v")
-    assert sorted(scanned(client, "COUNT", "5")[0]) == sorted(own + third)
+    assert sorted(scanned(client, "COUNT", "5")[0]) == sorted(own + third)  # Both groups have moved.
     assert sorted(scanned(client, "COUNT", "5")[0]) == own
 
 

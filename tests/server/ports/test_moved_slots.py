@@ -158,6 +158,22 @@ def test_a_sum_fails_once_at_the_masters_whose_slots_have_changed(site, command)
     assert [each.call(*command) for each in (*early, *late, reloading)] == [*expected, *expected, expected[0]]
 
 
+def test_errors_for_an_idle_client_end_and_spare_other_libraries(site):
+    def connect(library):
+        (client,) = masters(site, 1)
+        client.call("CLIENT", "SETINFO", "LIB-NAME", library)
+        return client
+
+    lead(site, 3, 2)
+    idle = connect("redis-py")
+    idle.call("COMMAND", "COUNT")
+    idle.sock.close()
+    lead(site, 3, 3)
+    count = str(len(own(site, 1)))
+    replies = [str(connect(each).call("DBSIZE")) for each in ("other", "redis-py", "redis-py")]
+    assert replies == [count, MAP_IS_OLD, count]
+
+
 def test_the_node_that_stands_in_during_an_election_covers_the_group(site):
     site.cluster.crash(3)
     until_master(site, key_slot(b"a"), 1)
