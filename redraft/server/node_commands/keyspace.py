@@ -74,8 +74,7 @@ def _slots(connection: Session, *, is_summed: bool = False) -> int:
         front.idle_clients.check(connection.host_and_library, seen, leaders.masters)
     if not is_summed:
         return seen.to_cover(leaders.masters, node.node_id)
-    unchanged_ms = node.now_ms() - leaders.own_slots_changed_ms
-    seen.check_sum(leaders.masters, node.node_id, unchanged_ms, reloads_map=reloads_map)
+    seen.check_sum(leaders.masters, node.node_id, node.now_ms(), reloads_map=reloads_map)
     return leaders.masters.slots.get(node.node_id, 0)
 
 

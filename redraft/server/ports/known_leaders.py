@@ -69,9 +69,8 @@ class KnownLeaders:
         """The groups that this node leads."""
         self.followed: tuple[int, ...] = ()
         """The groups that this node has a replica of and can serve, but does not lead."""
-        self.masters = Masters({}, {})
+        self.masters = Masters({}, {}, 0.0)
         """The slots of each acting leader.  A change replaces the whole object."""
-        self.own_slots_changed_ms = 0.0
         self.tls_ports: Mapping[int, TlsPorts] = {}
         """Maps each node with TLS to the ports that it last announced.
 
@@ -138,11 +137,9 @@ class KnownLeaders:
         return before != (self._last_leaders[group], group in self._led)
 
     def _follow_master(self, group: int) -> None:
-        master, before, node = self._acting_leader_id(group), self.masters, self._node
-        if master and (moved := bits_of(self.groups[group].slots) & ~before.slots.get(master, 0)):
-            self.masters = before.after(master, moved, node.now_ms())
-            if master == node.node_id or moved & before.slots.get(node.node_id, 0):
-                self.own_slots_changed_ms = node.now_ms()
+        master = self._acting_leader_id(group)
+        if master and (moved := bits_of(self.groups[group].slots) & ~self.masters.slots.get(master, 0)):
+            self.masters = self.masters.after(master, moved, self._node.now_ms())
 
     def _follow_groups(self) -> list[int]:
         """Update the groups from the node, and return the ids of those that were added or changed."""

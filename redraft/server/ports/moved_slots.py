@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from redraft.base.limits import IDLE_CLIENTS_MAX, MASTERS_ROUND_MS, SCAN_CURSORS_MAX
 from redraft.base.resp import CommandError
+from redraft.node.runtime.scheduler import sleep
 from redraft.topology.slots import SLOTS
 
 ALL_SLOTS: Final = (1 << SLOTS) - 1
@@ -25,7 +26,7 @@ ALL_SLOTS: Final = (1 << SLOTS) - 1
 MAP_IS_OLD: Final = (
     "CLUSTERDOWN The masters' slots have changed. Reload the slot map and ask all masters again"
 )
-JUST_MOVED: Final = "ERR This master's slots have just changed. Ask all masters again"
+JUST_MOVED: Final = "ERR The masters' slots have just changed. Ask all masters again"
 """This isn't CLUSTERDOWN, after which redis-py and GLIDE would keep the other masters' earlier replies."""
 
 
@@ -40,17 +41,18 @@ def ranges_in(slots: int) -> list[tuple[int, int]]:
 
 
 class Masters(NamedTuple):
-    """The masters that this node shows to clients at one time.  Both mappings are keyed by node id."""
+    """The masters that this node shows to clients at one time.  The mappings are keyed by node id."""
 
     slots: Mapping[int, int]
     since_ms: Mapping[int, float]
     """When each master got its first slot.  Clients may forget a node while it has none."""
+    changed_ms: float
 
     def after(self, master: int, slots: int, now_ms: float) -> Masters:
         """Return the masters after one of them has taken over some slots."""
         owned = {each: left for each, had in self.slots.items() if (left := had & ~slots)}
         owned[master] = self.slots.get(master, 0) | slots
-        return Masters(owned, {each: self.since_ms.get(each, now_ms) for each in owned})
+        return Masters(owned, {each: self.since_ms.get(each, now_ms) for each in owned}, now_ms)
 
     def moved_since(self, old: Masters) -> int:
         """Return the slots that had another master in `old`."""
@@ -81,17 +83,17 @@ class SeenMasters:
             masters.slots.get(node, 0) | masters.moved_since(self.covered) | masters.hidden_from(self.known)
         )
 
-    def check_sum(self, masters: Masters, node: int, unchanged_ms: float, *, reloads_map: bool) -> None:
+    def check_sum(self, masters: Masters, node: int, now_ms: float, *, reloads_map: bool) -> None:
         """Raise CommandError, once for each change, if the masters' replies may overlap or leave a gap.
 
-        `unchanged_ms` is how long the node has had its slots.  A client that `reloads_map` before each such
-        command needs no reminder.
+        After a recent change, the error waits until all masters should know of it.  A client that
+        `reloads_map` before each command needs no reminder of older changes.
         """
-        own = masters.slots.get(node, 0)
-        has_changed, self.summed = own != self.summed.slots.get(node, 0), masters
-        if has_changed and unchanged_ms < MASTERS_ROUND_MS:
+        own, before, self.summed = masters.slots.get(node, 0), self.summed, masters
+        if masters is not before and (left_ms := masters.changed_ms + MASTERS_ROUND_MS - now_ms) > 0:
+            sleep(left_ms)
             raise CommandError(JUST_MOVED)
-        if not reloads_map and (has_changed or masters.hidden_from(self.told) & ~own):
+        if not reloads_map and (own != before.slots.get(node, 0) or masters.hidden_from(self.told) & ~own):
             self.told, self.has_reloaded = masters, True
             raise CommandError(MAP_IS_OLD)
 

@@ -425,7 +425,7 @@ class Services:
         self.ports: tuple[Port, ...] = (self.client_port, self.primary_port, self.replica_port)
         if node.config.sentinel_port:
             self.ports += (self.sentinel_replica_port,)
-        self.scans = {port: Scans() for port in self.ports if port.cluster_enabled}
+        self.scans: dict[Port, Scans] = {port: Scans() for port in self.ports if port.cluster_enabled}
         self.idle_clients = IdleClients()
         self.migrations = MigrationHistory(node)
         self.reply_cache = ReplyCache(clients, self.leaders)

@@ -337,7 +337,6 @@ def test_redis_py_cluster_client_reaches_a_master_that_has_returned(three: Trio,
     def set_leaders(led_by: dict[int, int]) -> None:
         for front in three.fronts:
             front.node.led_by = led_by
-            front.node.clock_ms += MASTERS_ROUND_MS
 
     def connect() -> RedisCluster:
         client = stack.enter_context(RedisCluster("127.0.0.1", three.members[0].client_port))
@@ -353,6 +352,8 @@ def test_redis_py_cluster_client_reaches_a_master_that_has_returned(three: Trio,
         set_leaders({1: 1, 2: 2, 3: 3})
         assert sorted(connect().scan_iter()) == sorted(keys)
         assert set(scanning.scan_iter(count=5)) == keys
+        for front in three.fronts:
+            front.node.clock_ms += MASTERS_ROUND_MS
         assert counting.dbsize(target_nodes=RedisCluster.PRIMARIES) == len(keys)
         assert flushing.flushall()
         assert three.fronts[0].node.info()["keyspace"] == {}

@@ -337,7 +337,10 @@ def test_whole_keyspace_on_the_primary_port_is_what_is_led_here(shared: Site) ->
     assert everything.ask("DBSIZE") == b":%d\r\n" % (90 - len(own))
     shared.node.led_by = {1: 2, 2: 2, 3: 1}  # and nothing else happens until it is asked
     third = [n.encode() for n in names if shared.node.group_of_slot[key_slot(n.encode())] == 3]
-    assert client.ask("DBSIZE").startswith(b"-ERR This master's slots have just changed")
+    client.send(request("DBSIZE"))
+    shared.cycle()
+    shared.tick(2000)
+    assert client.reply().startswith(b"-ERR The masters' slots have just changed")
     assert client.ask("DBSIZE") == b":%d\r\n" % len(third)
     assert sorted(scanned(client, "COUNT", "1000")[0]) == sorted(third)
     everything.ask("FLUSHALL")

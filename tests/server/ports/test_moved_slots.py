@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import MASTERS_ROUND_MS, TICK_MS
+from redraft.base.limits import TICK_MS
 from redraft.server.ports.moved_slots import JUST_MOVED, MAP_IS_OLD
 from tests.support.server.served_cluster import ServedCluster
 
@@ -141,19 +141,20 @@ def test_one_old_connection_reaches_the_slots_of_an_unknown_master(site):
     assert sorted(site.admin.call("KEYS", "*")) == own(site, 2) != []
     site.admin.call("SET", "a", 1)
     assert old.call("RANDOMKEY") == "a"
-    assert (str(old.call("DBSIZE")), old.call("DBSIZE")) == (MAP_IS_OLD, 0)
+    assert [str(old.call("DBSIZE")) for _ in range(3)] == [JUST_MOVED, MAP_IS_OLD, "0"]
     old.call("CLUSTER", "SLOTS")
     assert (old.call("FLUSHALL"), site.admin.call("GET", "a")) == ("OK", "1")
 
 
 @pytest.mark.parametrize("command", [["DBSIZE"], ["KEYS", "*"]], ids=" ".join)
-def test_a_sum_fails_once_at_the_masters_whose_slots_have_changed(site, command):
+def test_a_sum_fails_once_after_slots_have_moved(site, command):
     early, late, (reloading,) = masters(site), masters(site), masters(site, 1)
     reloading.call("CLIENT", "SETINFO", "LIB-NAME", "go-redis(,go1.24)")
     migrate(site)
     expected = [each.call(*command) for each in masters(site)]
-    assert [str(each.call(*command)) for each in early] == [JUST_MOVED, JUST_MOVED, str(expected[2])]
-    site.run(MASTERS_ROUND_MS)
+    for each in early:
+        each.post(*command)
+    assert [str(each.next()) for each in early] == [JUST_MOVED] * 3
     assert [str(each.call(*command)) for each in late] == [MAP_IS_OLD, MAP_IS_OLD, str(expected[2])]
     assert [each.call(*command) for each in (*early, *late, reloading)] == [*expected, *expected, expected[0]]
 
