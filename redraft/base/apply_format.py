@@ -411,6 +411,8 @@ FULL_TRIM_PERIOD_MS: Final = 2000
 """While a group refuses writes for lack of memory, they make it trim the streams at most this often."""
 TRIMMED_CHANGES_MAX: Final = 10_000
 """The most entries by which one delivery makes its stream shorter."""
+EXPIRED_STREAM_MS: Final = 10_000
+"""How long the stream of an expired rule stays, so that its readers can get to its last entry."""
 
 assert KEPT_FREE_MS < CLAIM_MS, "a transaction keeps its place while the keys are kept free"
 assert NODES_MAX_0_2 <= NODES_MAX

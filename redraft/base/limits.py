@@ -157,6 +157,8 @@ CHANGE_VALUE_BYTES_MAX: Final = MIB
 """The largest value that an entry of a change stream can have."""
 CHANGE_STREAM_LENGTH: Final = 100_000
 """The length of a change stream whose rule sets no limit."""
+CHANGE_STREAMS_MEMORY_DIVISOR: Final = 4
+"""Under an eviction policy, all change streams together may use this part of `maxmemory` on top of it."""
 CHANGES_BYTES_MAX: Final[Local] = 16 * MIB
 """The bytes of changed keys and keyspace events that a replica retains for its listeners."""
 TRACKED_BYTES_MAX = 256 * MIB

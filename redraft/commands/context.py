@@ -140,6 +140,8 @@ class Context:
         self.usage: Usage | None = None
         """The node's LRU and LFU statistics.  None in log entries, where all replicas must reply alike."""
         self._entry_random = None
+        if write:
+            self.keyspace.semantics = version
         if version >= SLICED_REMOVALS:
             self.keyspace.budget = RequestBudget(REQUEST_STEPS_MAX, memory_bytes_max, buffers_writes)
             self.keyspace.budget.copies_rest = buffers_writes and version >= COPIED_RESTS

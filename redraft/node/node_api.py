@@ -70,6 +70,7 @@ class NodeApi:
         self.key_usage = node.key_usage
         self.keys_used = node.key_usage.used
         self.used_bytes = node.health.used_bytes
+        self.counted_bytes = node.health.counted_bytes
         self.progress = node.progress
         self.defrag = node.snapshots.defrag
         self.saves = node.snapshots.saves

@@ -215,6 +215,7 @@ class Applier:
     def _queue_changes(self, entry: Entry) -> None:
         header = decode_header(entry.data) if entry.kind == _BATCHES else None
         memory, is_full = (header.memory_bytes_max, header.deny_oom is True) if header else (UNLIMITED, False)
+        self.keyspace.semantics = self.semantics  # The entry may have had no commands.
         change_streams.end_entry(self.keyspace, self.clock_ms - self.clock_offset_ms, memory, is_full=is_full)
 
     @property

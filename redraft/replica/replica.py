@@ -22,7 +22,12 @@ from redraft.base.configuration.config import Config
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.denial import Denial
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, MIB
-from redraft.commands.gates import KEY_RESERVATIONS, REMOTE_WAKING_AHEAD, SMALL_EXPIRY_ENTRIES
+from redraft.commands.gates import (
+    ENDED_CHANGE_STREAMS,
+    KEY_RESERVATIONS,
+    REMOTE_WAKING_AHEAD,
+    SMALL_EXPIRY_ENTRIES,
+)
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier, BatchResult, Select
@@ -479,11 +484,16 @@ class Replica:
         payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
         self.raft.propose(EntryKind.EXPIRE, payload)
 
+    @property
+    def spared(self) -> dict[bytes, bytes]:
+        """The keys that eviction neither counts nor frees, with their records."""
+        applier = self.applier
+        return applier.keyspace.change_streams() if applier.semantics >= ENDED_CHANGE_STREAMS else {}
+
     def choose_evictions(self, sampler: Sampler, excess: int, config: Config, score: Score) -> list[bytes]:
         """Return the keys that the eviction policy would remove to free about `excess` bytes."""
-        return sampler.choose(
-            self.applier.keyspace, excess, config.maxmemory_policy, config.maxmemory_samples, score
-        )
+        policy, samples = config.maxmemory_policy, config.maxmemory_samples
+        return sampler.choose(self.applier.keyspace, excess, policy, samples, score, spared=self.spared)
 
     def propose_eviction(self, clock_ms: int, keys: Sequence[bytes]) -> None:
         """Propose the entry that evicts keys, which were chosen from the applied state."""

@@ -9,6 +9,7 @@ from redraft.base.apply_format import KEY_OVERHEAD_BYTES
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import has_evictable_keys
+from redraft.storage.engine.value_record import memory_bytes
 from redraft.storage.keyspace.database_counts import totals
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -23,15 +24,25 @@ def kept_bytes(replica: Replica) -> int:
     return replica.applier.keyspace.kept_bytes
 
 
+def spared_bytes(replica: Replica) -> int:
+    """Return the part of `kept_bytes` that eviction neither counts nor frees."""
+    return sum(map(memory_bytes, replica.spared.values()))
+
+
+def evictable_bytes(replica: Replica) -> int:
+    """Return the size of a replica's keys, as eviction counts it."""
+    return replica.stored_bytes - spared_bytes(replica)
+
+
 def volatile_bytes(replica: Replica) -> int:
     """Return the size of the keys with an expiry time, assuming that they are of average size."""
     keyspace = replica.applier.keyspace
-    return keyspace.stored_bytes * keyspace.volatile_count // max(1, keyspace.key_count)
+    return evictable_bytes(replica) * keyspace.volatile_count // max(1, keyspace.key_count)
 
 
 def can_evict(replica: Replica, policy: str) -> bool:
     """Return whether a replica has any key that the eviction policy may evict."""
-    return has_evictable_keys(replica.applier.keyspace, policy)
+    return has_evictable_keys(replica.applier.keyspace, policy, replica.spared)
 
 
 def slot_sizes(replica: Replica, slots: Sequence[int]) -> list[int]:

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from redraft.base.apply_format import Format
 
 RULES_KEY: Final = b"{06S}change-rules"
+DROPPED: Final = b"dropped"
+EXPIRED: Final = b"expired"
 _EPOCH_STEP: Final[Format] = 1 << 32
 
 
@@ -38,22 +40,32 @@ class RuleSet(msgspec.Struct, frozen=True):
     rules: tuple[ChangeRule, ...] = ()
 
 
+class Ending(msgspec.Struct, frozen=True):
+    """What the readers of a stream must learn about the end of its rule."""
+
+    reason: bytes
+    is_complete: bool
+    """Whether the stream had caught up before the rule was removed."""
+
+
 class RuleTable(msgspec.Struct, omit_defaults=True):
     """The value of RULES_KEY.  Its dictionaries are keyed by the rules' streams."""
 
     version: int = 0
-    """The number of changes to `rules`.  Renewing a rule doesn't count, so it wakes no group."""
+    """The number of changes to `rules` and `endings`.  A renewal doesn't count, so it wakes no group."""
     rules: dict[bytes, ChangeRule] = {}
     expires_ms: dict[bytes, int] = {}
-    """The Unix time at which each temporary rule ends.  It outlives the rule until the stream is deleted."""
+    """The Unix time at which each temporary rule ends.  Release 0.7 keeps it until the stream is gone."""
+    endings: dict[bytes, Ending] = {}
+    """The removed rules whose streams have yet to get their last entry."""
 
     @staticmethod
     def decode(encoded: bytes) -> RuleTable:
         return msgspec.msgpack.decode(encoded, type=RuleTable) if encoded else RuleTable()
 
     def is_ending(self, stream: bytes) -> bool:
-        """Return whether a stream's rule has expired, and the stream has yet to be deleted."""
-        return stream in self.expires_ms and stream not in self.rules
+        """Return whether a stream's rule is gone, and the stream has yet to be ended or deleted."""
+        return stream in self.endings or (stream in self.expires_ms and stream not in self.rules)
 
     def in_force(self, epoch: int, *, is_standby: bool) -> RuleSet:
         """Return the rules for the cluster role in the same state of the topology group.

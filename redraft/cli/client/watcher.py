@@ -123,6 +123,10 @@ class Watcher:
             if position.number != self._position.number + 1:
                 self._note_gap("trimmed")
             self._position = position
+            if fields.get(b"event") == b"end":
+                self._renew_at = time.monotonic()  # The renewal finds or adds another rule.
+            if fields.get(b"reason") == b"trimmed":
+                continue  # This gap concerns only consumer groups.
             if b"key" not in fields or fields[b"key"].startswith(self._selection.prefix):
                 self._events.append(_event(position, fields, with_values=self._selection.with_values))
 

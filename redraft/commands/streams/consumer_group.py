@@ -429,6 +429,11 @@ def changes_of_groups(
     return destroyed, list(changes.values())
 
 
+def is_only_seen(name: bytes, old: bytes, new: bytes) -> bool:
+    """Return whether a stream's member is a consumer whose values differ only in when it was last seen."""
+    return name.startswith(_CONSUMER) and _CONSUMER_VALUE.unpack(old)[1:] == _CONSUMER_VALUE.unpack(new)[1:]
+
+
 def _pending_of(entry_id: bytes, value: bytes) -> PendingEntry:
     mark = place = 0
     if value[0] >= _HELD:

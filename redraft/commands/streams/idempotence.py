@@ -58,6 +58,14 @@ class Remembered(Struct):
     duplicates: int = 0
 
 
+def is_only_counted(name: bytes, old: bytes, new: bytes) -> bool:
+    """Return whether a stream's member is the state of its producers, with only more duplicates counted."""
+    if name != _STATE:
+        return False
+    before, after = _STATE_VALUE.unpack(old), _STATE_VALUE.unpack(new)
+    return before[:3] + before[4:] == after[:3] + after[4:]
+
+
 class Producers:
     """A stream's idempotent producers.  After changes, call `save` before saving the stream."""
 

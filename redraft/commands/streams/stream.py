@@ -22,8 +22,9 @@ from __future__ import annotations
 import struct
 from typing import Final, Self
 
+from redraft.accel.words import encode_bulks
 from redraft.base.apply_format import Format
-from redraft.base.resp import CommandError, encode_request
+from redraft.base.resp import CommandError
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import NO_SUCH_KEY
@@ -190,7 +191,7 @@ class Stream:
     def append(self, entry_id: bytes, words: list[bytes]) -> None:
         """Add an entry; its ID must be above `last_id`."""
         assert entry_id > self.last_id
-        self.collection.put_new(ENTRY + entry_id, encode_request(words))
+        self.collection.put_new(ENTRY + entry_id, b"*%d\r\n" % len(words) + encode_bulks(words, (0,)))
         if self.follows_redis_8:
             self.nodes.add(entry_id, words, self._ctx.keyspace.settings)
         self.last_id = entry_id

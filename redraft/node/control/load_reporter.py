@@ -97,7 +97,7 @@ class LoadReporter:
         self._cpu = self._cpu * keep + min(self._cpu if copies else 1.0, used) * (1 - keep)
         self._measure_groups(now_ms, passed_ms / 1000, keep)
         limit = self._context.share.maxmemory
-        memory = self._health.used_bytes() / limit if limit else 0.0
+        memory = self._health.counted_bytes() / limit if limit else 0.0
         is_full = memory > NEARLY_FULL or self._health.is_full
         head = round(self._cpu, 4), is_full, tuple(self._reports.values())
         if self._context.semantics < DETAILED_LOAD_REPORTS:
@@ -116,7 +116,7 @@ class LoadReporter:
             recent,
             self._health.free_bytes(),
             self._free_memory(),
-            max(0, limit - self._health.used_bytes()) if evicts else None,
+            max(0, limit - self._health.counted_bytes()) if evicts else None,
             hot_slot if self._context.semantics >= LAYOUT_TRIALS else None,
             (self.splits_by_copying and self._context.semantics >= GROUPS_FOLLOW_MACHINES) or None,
         )

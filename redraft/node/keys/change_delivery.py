@@ -11,7 +11,8 @@ from functools import partial
 from typing import Final
 
 from redraft.accel.scan import key_slot
-from redraft.base.limits import MIB
+from redraft.base.limits import CHANGE_STREAMS_MEMORY_DIVISOR, MIB
+from redraft.commands.gates import ENDED_CHANGE_STREAMS
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.keys.change_rules import ChangeRules
 from redraft.node.runtime.context import NodeContext
@@ -115,8 +116,17 @@ class ChangeDelivery:
 
     def _deliver(self, queue: ChangeQueue, batches: list[ChangeBatch]) -> Answer:
         slot = key_slot(queue.rule.stream)
-        request = encode_step(Deliver(queue.rule.id, batches), [(slot, slot)], queue.rule.stream)
+        step = Deliver(queue.rule.id, batches, self._stream_bytes_max())
+        request = encode_step(step, [(slot, slot)], queue.rule.stream)
         return ask(self._submit, self._topology.cluster.group_of_slot[slot], request, write=True)
+
+    def _stream_bytes_max(self) -> int:
+        """Return each stream's share of the memory that eviction doesn't count, or 0 if streams count."""
+        context = self._context
+        if not context.evicts or context.semantics < ENDED_CHANGE_STREAMS:
+            return 0
+        rules = max(1, len(self._rules.in_force.rules))
+        return context.share.maxmemory // CHANGE_STREAMS_MEMORY_DIVISOR // rules
 
 
 def _next_batches(queue: ChangeQueue, sent: Marks) -> tuple[list[ChangeBatch], bool]:

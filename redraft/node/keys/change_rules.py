@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -14,6 +15,7 @@ import msgspec
 from redraft.accel.scan import key_slot
 from redraft.base.limits import CHANGE_RULES_BYTES_MAX, CHANGE_RULES_MAX
 from redraft.base.resp import CommandError, encode_request
+from redraft.commands.gates import ENDED_CHANGE_STREAMS
 from redraft.commands.reply import OK, REFUSED
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.runtime.context import NodeContext
@@ -21,12 +23,12 @@ from redraft.node.runtime.questions import Submit, ask, send_all
 from redraft.node.runtime.scheduler import Task, sleep
 from redraft.replica.direct_reads import latest_record
 from redraft.replica.replica import Replica
-from redraft.replica.state.change_streams import Progress, ReadProgress, encode_step
+from redraft.replica.state.change_streams import End, Progress, ReadProgress, encode_step
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.replica.stored_scripts import versioned
 from redraft.replica.topology_applier import topology_request
 from redraft.storage.keyspace.outbox import Marks
-from redraft.topology.change_rules import RULES_KEY, RuleSet, RuleTable
+from redraft.topology.change_rules import DROPPED, EXPIRED, RULES_KEY, Ending, RuleSet, RuleTable
 from redraft.topology.role import ROLE_KEY, ClusterRole
 from redraft.topology.scripts import StoreNewer
 from redraft.topology.slots import SlotRanges
@@ -82,7 +84,8 @@ class ChangeRules:
             if (replica := self._replicas.get(TOPOLOGY_GROUP)) and replica.applier.applied_index >= index:
                 break
         self.follow_log()
-        return RuleTable(self._table.version, self._table.rules.copy(), self._table.expires_ms.copy())
+        table = self._table
+        return RuleTable(table.version, table.rules.copy(), table.expires_ms.copy(), table.endings.copy())
 
     def change(self, edit: Callable[[RuleTable], object]) -> bool:
         """Edit the table atomically, and return whether it has changed.  `edit` may be called again."""
@@ -90,7 +93,7 @@ class ChangeRules:
             edit(table := self.current())
             if table == self._table:
                 return False
-            table.version += table.rules != self._table.rules
+            table.version += (table.rules, table.endings) != (self._table.rules, self._table.endings)
             encoded = msgspec.msgpack.encode(table)
             if len(table.rules) > CHANGE_RULES_MAX or len(encoded) > CHANGE_RULES_BYTES_MAX:
                 raise CommandError(
@@ -188,12 +191,46 @@ class ChangeRules:
             if progress is not None and progress.version >= version:
                 yield group, progress
 
-    # ---- temporary rules ----
+    # ---- the end of a rule ----
+
+    def drop(self, stream: bytes) -> bool:
+        """Remove a rule, and return whether there was one.  `finish` must follow."""
+        ending = self._last_sync(stream, DROPPED)
+
+        def remove(table: RuleTable) -> None:
+            if table.rules.pop(stream, None):
+                table.expires_ms.pop(stream, None)
+                table.endings |= ending
+
+        return self.change(remove)
+
+    def _last_sync(self, stream: bytes, reason: bytes) -> dict[bytes, Ending]:
+        """Let the waiting changes arrive, and return what the rule's removal adds to the table's endings."""
+        if self._context.semantics < ENDED_CHANGE_STREAMS or self._context.role.is_standby:
+            return {}
+        try:
+            self.sync(stream)
+        except CommandError:
+            return {stream: Ending(reason, is_complete=False)}
+        return {stream: Ending(reason, is_complete=True)}
+
+    def finish(self, stream: bytes) -> None:
+        """Add the last entry to the stream of a removed rule, and only then forget the rule."""
+        slot = key_slot(stream)
+        for _ in self._attempts("TRYAGAIN The stream's previous rule is still ending. Not executed"):
+            if (ending := self.current().endings.get(stream)) is None:
+                return
+            version, group = self._table.version, self._topology.cluster.group_of_slot[slot]
+            request = encode_step(End(self.in_force.version, ending), [(slot, slot)], stream)
+            # A standby's streams belong to its source.
+            if self._context.role.is_standby or self._ask(group, request, write=True) == OK:
+                self.change(partial(_forget_ending, stream, version))
 
     def expire(self) -> None:
-        """Begin to remove the rules whose time is up, if this node leads the topology group."""
+        """Begin to remove the rules that are due or half removed, if this node leads the topology group."""
         replica, is_busy = self._replicas.get(TOPOLOGY_GROUP), self._expiry and self._expiry.is_waiting
-        if replica and replica.can_propose and not is_busy and (due := self._due(self._table)):
+        due = [*self._table.endings, *self._due(self._table)]
+        if due and replica and replica.can_propose and not is_busy:
             self._expiry = self._context.scheduler.spawn(self._remove, due, may_write=True)
 
     def _due(self, table: RuleTable) -> list[bytes]:
@@ -203,22 +240,31 @@ class ChangeRules:
     def _remove(self, streams: list[bytes]) -> None:
         for stream in streams:
             with suppress(CommandError):  # The next call of `expire` tries again.
-                self._remove_with_stream(stream)
+                if stream not in self._table.endings:
+                    self._remove_with_stream(stream)
+                self.finish(stream)
 
     def _remove_with_stream(self, stream: bytes) -> None:
-        """End a rule, then delete its stream, and only then forget it, so that a crash leaves nothing."""
+        """Remove an expired rule.  Without an ending, delete its stream before forgetting its time."""
+        ending = self._last_sync(stream, EXPIRED)
 
         def end(table: RuleTable) -> None:
-            if stream in self._due(table):
-                table.rules.pop(stream, None)
+            if stream in self._due(table) and table.rules.pop(stream, None) and ending:
+                del table.expires_ms[stream]
+                table.endings |= ending
 
         def forget(table: RuleTable) -> None:
             if table.is_ending(stream):
-                del table.expires_ms[stream]
+                table.expires_ms.pop(stream, None)
 
         self.change(end)
-        if self.current().is_ending(stream):
+        if stream in (table := self.current()).expires_ms and table.is_ending(stream):
             self.await_installed(stream)
             if self.type_of(stream) == b"stream":
                 self._ask_about(b"UNLINK", stream, write=True)
             self.change(forget)
+
+
+def _forget_ending(stream: bytes, version: int, table: RuleTable) -> None:
+    if table.version == version:  # Otherwise the ending may be that of a later rule.
+        table.endings.pop(stream, None)

@@ -30,6 +30,7 @@ from redraft.node.transport.keyspace_messages import EvictRequest
 from redraft.node.transport.node_messages import ExpireUrgently
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import Sampler
+from redraft.replica.statistics import evictable_bytes
 
 KEPT_FREE_DIVISOR: Final = 4
 """Until a group reaches its target size, writes may not refill 1/4 of the space that eviction frees."""
@@ -74,7 +75,7 @@ class Eviction:
     def ask_for_room(self) -> None:
         """Ask the groups' leaders to evict or expire keys if this node is over `maxmemory`."""
         context, limit = self._context, self._context.share.maxmemory
-        if not limit or (excess := self._health.used_bytes() - limit) <= 0:
+        if not limit or (excess := self._health.counted_bytes() - limit) <= 0:
             self._over_since_ms = None
             return
         # Once the node rejects writes, its wait is over, and deletions must not be delayed.
@@ -158,14 +159,14 @@ class Eviction:
         group, raft = gateway.group_id, replica.raft
         applied = self.shrinking[group] = Event()
         defer(partial(self._end, group, replica))
-        ceiling = replica.stored_bytes  # Writes are delayed while the group exceeds this size.
+        ceiling = evictable_bytes(replica)  # Writes are delayed while the group exceeds this size.
         while True:
             self._work.touch(gateway)
             # Followers must apply evictions promptly, or they ask other groups for space that is already
             # free.
             for peer in raft.progress:
                 raft.send_commit_index(peer)
-            size, target = replica.stored_bytes, self._asked[group][0]
+            size, target = evictable_bytes(replica), self._asked[group][0]
             if size <= target or not (self._context.evicts and self._health.has_room(0)):
                 return
             replica.delay_writes("eviction", delays=size > ceiling)

@@ -71,7 +71,7 @@ def has_backlog(replica: Replica) -> bool:
 class Health:
     __slots__ = (
         "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas",
-        "_shortfalls", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
+        "_shortfalls", "_spared_bytes", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
         "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "lost_file", "over_memory",
         "request_memory", "search_peers", "stall_cause", "stall_level", "stalls", "write_memory",
     )  # fmt: skip
@@ -100,6 +100,7 @@ class Health:
         self._context = context
         self._replicas = replicas
         self._stored_bytes = context.awake.total(statistics.kept_bytes)
+        self._spared_bytes = context.awake.total(statistics.spared_bytes)
         self._used_bytes = context.awake.total(statistics.used_bytes)
         self._disk_full = False
         self._behind: list[Replica] = []
@@ -194,7 +195,7 @@ class Health:
         self.write_memory, limit = self.request_memory, self._context.share.maxmemory
         if self._context.role.is_standby:
             self.write_memory, limit = max(self.request_memory, free // 2), self.standby_maxmemory
-        excess = self.used_bytes() - limit if config.maxmemory else 0
+        excess = self.counted_bytes() - limit if config.maxmemory else 0
         self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
         is_over = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())
         self.over_memory = is_over and (self.over_memory or not self.awaits_expiry(excess))
@@ -225,11 +226,15 @@ class Health:
         """Return the size of all local replicas' keys.  Under an eviction policy, keys on disk count too."""
         return self._stored_bytes() if self._context.evicts else self._used_bytes()
 
+    def counted_bytes(self) -> int:
+        """Return the part of `used_bytes` that counts toward `maxmemory`."""
+        return self.used_bytes() - (self._spared_bytes() if self._context.evicts else 0)
+
     def evictable_sizes(self) -> dict[int, int]:
         """Return the size of each local replica that has evictable keys, by group ID."""
         policy = self._context.config.maxmemory_policy
         return {
-            group: replica.stored_bytes
+            group: statistics.evictable_bytes(replica)
             for group, replica in self._replicas.items()
             if self._context.evicts and group != TOPOLOGY_GROUP and statistics.can_evict(replica, policy)
         }

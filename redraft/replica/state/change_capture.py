@@ -9,30 +9,37 @@ the write sets' keyspace events.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 import msgspec
 
 from redraft.accel.scan import key_slot
-from redraft.accel.words import split_request
 from redraft.base.apply_format import CAPTURED_BYTES_MAX, CAPTURED_WORD_BYTES, Format
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK, STANDBY_KEY, database_of, name_of, prefix_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError
+from redraft.commands.collections.collection import NAME_HASH_BYTES
 from redraft.commands.context import Context
-from redraft.commands.gates import CHANGE_STREAMS
+from redraft.commands.gates import CHANGE_STREAMS, ENDED_CHANGE_STREAMS
 from redraft.commands.generic.data_types import data_type_of
+from redraft.commands.hashes.fields import Fields as Hash
 from redraft.commands.json.table import JSON_DOCUMENTS
+from redraft.commands.streams.consumer_group import is_only_seen
+from redraft.commands.streams.idempotence import is_only_counted
 from redraft.commands.strings.uploads import is_upload
 from redraft.commands.table.all_commands import ROWS
 from redraft.replica.state.keyspace_events import events_of, written_keys
 from redraft.storage.engine.value_record import (
+    HASH,
     STREAM,
     STRINGS,
     body_of,
+    collection_id,
     collection_size,
     deadline_of,
     payload,
@@ -67,6 +74,8 @@ class ChangeCapture:
         self._size_by_rule: defaultdict[int, int] = defaultdict(int)
         self._carried: dict[tuple[int, bytes], Fields] = {}
         """The last change that the current write set has carried for each (rule ID, key)."""
+        self._hashes: dict[bytes, tuple[int, list[bytes], list[bytes]]] = {}
+        """The collection ID, stored names and entry fields of the large hashes captured since `take`."""
         self.follow(rules)
 
     def follow(self, rules: Sequence[ChangeRule]) -> None:
@@ -82,12 +91,13 @@ class ChangeCapture:
         taken = self._changes, list(self._lost)
         self._changes, self._lost, self.size = defaultdict(list), {}, 0
         self._size_by_rule.clear()
+        self._hashes.clear()
         return taken
 
     # ---- writes ----
 
     def on_commit(self, name: bytes, words: Sequence[bytes]) -> None:
-        """Capture one change for each key that a command has written."""
+        """Capture one change for each key that a command has changed or overwritten."""
         journal, prefixes = self._keyspace.journal, self.prefixes
         if not any(type(slot) is int and key.startswith(prefixes) for slot, key, _old in journal):
             return
@@ -100,11 +110,52 @@ class ChangeCapture:
                 events.setdefault(key, event)
         other = name.replace(b"|", b"-") if name in ROWS else b"write"
         for key, (old, new) in written.items():
-            if old or new:
-                self.on_change(events.get(key, other), key, old, new)
+            if key in self._hashes:
+                self._update_hash(key, new)
+            if old != new or (new and (key in events or self._has_changed_members(key, new))):
+                self._capture(events.get(key, other), key, old, new)
+
+    def _written_members(
+        self, key: bytes, record: bytes
+    ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
+        """Yield the name, old value and new value of each member that the current command has written."""
+        place, before = (key_slot(key), collection_id(record)), dict[bytes, bytes | None]()
+        for target, name, old in reversed(self._keyspace.journal):
+            if type(target) is not int and (target.slot, target.id) == place:
+                names, values = (name, old or [None] * len(name)) if type(name) is list else ([name], [old])
+                before.update(zip(names, values, strict=True))
+        if before:
+            after = self._keyspace.engine.members(*place).get_many(list(before))
+            yield from zip(before, before.values(), after, strict=True)
+
+    @property
+    def _has_partial_journal(self) -> bool:
+        """Whether the current command has taken members out of its journal (`Keyspace.commit_members`)."""
+        return self._keyspace.budget.is_final
+
+    def _has_changed_members(self, key: bytes, record: bytes) -> bool:
+        """Return whether a key with the same record has changed in more than a stream's statistics."""
+        if self._keyspace.semantics < ENDED_CHANGE_STREAMS or self._has_partial_journal:
+            return True
+        is_stream = type_of(record) == STREAM
+        return any(
+            not (
+                is_stream
+                and old
+                and new
+                and (is_only_seen(name, old, new) or is_only_counted(name, old, new))
+            )
+            for name, old, new in self._written_members(key, record)
+            if old != new
+        )
 
     def on_change(self, event: bytes, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """Capture a key's change, given its records.  Changes of the rules' own streams would never end."""
+        """Capture a change that no command's journal describes, given the key's records."""
+        self._hashes.pop(key, None)
+        self._capture(event, key, old, new)
+
+    def _capture(self, event: bytes, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        """Capture a key's change for each rule.  Changes of the rules' own streams would never end."""
         if self.stored_strings:
             self._take_strings()
         if key == STANDBY_KEY or is_upload(key):
@@ -144,7 +195,7 @@ class ChangeCapture:
             events, keys, records = stored[::3], stored[1::3], stored[2::3]
             stored.clear()
             for event, key, record in zip(events, keys, records, strict=True):
-                self.on_change(event, key, None, record)
+                self._capture(event, key, None, record)
 
     # ---- write sets ----
 
@@ -198,24 +249,56 @@ class ChangeCapture:
             size = len(value := payload(body))
             return (b"value", value) if size <= bytes_max else (b"omitted", b"%d" % size)
         size = int(self._read(b"strlen", key)[1:]) if kind == b"string" else collection_size(body)[1]
+        if size <= bytes_max and kind == b"hash":
+            return tuple(self._hashes[key][2] if key in self._hashes else self._read_hash(key, body))
         if size > bytes_max or (reply := self._read(_GETTERS[kind], key)).startswith(b"-"):
             return b"omitted", b"%d" % size
-        if kind != b"hash":
-            return b"value", payload(reply)
-        words = split_request(reply)
-        words[::2] = [b"value:" + field for field in words[::2]]
-        return tuple(words)
+        return b"value", payload(reply)
+
+    def _read_hash(self, key: bytes, body: bytes) -> list[bytes]:
+        with reading(self._keyspace) as reader:
+            found = Hash.find(reader, key, HASH)
+            assert found is not None
+            names, values, field_at = found.columns()
+        words = names * 2
+        words[::2], words[1::2] = [b"value:" + name[field_at:] for name in names], values
+        if body[0] == HASH:
+            self._hashes[key] = collection_id(body), names, words
+        return words
+
+    def _update_hash(self, key: bytes, record: bytes | None) -> None:
+        """Repeat a command's writes in the copy of a hash, which spares reading all of its fields again."""
+        number, names, words = self._hashes[key]
+        if (
+            not record
+            or (body_of(record)[0], collection_id(record)) != (HASH, number)
+            or self._has_partial_journal
+        ):
+            del self._hashes[key]
+            return
+        for name, old, new in self._written_members(key, record):
+            at = bisect_left(names, name)
+            end = at + (old is not None)
+            names[at:end] = () if new is None else (name,)
+            words[2 * at : 2 * end] = () if new is None else (b"value:" + name[NAME_HASH_BYTES:], new)
 
     def _read(self, name: bytes, key: bytes) -> bytes:
-        """Execute a read that expires nothing, and leaves the writer's budget alone."""
-        keyspace, handler = self._keyspace, ROWS[name].handler
+        handler = ROWS[name].handler
         assert handler is not None
-        before = keyspace.now_ms, keyspace.writing, keyspace.budget
-        reader = Context(keyspace)
-        reader.semantics, keyspace.now_ms, keyspace.writing = CHANGE_STREAMS, -1, False
         try:
-            return whole(handler(reader, [name, key]))
+            with reading(self._keyspace) as reader:
+                return whole(handler(reader, [name, key]))
         except CommandError as refused:
             return refused.reply
-        finally:
-            keyspace.now_ms, keyspace.writing, keyspace.budget = before
+
+
+@contextmanager
+def reading(keyspace: Keyspace) -> Iterator[Context]:
+    """Provide a context for reads that expire nothing, and leave the writer's budget alone."""
+    before = keyspace.now_ms, keyspace.writing, keyspace.budget
+    reader = Context(keyspace)
+    reader.semantics, keyspace.now_ms, keyspace.writing = CHANGE_STREAMS, -1, False
+    try:
+        yield reader
+    finally:
+        keyspace.now_ms, keyspace.writing, keyspace.budget = before

@@ -12,10 +12,12 @@ from collections.abc import Iterator, Sequence
 from typing import Final, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
-from redraft.accel.words import encode_bulks
+from redraft.accel.words import encode_bulks, split_request
 from redraft.base.apply_format import (
+    EXPIRED_STREAM_MS,
     FULL_TRIM_PERIOD_MS,
     OUTBOX_BURST_MS,
     OUTBOX_BYTES_MIN,
@@ -29,16 +31,19 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.errors import OVER_MEMORY
+from redraft.commands.gates import ENDED_CHANGE_STREAMS
 from redraft.commands.reply import OK, REFUSED, bulk
 from redraft.commands.streams import stream_id
+from redraft.commands.streams.consumer_group import groups_of
 from redraft.commands.streams.stream import Stream
 from redraft.commands.transaction import Execute
-from redraft.replica.state.change_capture import ChangeCapture, Fields
+from redraft.replica.state.change_capture import ChangeCapture, Fields, reading
+from redraft.storage.engine.value_record import STREAM, type_of
 from redraft.storage.keyspace.budget import UNLIMITED, RequestBudget
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.outbox import ChangeBatch, ChangeQueue, Marks, marks_of
-from redraft.topology.change_rules import ChangeRule, RuleSet
+from redraft.topology.change_rules import EXPIRED, ChangeRule, Ending, RuleSet
 from redraft.topology.slots import SLOTS, encode_ranges
 
 NAME: Final = b"OUTBOX"
@@ -56,6 +61,15 @@ class Deliver(msgspec.Struct, tag=True, array_like=True):
 
     rule: int
     batches: list[ChangeBatch]
+    bytes_max: int = 0
+    """A limit on the stream's size besides those of its rule, or 0."""
+
+
+class End(msgspec.Struct, tag=True, array_like=True):
+    """Adds the last entry to the stream of a rule that has ended, if the group follows this version."""
+
+    version: int
+    ending: Ending
 
 
 class Delivered(msgspec.Struct, tag=True, array_like=True):
@@ -82,7 +96,7 @@ class Progress(msgspec.Struct, array_like=True):
     last_id: tuple[int, int] = (0, 0)
 
 
-Step = Install | Deliver | Delivered | ReadProgress
+Step = Install | Deliver | End | Delivered | ReadProgress
 _decode_step: Final = msgspec.msgpack.Decoder(Step).decode
 _decode_changes: Final = msgspec.msgpack.Decoder(list[Fields]).decode
 
@@ -104,10 +118,14 @@ def execute_step(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
         case Install():
             outbox.install(step.group, step.rules)
             follow_rules(keyspace)
+        case End() if step.version != outbox.version:
+            return REFUSED
+        case End():
+            _end(ctx, words[3], step.ending, execute)
         case _ if step.rule not in outbox.queues:
             return REFUSED  # One of the two groups has yet to install the latest rules.
         case Deliver():
-            _deliver(ctx, outbox.queues[step.rule], step.batches, execute)
+            _deliver(ctx, outbox.queues[step.rule], step, execute)
         case Delivered():
             outbox.queues[step.rule].note_delivered(step.marks)
     return OK
@@ -141,13 +159,14 @@ def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int, *, is_ful
     outbox, (changes, lost) = keyspace.outbox, keyspace.capture.take()
     place, incomplete = (outbox.group, keyspace.index, unix_ms), {number for number, _key in lost}
     for number, queue in outbox.queues.items():
+        needs_marker = _review_stream(keyspace, queue)
         if number in incomplete:
             queue.append(ChangeBatch(*place, gap=b"overflow"))
             queue.overflow_ms = unix_ms
         elif number in changes:
             queue.append(ChangeBatch(*place, msgspec.msgpack.encode(changes[number])))
-        elif not queue.pending and (not queue.delivered or _has_lost_stream(keyspace, queue.rule)):
-            queue.append(ChangeBatch(*place))  # Its delivery begins the stream with a marker.
+        elif not queue.pending and (not queue.delivered or needs_marker):
+            queue.append(ChangeBatch(*place))  # Its delivery adds the marker.
         elif not queue.pending and is_full and abs(unix_ms - queue.trimmed_ms) >= FULL_TRIM_PERIOD_MS:
             queue.trimmed_ms = unix_ms
             queue.append(ChangeBatch(*place))  # Its delivery trims the stream, which may be the cause.
@@ -157,44 +176,136 @@ def end_entry(keyspace: Keyspace, unix_ms: int, memory_bytes_max: int, *, is_ful
         outbox.shrink(room, unix_ms)
 
 
-def _has_lost_stream(keyspace: Keyspace, rule: ChangeRule) -> bool:
-    slot, modified = key_slot(rule.stream), keyspace.modified
-    is_written = modified is not None and modified[slot] == keyspace.index
-    return is_written and keyspace.serves(slot) and keyspace.engine.get(slot, rule.stream) is None
+def _review_stream(keyspace: Keyspace, queue: ChangeQueue) -> bool:
+    """Return whether a rule's stream needs a marker, because a client has deleted it or its entries."""
+    slot, modified = key_slot(key := queue.rule.stream), keyspace.modified
+    if modified is not None and modified[slot] == keyspace.index and keyspace.serves(slot):
+        if (record := keyspace.engine.get(slot, key)) is None:
+            return True
+        if keyspace.semantics >= ENDED_CHANGE_STREAMS and type_of(record) == STREAM:
+            with reading(keyspace) as reader:
+                _note_passed_groups(queue, Stream.existing(reader, key))
+            return bool(_owed_warnings(queue, queue.last_id[1]))
+    return False
+
+
+# ---- consumer groups that trimming has passed ----
+
+
+def _note_passed_groups(queue: ChangeQueue, stream: Stream) -> None:
+    """Note that a gap is owed if a group has lost entries, and the stream has no gap ahead for it."""
+    if stream_id.unpack(stream.last_id) != queue.last_id or stream.entries_added == stream.length:
+        return
+    following = queue.last_id[1] + 1
+    first = stream_id.unpack(stream.first_id)[1] if stream.length else following
+    passed = [
+        group.name
+        for group in groups_of(stream)
+        if group.last_id < (stream.first_id if stream.length else stream.last_id)
+        and stream_id.unpack(group.last_id)[1] + 1 < first
+    ]
+    kept = {name: number for name, number in (queue.warnings or {}).items() if number >= first}
+    # One gap names all of them, so that their gaps don't push each other out of a short stream.
+    if not kept.keys() >= set(passed):
+        kept |= dict.fromkeys(passed, following)
+    queue.warnings = kept or msgspec.UNSET
+
+
+def _owed_warnings(queue: ChangeQueue, last: int) -> list[bytes]:
+    return [name for name, number in (queue.warnings or {}).items() if number > last]
+
+
+def _warn_passed_groups(ctx: Context, queue: ChangeQueue, last: int, execute: Execute) -> None:
+    """Add the gap that has been owed since the entry with the number `last`.  This trims nothing."""
+    stream = Stream.find(ctx, queue.rule.stream) if ctx.semantics >= ENDED_CHANGE_STREAMS else None
+    if stream is None or stream_id.unpack(stream.last_id) != queue.last_id:
+        return
+    _note_passed_groups(queue, stream)
+    if names := _owed_warnings(queue, last):
+        reached("trimming passes a consumer group")
+        groups = [word for name in names for word in (b"group:" + name, b"1")]
+        gap = (*_gap(b"trimmed", ctx.to_unix(ctx.now_ms)), *groups)
+        _execute_all(ctx, _additions(queue.rule.stream, *queue.last_id, [gap]), execute)
+        queue.last_id = queue.last_id[0], queue.last_id[1] + 1
+        queue.warnings = (queue.warnings or {}) | dict.fromkeys(names, queue.last_id[1])
 
 
 # ---- delivering ----
 
 
-def _deliver(ctx: Context, queue: ChangeQueue, batches: list[ChangeBatch], execute: Execute) -> None:
+def _deliver(ctx: Context, queue: ChangeQueue, step: Deliver, execute: Execute) -> None:
     """Add all new batches to the stream, or raise CommandError and add none."""
-    keyspace, key = ctx.keyspace, queue.rule.stream
+    keyspace, key, batches, known = ctx.keyspace, queue.rule.stream, step.batches, queue.last_id[1]
     stream = Stream.find(ctx, key)
     stored_id = stream_id.unpack(stream.last_id) if stream else (0, 0)
-    if max(*stored_id, stream.entries_added if stream else 0) > INT64_MAX:
+    if _is_exhausted(stream):
         raise CommandError("ERR The stream's IDs are nearly exhausted")
     keyspace.commit_command()  # The stream may just have expired.
     if len(new := queue.undelivered(batches)) < len(batches):
         reached("a stream is sent changes that it has")
     unix_ms = ctx.to_unix(ctx.now_ms)
     if ctx.deny_oom is True:
-        _execute_all(ctx, [_trimming(queue.rule, stream, 0, unix_ms)], execute)
         has_entries = any(each.changes or each.gap for each in new) or any(
             _openings(queue, stored_id, unix_ms)
         )
+        _execute_all(ctx, [_trimming(queue.rule, stream, 0, unix_ms)], execute)
+        _warn_passed_groups(ctx, queue, known, execute)
         if has_entries or not batches:  # A delivery without batches asks whether there is room again.
             raise CommandError(OVER_MEMORY)
+        queue.note_delivered(marks_of(new))
+        return
     id_ms, last = max(unix_ms, stored_id[0], queue.last_id[0]), max(stored_id[1], queue.last_id[1])
     entries = [*_openings(queue, stored_id, unix_ms), *_entries_of(new)]
-    requests = [
+    if requests := _additions(key, id_ms, last, entries):
+        rule = queue.rule
+        if 0 < step.bytes_max < (rule.bytes_max or UNLIMITED):
+            rule = replace(rule, bytes_max=step.bytes_max)
+        if not any(queue.last_id) and _end_reason(ctx, stream) == EXPIRED:
+            requests.append(encode_request([b"PERSIST", key]))
+        _execute_all(ctx, [*requests, _trimming(rule, stream, len(entries), unix_ms)], execute)
+        queue.last_id = id_ms, last + len(entries)
+    _warn_passed_groups(ctx, queue, known, execute)
+    queue.note_delivered(marks_of(new))
+
+
+def _end(ctx: Context, key: bytes, ending: Ending, execute: Execute) -> None:
+    """Add the `end` entry, unless the stream has it or can't take it."""
+    try:
+        stream = Stream.find(ctx, key)
+    except CommandError:
+        return  # The key has another type, so its readers get an error.
+    ctx.keyspace.commit_command()  # The stream may just have expired.
+    if _is_exhausted(stream) or _end_reason(ctx, stream):
+        return
+    unix_ms, (id_ms, last) = ctx.to_unix(ctx.now_ms), stream_id.unpack(stream.last_id) if stream else (0, 0)
+    entries = [] if ending.is_complete and stream else [_gap(b"interrupted", unix_ms)]
+    entries.append((b"event", b"end", b"reason", ending.reason, b"time", b"%d" % unix_ms))
+    requests = _additions(key, max(id_ms, unix_ms), last, entries)
+    if ending.reason == EXPIRED:
+        requests.append(encode_request([b"PEXPIRE", key, b"%d" % EXPIRED_STREAM_MS]))
+    _execute_all(ctx, requests, execute)
+
+
+def _end_reason(ctx: Context, stream: Stream | None) -> bytes:
+    """Return the `reason` if a stream's last entry is an `end`, and otherwise nothing."""
+    if stream and ctx.semantics >= ENDED_CHANGE_STREAMS and (entry := stream.entry(stream.last_id)):
+        match split_request(entry):
+            case [b"event", b"end", b"reason", reason, *_]:
+                return reason
+    return b""
+
+
+def _is_exhausted(stream: Stream | None) -> bool:
+    return stream is not None and max(*stream_id.unpack(stream.last_id), stream.entries_added) > INT64_MAX
+
+
+def _additions(key: bytes, id_ms: int, last: int, entries: list[Fields]) -> list[bytes]:
+    """Return the XADD of each entry, with the numbers after `last`."""
+    return [
         b"*%d\r\n" % (3 + len(fields))
         + encode_bulks([b"XADD", key, b"%d-%d" % (id_ms, number), *fields], (0,))
         for number, fields in enumerate(entries, last + 1)
     ]
-    if requests:
-        _execute_all(ctx, [*requests, _trimming(queue.rule, stream, len(entries), unix_ms)], execute)
-        queue.last_id = id_ms, last + len(entries)
-    queue.note_delivered(marks_of(new))
 
 
 def _openings(queue: ChangeQueue, stored_id: tuple[int, int], unix_ms: int) -> Iterator[Fields]:

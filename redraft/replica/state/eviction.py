@@ -2,11 +2,14 @@
 
 As in Redis, the victims are the best candidates of a sample.  The sample consists of the next keys in SCAN
 order, which is effectively random and the same on every engine.
+
+The streams of change rules are *spared*: they are trimmed instead of evicted, and their size doesn't count.
+Otherwise the entry that records an eviction would cause the next one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Final
 
@@ -27,11 +30,15 @@ NAMES_BYTES_MAX: Final[Local] = 1 << 20
 
 Score = Callable[[list[bytes]], Sequence[int]]
 """A function that scores each key for eviction.  The key with the highest score is evicted first."""
+Spared = Mapping[bytes, bytes]
+"""The keys that eviction neither counts nor frees, with their records."""
 
 
-def has_evictable_keys(keyspace: Keyspace, policy: str) -> bool:
+def has_evictable_keys(keyspace: Keyspace, policy: str, spared: Spared) -> bool:
     """Return whether a keyspace contains any key that the eviction policy may evict."""
-    return (keyspace.volatile_count if policy.startswith("volatile") else keyspace.key_count) > 0
+    if policy.startswith("volatile"):
+        return keyspace.volatile_count > sum(deadline_of(record) is not None for record in spared.values())
+    return keyspace.key_count > len(spared)
 
 
 def evict(keyspace: Keyspace, index: int, keys: Sequence[bytes]) -> int:
@@ -62,13 +69,16 @@ class Sampler:
     def __init__(self) -> None:
         self._nth_slot = self._position = 0
 
-    def choose(self, keyspace: Keyspace, excess: int, policy: str, samples: int, score: Score) -> list[bytes]:
+    def choose(
+        self, keyspace: Keyspace, excess: int, policy: str, samples: int, score: Score, *, spared: Spared
+    ) -> list[bytes]:
         """Return keys whose eviction frees about `excess` bytes, up to the limits of one log entry."""
         samples = 1 if policy.endswith("random") else samples
-        wanted = min(EVICTED_KEYS_MAX, excess * keyspace.key_count // keyspace.stored_bytes + 1)
+        stored_bytes = keyspace.stored_bytes - sum(map(memory_bytes, spared.values()))
+        wanted = min(EVICTED_KEYS_MAX, excess * keyspace.key_count // stored_bytes + 1)
         size = max(SAMPLE_MIN, wanted * samples)
         sample = self._volatile_keys if policy.startswith("volatile") else self._next_keys
-        keys = [key for key in dict.fromkeys(sample(keyspace, size)) if not is_upload(key)]
+        keys = [key for key in dict.fromkeys(sample(keyspace, size)) if not (key in spared or is_upload(key))]
         if not policy.endswith("random"):
             scores = [-_deadline(keyspace, key) for key in keys] if policy.endswith("ttl") else score(keys)
             keys = [key for _, key in sorted(zip(scores, keys, strict=True), key=itemgetter(0), reverse=True)]

@@ -29,7 +29,7 @@ def _add(connection: Session, args: list[bytes]) -> Value:
 
     def add(table: RuleTable) -> None:
         if table.is_ending(rule.stream):
-            raise CommandError("TRYAGAIN The rule has expired, and its stream is being deleted. Not executed")
+            raise CommandError("TRYAGAIN The stream's previous rule is still ending. Not executed")
         old = table.rules.get(rule.stream, replace(rule, id=table.version + 1))
         new = replace(old, length_max=rule.length_max, age_s_max=rule.age_s_max, bytes_max=rule.bytes_max)
         if new != replace(rule, id=old.id):
@@ -42,6 +42,7 @@ def _add(connection: Session, args: list[bytes]) -> Value:
     _begin_change(connection)
     if not node.role.is_standby and node.change_rules.type_of(rule.stream) not in {b"none", b"stream"}:
         raise CommandError(WRONG_TYPE)
+    node.change_rules.finish(rule.stream)
     node.change_rules.change(add)
     if node.role.is_standby:
         return b"0-0"
@@ -97,14 +98,10 @@ def _begin_change(connection: Session) -> None:
 def _drop(connection: Session, args: list[bytes]) -> Value:
     """CHANGES DROP stream.  After the reply, nothing more is added to the stream."""
     rules, stream = connection.front.node.change_rules, _stream(connection, args)
-
-    def drop(table: RuleTable) -> None:
-        if table.rules.pop(stream, None):
-            table.expires_ms.pop(stream, None)
-
     _begin_change(connection)
-    was_there = rules.change(drop)
+    was_there = rules.drop(stream)
     try:
+        rules.finish(stream)
         rules.await_installed(stream)
     except CommandError:
         raise CommandError("TIMEOUT The rule is dropped, but its stream may still grow. Repeat it") from None

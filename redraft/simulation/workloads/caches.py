@@ -221,7 +221,7 @@ class Caches:
         """Return whether a node is within `maxmemory`, or holds only the topology, which can't be evicted."""
         topology = process.node.replicas.get(TOPOLOGY_GROUP)
         topology_bytes = 0 if topology is None else topology.applier.keyspace.stored_bytes
-        return process.node.health.used_bytes() <= max(self._cluster.config.maxmemory, topology_bytes)
+        return process.node.health.counted_bytes() <= max(self._cluster.config.maxmemory, topology_bytes)
 
     def check(self) -> None:
         """Raise ViolationError if a notification was repeated."""

@@ -26,6 +26,7 @@ from operator import itemgetter
 from typing import ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
+from redraft.accel.scan import key_slot
 from redraft.base.apply_format import (
     DEADLINE_OVERHEAD_BYTES,
     EXPIRE_FIELDS_PER_COMMAND,
@@ -44,6 +45,7 @@ from redraft.storage.engine.value_record import (
     EXPIRING_HASHES,
     HASH,
     SELF_CONTAINED,
+    STREAM,
     STRING,
     STRINGS,
     collection_id,
@@ -52,6 +54,7 @@ from redraft.storage.engine.value_record import (
     letters_of,
     memory_bytes,
     next_expiry_of,
+    type_of,
     with_id,
 )
 from redraft.storage.keyspace.budget import RequestBudget
@@ -131,6 +134,7 @@ class Keyspace:
         "readers",
         "recent_writes",
         "reserved",
+        "semantics",
         "settings",
         "slots",
         "stamps",
@@ -192,6 +196,8 @@ class Keyspace:
         self.outbox = Outbox()
         self.capture: Capture | None = None
         """Collects the changes for `outbox`, or is None if that has no rules."""
+        self.semantics = 0
+        """The semantics version of the latest writes, for `capture`."""
         self.settings = DEFAULT_SETTINGS
         """The settings that the last log entry with commands carried."""
         self.hits = self.misses = 0
@@ -278,6 +284,17 @@ class Keyspace:
             + self.key_count * KEY_OVERHEAD_BYTES
             + self.expiring_count * DEADLINE_OVERHEAD_BYTES
         )
+
+    def change_streams(self) -> dict[bytes, bytes]:
+        """Return the keys and records of the rules' streams that count in `kept_bytes`."""
+        outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
+        splits, found = [each.slots for each in outgoing if each.split is not None], {}
+        for queue in self.outbox.queues.values():
+            slot = key_slot(key := queue.rule.stream)
+            record = self.engine.get(slot, key)
+            if record and type_of(record) == STREAM and not any(slot in slots for slots in splits):
+                found[key] = record
+        return found
 
     # ---- slots ----
 

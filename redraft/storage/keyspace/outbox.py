@@ -62,6 +62,11 @@ class ChangeQueue(msgspec.Struct):
     """The Unix time at which this group last had the stream trimmed because it was out of memory."""
     overflow_ms: int = 0
     """The Unix time at which changes were last dropped for lack of room, or 0."""
+    warnings: dict[bytes, int] | msgspec.UnsetType = msgspec.UNSET
+    """Maps each consumer group that trimming has passed to the number of the stream entry that tells it.
+
+    A number above that of `last_id` means that the entry is yet to be added.
+    """
 
     def append(self, batch: ChangeBatch) -> None:
         self.pending.append(batch)
@@ -91,6 +96,9 @@ class ChangeQueue(msgspec.Struct):
         self.last_id = max(self.last_id, other.last_id)
         self.flushed_id = max(self.flushed_id, other.flushed_id)
         self.overflow_ms = max(self.overflow_ms, other.overflow_ms)
+        for name, number in (other.warnings or {}).items():
+            known = self.warnings or {}
+            self.warnings = known | {name: max(number, known.get(name, 0))}
         self.note_delivered(other.delivered)
 
     def _keep(self, batches: list[ChangeBatch]) -> None:

@@ -85,6 +85,7 @@ def memory_fields(connection: Requester) -> dict[str, object]:
         "number_of_functions": catalog.function_count,
         "mem_fragmentation_ratio": f"{resident / used:.2f}" if used else "0.00",
         "mem_fragmentation_bytes": resident - used,
+        "mem_not_counted_for_evict": used - front.node.counted_bytes(),
         "mem_clients_normal": front.memory.held_bytes + front.listeners.room.used_bytes,
         "mem_allocator": "libc",
         "active_defrag_running": int(front.node.memory.is_purging),

@@ -11,7 +11,7 @@ ZERO_FIELDS: Final = {
     "memory": """
         allocator_allocated allocator_active allocator_resident allocator_frag_ratio allocator_frag_bytes
         allocator_rss_ratio allocator_rss_bytes rss_overhead_ratio rss_overhead_bytes
-        used_memory_vm_functions mem_not_counted_for_evict mem_replication_backlog
+        used_memory_vm_functions mem_replication_backlog
         mem_total_replication_buffers mem_clients_slaves mem_aof_buffer
         lazyfreed_objects
     """,
