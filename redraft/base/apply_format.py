@@ -407,6 +407,8 @@ CAPTURED_BYTES_MAX: Final = 32 * _MIB
 """Beyond this size of a log entry's or workspace's changes, each rule gets only an equal share of it."""
 CAPTURED_WORD_BYTES: Final = 24
 """The estimated memory of a field or value of such a change, beyond its bytes."""
+ENCODED_FIELDS_MIN: Final = 128
+"""A hash with this many fields is encoded when it is captured, so that no later step handles each field."""
 FULL_TRIM_PERIOD_MS: Final = 2000
 """While a group refuses writes for lack of memory, they make it trim the streams at most this often."""
 TRIMMED_CHANGES_MAX: Final = 10_000

@@ -355,4 +355,4 @@ LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
 ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8
 """The messages of transactions that share a key are delivered in the order of their commits."""
 ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
-"""A change stream records only changes, and tells its readers of every loss and of its end."""
+"""A change stream records only changes, causes no evictions, and marks every loss and its end."""

@@ -215,7 +215,6 @@ class Applier:
     def _queue_changes(self, entry: Entry) -> None:
         header = decode_header(entry.data) if entry.kind == _BATCHES else None
         memory, is_full = (header.memory_bytes_max, header.deny_oom is True) if header else (UNLIMITED, False)
-        self.keyspace.semantics = self.semantics  # The entry may have had no commands.
         change_streams.end_entry(self.keyspace, self.clock_ms - self.clock_offset_ms, memory, is_full=is_full)
 
     @property
@@ -468,7 +467,7 @@ class Applier:
 
     def _advance(self, header: PayloadHeader) -> None:
         """Adopt an entry's clock and semantics version.  Neither ever decreases."""
-        self.semantics = max(self.semantics, header.version)
+        self.semantics = self.keyspace.semantics = max(self.semantics, header.version)
         clock_ms, ownership = header.clock_ms, self.keyspace.ownership
         if ownership is not None and ownership.clock_ms > clock_ms:
             clock_ms = ownership.clock_ms

@@ -143,6 +143,21 @@ def test_dropped_rule_is_replaced_after_a_gap(client, watch, clock) -> None:
     assert streams(client) == {b"redraft:watch:keys:app:"}
 
 
+def test_end_of_a_rule_is_reported_without_waiting_for_a_renewal(client, watch, clock) -> None:
+    client.call("CHANGES", "ADD", "log", "PREFIX", "app:")
+    watcher = watch()
+    client.call_all([("SET", "app:last", 1), ("CHANGES", "DROP", "log")])
+    assert names(watcher, 3) == ["app:last", "end", "gap"]
+
+
+def test_gap_of_a_consumer_group_is_not_reported(client, watch) -> None:
+    client.call("CHANGES", "ADD", "log", "PREFIX", "app:")
+    client.call_all([("XGROUP", "CREATE", "log", "away", "$"), ("SET", "app:old", 1)])
+    watcher = watch()
+    client.call_all([("XTRIM", "log", "MAXLEN", 0), ("CHANGES", "SYNC", "log"), ("SET", "app:new", 1)])
+    assert names(watcher, 1) == ["app:new"]
+
+
 def test_user_needs_only_the_keys_of_the_prefix(client, watch, capsys) -> None:
     client.call("CHANGES", "ADD", "hidden", "PREFIX", "")
     client.call("ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+changes", "+xread", "+xrange")

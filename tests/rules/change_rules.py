@@ -23,6 +23,14 @@ MARKED_GAPS = Rule(
     without_it="A reader trusts an incomplete copy.",
     mutations=("overflow-without-gap",),
 )
+MARKED_ENDS = Rule(
+    "The stream of a dropped or expired rule gets an `end` entry, after all earlier changes or a gap.",
+    without_it="A reader waits for ever, and keeps serving old values.",
+)
+NO_FEEDBACK = Rule(
+    "Recording a change never causes another.  Eviction neither counts nor deletes a rule's stream.",
+    without_it="The entries for evicted keys evict the whole cache.",
+)
 SYNCED_CHANGES = Rule(
     "`CHANGES SYNC` returns only when the stream has every acknowledged change.",
     without_it="A reader that has caught up misses a write.",

@@ -101,7 +101,7 @@ def test_the_few_keys_with_deadlines_are_found_on_every_engine(engine, tmp_path,
         for n in range(500):
             keyspace.put(key_slot(b"%d" % n), b"%d" % n, with_deadline(b"$v", 100 + n) if n < 3 else b"$v")
         keyspace.commit_command()
-        chosen = Sampler().choose(keyspace, 1000, "volatile-ttl", 1, None)
+        chosen = Sampler().choose(keyspace, 1000, "volatile-ttl", 1, None, spared={})
         assert chosen == [b"0", b"1", b"2"]
         keyspace.index = 1
         keyspace.put(key_slot(b"1"), b"1", with_deadline(b"$v", 999))

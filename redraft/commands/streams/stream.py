@@ -22,9 +22,8 @@ from __future__ import annotations
 import struct
 from typing import Final, Self
 
-from redraft.accel.words import encode_bulks
 from redraft.base.apply_format import Format
-from redraft.base.resp import CommandError
+from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import NO_SUCH_KEY
@@ -188,10 +187,10 @@ class Stream:
 
     # ---- writing ----
 
-    def append(self, entry_id: bytes, words: list[bytes]) -> None:
-        """Add an entry; its ID must be above `last_id`."""
+    def append(self, entry_id: bytes, words: list[bytes], encoded: bytes = b"") -> None:
+        """Add an entry; its ID must be above `last_id`.  With `encoded`, the words only give its size."""
         assert entry_id > self.last_id
-        self.collection.put_new(ENTRY + entry_id, b"*%d\r\n" % len(words) + encode_bulks(words, (0,)))
+        self.collection.put_new(ENTRY + entry_id, encoded or encode_request(words))
         if self.follows_redis_8:
             self.nodes.add(entry_id, words, self._ctx.keyspace.settings)
         self.last_id = entry_id

@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.base.apply_format import STREAM_NODE_BYTES_MAX, Format, Local
+from redraft.base.apply_format import STREAM_NODE_BYTES_MAX, Format
 from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.arguments import parse_integer
 from redraft.commands.collections.collection import Collection
@@ -114,7 +114,7 @@ class Nodes:
             size += _number_bytes(len(names) + 3)
         else:
             size += _names_bytes(names) + _number_bytes(len(words) + 4)
-        node.size += _FLAGS_BYTES + size + sum(map(_WORD_BYTES.__getitem__, words[1::2]))
+        node.size += _FLAGS_BYTES + size + sum(map(_word_bytes, words[1::2]))
         node.entries += 1
         node.last_id = entry_id
 
@@ -150,22 +150,5 @@ def _word_bytes(word: bytes) -> int:
     return len(word) + _STRING_OVERHEAD_BYTES[bisect_right(_STRING_BOUNDS, len(word))]
 
 
-class _WordBytes(dict[bytes, int]):
-    """Remembers `_word_bytes` of short words, since entries with many fields tend to repeat them."""
-
-    def __missing__(self, word: bytes) -> int:
-        size = _word_bytes(word)
-        if size <= _REMEMBERED_BYTES_MAX:
-            if len(self) >= _REMEMBERED_WORDS_MAX:
-                self.clear()
-            self[word] = size
-        return size
-
-
-_REMEMBERED_BYTES_MAX: Final[Local] = 64
-_REMEMBERED_WORDS_MAX: Final[Local] = 1 << 14
-_WORD_BYTES: Final = _WordBytes()
-
-
 def _names_bytes(names: list[bytes]) -> int:
-    return _number_bytes(len(names)) + sum(map(_WORD_BYTES.__getitem__, names))
+    return _number_bytes(len(names)) + sum(map(_word_bytes, names))

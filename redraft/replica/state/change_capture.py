@@ -18,7 +18,8 @@ from typing import Final
 import msgspec
 
 from redraft.accel.scan import key_slot
-from redraft.base.apply_format import CAPTURED_BYTES_MAX, CAPTURED_WORD_BYTES, Format
+from redraft.accel.words import encode_bulks
+from redraft.base.apply_format import CAPTURED_BYTES_MAX, CAPTURED_WORD_BYTES, ENCODED_FIELDS_MIN, Format
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import MARK, STANDBY_KEY, database_of, name_of, prefix_of
 from redraft.base.long_reply import whole
@@ -51,6 +52,8 @@ from redraft.topology.slots import encode_ranges, ranges_of
 
 Fields = tuple[bytes, ...]
 """The alternating fields and values of a stream entry."""
+ENCODED: Final = b""
+"""The name of a field that stands for many.  Its value is a RESP array of their names and values."""
 CARRIED: Final = b"\0"
 """The first byte of a write set's event that carries a rule's ID and `Fields`, which are empty if lost."""
 
@@ -250,7 +253,10 @@ class ChangeCapture:
             return (b"value", value) if size <= bytes_max else (b"omitted", b"%d" % size)
         size = int(self._read(b"strlen", key)[1:]) if kind == b"string" else collection_size(body)[1]
         if size <= bytes_max and kind == b"hash":
-            return tuple(self._hashes[key][2] if key in self._hashes else self._read_hash(key, body))
+            words = self._hashes[key][2] if key in self._hashes else self._read_hash(key, body)
+            if len(words) < 2 * ENCODED_FIELDS_MIN or self._keyspace.semantics < ENDED_CHANGE_STREAMS:
+                return tuple(words)
+            return ENCODED, b"*%d\r\n" % len(words) + encode_bulks(words, (0,))
         if size > bytes_max or (reply := self._read(_GETTERS[kind], key)).startswith(b"-"):
             return b"omitted", b"%d" % size
         return b"value", payload(reply)

@@ -37,7 +37,7 @@ from redraft.commands.streams import stream_id
 from redraft.commands.streams.consumer_group import groups_of
 from redraft.commands.streams.stream import Stream
 from redraft.commands.transaction import Execute
-from redraft.replica.state.change_capture import ChangeCapture, Fields, reading
+from redraft.replica.state.change_capture import ENCODED, ChangeCapture, Fields, reading
 from redraft.storage.engine.value_record import STREAM, type_of
 from redraft.storage.keyspace.budget import UNLIMITED, RequestBudget
 from redraft.storage.keyspace.group_votes import Phase
@@ -63,6 +63,13 @@ class Deliver(msgspec.Struct, tag=True, array_like=True):
     batches: list[ChangeBatch]
     bytes_max: int = 0
     """A limit on the stream's size besides those of its rule, or 0."""
+
+
+class Append(msgspec.Struct, tag=True, array_like=True):
+    """Takes the place of XADD within a delivery, for an entry that ends with ENCODED fields and `time`."""
+
+    id: tuple[int, int]
+    fields: Fields
 
 
 class End(msgspec.Struct, tag=True, array_like=True):
@@ -96,7 +103,7 @@ class Progress(msgspec.Struct, array_like=True):
     last_id: tuple[int, int] = (0, 0)
 
 
-Step = Install | Deliver | End | Delivered | ReadProgress
+Step = Install | Deliver | Append | End | Delivered | ReadProgress
 _decode_step: Final = msgspec.msgpack.Decoder(Step).decode
 _decode_changes: Final = msgspec.msgpack.Decoder(list[Fields]).decode
 
@@ -118,6 +125,8 @@ def execute_step(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
         case Install():
             outbox.install(step.group, step.rules)
             follow_rules(keyspace)
+        case Append():
+            _append(ctx, words[3], step)
         case End() if step.version != outbox.version:
             return REFUSED
         case End():
@@ -300,12 +309,24 @@ def _is_exhausted(stream: Stream | None) -> bool:
 
 
 def _additions(key: bytes, id_ms: int, last: int, entries: list[Fields]) -> list[bytes]:
-    """Return the XADD of each entry, with the numbers after `last`."""
+    """Return the request that adds each entry, with the numbers after `last`."""
     return [
-        b"*%d\r\n" % (3 + len(fields))
+        encode_step(Append((id_ms, number), fields), key=key)
+        if fields[-4] == ENCODED
+        else b"*%d\r\n" % (3 + len(fields))
         + encode_bulks([b"XADD", key, b"%d-%d" % (id_ms, number), *fields], (0,))
         for number, fields in enumerate(entries, last + 1)
     ]
+
+
+def _append(ctx: Context, key: bytes, step: Append) -> None:
+    *first, _encoded, array, name, time = step.fields
+    count, _, bulks = array.partition(b"\r\n")
+    head = b"*%d\r\n" % (len(first) + int(count[1:]) + 2) + encode_bulks(first, (0,))
+    stream = Stream.open_(ctx, key)
+    stream.append(stream_id.pack(*step.id), list(step.fields), head + bulks + bulk(name) + bulk(time))
+    stream.collection.notify(b"xadd")
+    stream.save()
 
 
 def _openings(queue: ChangeQueue, stored_id: tuple[int, int], unix_ms: int) -> Iterator[Fields]:

@@ -8,13 +8,15 @@ A *break* is a `gap` entry or a jump in the IDs.
 - A ledger's entries are in order, and skip no write that is owed.
 - The ID from CHANGES SYNC covers every owed write that was acknowledged before the call.
 - A break needs a cause.
+- A dropped rule's stream has an `end`, after every owed write that was acknowledged before the DROP.
+- A consumer group that trimming has passed finds a gap with its name.
 - A copy that is loaded after each break, and otherwise follows the stream, ends up equal to the data.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
 from typing import NamedTuple
@@ -56,6 +58,10 @@ class Ledgers:
         self.refused: set[tuple[bytes, int]] = set()
 
 
+def _number(entry_id: bytes) -> int:
+    return int(entry_id.partition(b"-")[2])
+
+
 class ChangeHistory:
     """What one reader has found in the stream of a rule."""
 
@@ -68,6 +74,8 @@ class ChangeHistory:
         """How many more gaps have a cause, by their reason."""
         self.may_jump = False
         """Whether the stream may be trimmed or deleted ahead of the reader."""
+        self.is_dropped = False
+        """Whether a DROP has been sent, and its `end` is yet to be read."""
         self._owed_from = 0
         self._synced = 0
         self._seen: set[tuple[bytes, int]] = set()
@@ -86,6 +94,11 @@ class ChangeHistory:
             self._change(fields[b"key"], fields)
         elif fields[b"event"] == b"flush":
             self._flush(fields[b"slots"])
+        elif fields[b"event"] == b"end":
+            self._require(self.is_dropped and fields[b"reason"] == b"dropped", f"has {fields}")
+            self.is_dropped = False
+        elif fields.get(b"reason") == b"trimmed":
+            self._require(self.may_jump, f"has {fields}")
         elif fields[b"event"] == b"gap":
             self._require(self.gaps_allowed[fields[b"reason"]] > 0, f"has a gap without a cause: {fields}")
             self.gaps_allowed[fields[b"reason"]] -= 1
@@ -104,6 +117,20 @@ class ChangeHistory:
         refused = self._seen & self.ledgers.refused
         self._require(not refused, f"has writes that were refused: {sorted(refused)}")
         self.counts["change_sync"] += 1
+
+    def ended(self, acknowledged: int) -> None:
+        """Check a DROP that was sent after so many acknowledgments, once the whole stream has been read."""
+        self._require(not self.is_dropped, "has no end")
+        self.synced(self.position, acknowledged)
+        self.gaps_allowed[b"interrupted"] = 0
+        self.counts["change_end"] += 1
+
+    def read_by_group(self, name: bytes, start: bytes, entries: Sequence[tuple[bytes, list[bytes]]]) -> None:
+        """Check all the entries that a consumer group has found after the ID `start`."""
+        if entries and _number(entries[0][0]) > _number(start) + 1:
+            is_told = any(b"group:" + name in fields[::2] for _, fields in entries)
+            self._require(is_told, f"has passed {name!r} at {start!r} without a gap")
+            self.counts["change_group_gap"] += 1
 
     def differences(self, data: Mapping[bytes, Value]) -> list[str]:
         return [
@@ -124,7 +151,7 @@ class ChangeHistory:
         return self.gaps_allowed[b"interrupted"] > 0 and self.gaps_allowed[b"stream-deleted"] > 0
 
     def _advance(self, entry_id: bytes, step: int) -> None:
-        before, after = (int(each.partition(b"-")[2]) for each in (self.position, entry_id))
+        before, after = _number(self.position), _number(entry_id)
         if after != before + step:
             self._require(
                 self._may_be_new or (self.may_jump and after > before), f"continues at {entry_id!r}"

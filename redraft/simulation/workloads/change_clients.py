@@ -123,6 +123,27 @@ def catch_up(history: ChangeHistory) -> Steps[bool]:
     return not history.needs_load
 
 
+def read_rest(history: ChangeHistory) -> Steps[None]:
+    """Read what is left in the stream of a dropped rule."""
+    rule = history.rule
+    (entries,) = yield from insist(
+        rule.stream_database, [b"XRANGE", rule.stream, b"(" + history.position, b"+"]
+    )
+    for entry_id, fields in entries:
+        history.add(entry_id, _pairs(fields))
+
+
+def stay_away(history: ChangeHistory, meanwhile: Steps[None]) -> Steps[None]:
+    """Create a consumer group, and let it read only after some other steps."""
+    rule, start, name = history.rule, history.position, b"%d" % next(history.ledgers.numbers)
+    created = yield Call(rule.stream_database, [[b"XGROUP", b"CREATE", rule.stream, name, start]])
+    yield from meanwhile
+    if created == [b"OK"] and (yield from catch_up(history)):
+        read = [b"XREADGROUP", b"GROUP", name, name, b"NOACK", b"STREAMS", rule.stream, b">"]
+        if outcome(replies := (yield Call(rule.stream_database, [read]))) is Outcome.OK and replies[0]:
+            history.read_by_group(name, start, replies[0][0][1])
+
+
 def compare(history: ChangeHistory) -> Steps[None]:
     """Require that the copy equals the data, once all writers and faults have stopped."""
     differences = [f"{history.rule.stream!r} or its keys can't be read"]

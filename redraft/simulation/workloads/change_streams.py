@@ -30,6 +30,8 @@ from redraft.simulation.workloads.change_clients import (
     compare,
     insist,
     outcome,
+    read_rest,
+    stay_away,
 )
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.cluster import Cluster
@@ -157,12 +159,20 @@ class ChangeStreams:
             yield rng.randint(0, 8 * self._mean_ms)
             history = history or self.new_history(length_max=rng.choice((SHORT_LENGTH, FULL_LENGTH)))
             yield from self._follow(history, rng.randint(1, 4))
+            if not self._all_slots:  # A flush would delete the group.
+                yield from stay_away(history, self._follow(history, 2))
             if not self._mean_ms:
                 return
             database, drop = history.rule.stream_database, [b"CHANGES", b"DROP", history.rule.stream]
             self.counts["drop_rule"] += 1
+            acknowledged, history.is_dropped = len(self._ledgers.acknowledged), True
+            history.gaps_allowed[b"interrupted"] += 1  # The DROP may give up waiting for changes.
+            if is_dropped := (yield Call(database, [drop])) == [1]:
+                yield from read_rest(history)
+                if not self._all_slots:
+                    history.ended(acknowledged)
             # A DROP with an unknown outcome could still hit the next rule of the same stream.
-            if (yield Call(database, [drop])) == [1] and self._mean_ms and rng.random() < 0.5:
+            if is_dropped and self._mean_ms and rng.random() < 0.5:
                 history.gaps_allowed[b"interrupted"] += 1
             else:
                 yield from insist(database, drop)

@@ -197,7 +197,7 @@ class Keyspace:
         self.capture: Capture | None = None
         """Collects the changes for `outbox`, or is None if that has no rules."""
         self.semantics = 0
-        """The semantics version of the latest writes, for `capture`."""
+        """The semantics version of the current entry or workspace, for change streams."""
         self.settings = DEFAULT_SETTINGS
         """The settings that the last log entry with commands carried."""
         self.hits = self.misses = 0

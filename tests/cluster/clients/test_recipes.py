@@ -297,3 +297,37 @@ def test_cache_reloads_after_trimming_and_flushes(app, other) -> None:
         until_equal(cache, {"t:new": "2"})
         other.ask("FLUSHALL")
         until_equal(cache, {})
+
+
+def test_cache_follows_after_its_rule_is_dropped(app, other) -> None:
+    cache = {}
+    other.ask("SET", "d:price", "old")
+    with app.running(app.recipes.follow, "d:", cache):
+        until_equal(cache, {"d:price": "old"})
+        other.ask("CHANGES", "DROP", "changes:d:")
+        other.ask("SET", "d:price", "new")
+        until_equal(cache, {"d:price": "new"})
+
+
+def test_workers_reload_after_trimming_and_a_drop(app, other) -> None:
+    copy, may_go_on = {}, threading.Event()
+
+    def refresh(key) -> None:
+        copy[key] = app.recipes.call(lambda r: r.get(key))
+        assert may_go_on.wait(WAIT_S)
+
+    def reload() -> None:
+        for key in app.recipes.call(lambda r: r.keys("w:*")):
+            refresh(key)
+
+    other.ask("SET", "w:first", 1)
+    with app.running(app.recipes.share, "w:", "indexers", refresh, reload):
+        until_equal(copy, {"w:first": "1"})
+        other.ask("SET", "w:trimmed", 2)
+        other.ask("CHANGES", "SYNC", "changes:w:")
+        other.ask("XTRIM", "changes:w:", "MAXLEN", 0)
+        may_go_on.set()
+        until_equal(copy, {"w:first": "1", "w:trimmed": "2"})
+        other.ask("CHANGES", "DROP", "changes:w:")
+        other.ask("SET", "w:first", 3)
+        until_equal(copy, {"w:first": "3", "w:trimmed": "2"})

@@ -249,7 +249,7 @@ def test_whatever_interrupts_a_stream_leaves_a_gap(client):
     assert send(client, *[f"CHANGES DROP {STREAM}"] * 2, "SET a 1") == [1, 0, "OK"]
     assert "No rule" in str(client.call("CHANGES", "SYNC", STREAM))
     Reader(client)
-    assert read() == ["gap interrupted"]
+    assert read() == ["end dropped", "gap interrupted"]
     read.last = client.call("XADD", STREAM, "99999999999999-7", "by", "hand")
     send(client, "SET a 1")
     assert read() == ["gap stream-changed", "set a string"]
@@ -293,9 +293,126 @@ def test_a_temporary_rule_and_its_stream_go_unless_renewed(site, client):
         site.run(1000)
         Reader(client, "EX", 2)
     assert read() == []
+    waiting = site.client(2)
+    waiting.post("XREAD", "BLOCK", 0, "STREAMS", STREAM, read.last)
     site.run(4000)
+    assert waiting.messages()[0][0][1][0][1][:4] == ["event", "end", "reason", "expired"]
+    site.run(change_streams.EXPIRED_STREAM_MS)
     assert send(client, "CHANGES LIST", "DBSIZE") == [[], 0]
     assert not any(each.queues for each in outboxes(site))
+
+
+def test_a_new_rule_keeps_the_stream_of_an_expired_one(site, client):
+    read = Reader(client, "EX", 1)
+    site.run(3000)
+    Reader(client)
+    assert (read(), client.call("TTL", STREAM)) == (["end expired", "gap interrupted"], -1)
+
+
+def last_events(client, count):
+    return [words[1] for _, words in client.call("XREVRANGE", STREAM, "+", "-", "COUNT", count)][::-1]
+
+
+@checks(change_rules.MARKED_ENDS)
+def test_a_dropped_rule_ends_after_its_waiting_changes(site, client):
+    Reader(client, prefix="a")
+    send(client, f"RENAME {STREAM} {{b}}aside", f"SET {STREAM} in-the-way", "SET a 1")
+    (dropping := site.client(2)).post("CHANGES", "DROP", STREAM)
+    site.run(300)
+    send(client, f"RENAME {{b}}aside {STREAM}")
+    assert (dropping.next(), last_events(client, 2)) == (1, ["set", "end"])
+
+
+@checks(change_rules.MARKED_ENDS)
+def test_changes_that_a_drop_discards_leave_a_gap(site, client):
+    Reader(client, prefix="a")
+    send(client, "SET a 1", f"CHANGES SYNC {STREAM}", "CONFIG SET maxmemory 1")
+    site.run(500)
+    assert send(client, "DEL a", f"CHANGES DROP {STREAM}") == [1, 1]
+    assert last_events(client, 3) == ["set", "gap", "end"]
+
+
+@checks(change_rules.MARKED_ENDS)
+def test_a_drop_that_stops_halfway_is_finished(site, client, monkeypatch):
+    Reader(client)
+    monkeypatch.setattr(site.cluster.nodes[2].api.change_rules, "finish", lambda _stream: None)
+    assert site.client(2).call("CHANGES", "DROP", STREAM) == 1
+    monkeypatch.undo()
+    site.run(2000)
+    assert last_events(client, 3) == ["start", "end"]
+
+
+def warned_groups(client, group):
+    """Read all that is new for a consumer group, and return the groups that each gap names."""
+    client.call("CHANGES", "SYNC", STREAM)
+    found = client.call("XREADGROUP", "GROUP", group, "me", "STREAMS", STREAM, ">")
+    return [words[6::2] for _, words in (found[0][1] if found else ()) if words[1] == "gap"]
+
+
+@checks(change_rules.MARKED_GAPS)
+@pytest.mark.parametrize("length", [1, 5])
+def test_a_group_that_trimming_has_passed_finds_one_gap(client, length):
+    Reader(client, "MAXLEN", length)
+    send(client, *[f"XGROUP CREATE {STREAM} {name} $" for name in ("away", "gone", "busy")])
+    for _ in range(14):
+        send(client, "INCR a")
+        assert not any("group:busy" in each for each in warned_groups(client, "busy"))
+    assert client.call("XLEN", STREAM) <= length + 1
+    assert warned_groups(client, "away") == [["group:away", "group:gone"]]
+
+
+@pytest.mark.parametrize("line", ["XTRIM @ MAXLEN 0", "XTRIM @ MAXLEN 1", "XGROUP SETID @ g 0"])
+def test_a_group_that_a_client_leaves_behind_finds_a_gap(client, line):
+    Reader(client, "MAXLEN", 3)
+    send(client, *["INCR a"] * 4, f"CHANGES SYNC {STREAM}", f"XGROUP CREATE {STREAM} g $")
+    send(client, "INCR a", "INCR a", f"CHANGES SYNC {STREAM}", line.replace("@", STREAM))
+    assert warned_groups(client, "g") == [["group:g"]]
+
+
+@checks(change_rules.NO_FEEDBACK)
+@pytest.mark.parametrize("policy", ["volatile-ttl", "allkeys-random"])
+def test_a_full_cache_keeps_its_keys_and_a_bounded_stream(site, client, policy):
+    def write(first, count):
+        for at in range(first, first + count, 100):
+            keys = [word for number in range(at, at + 100) for word in (f"k{number}", 1)]
+            assert client.call("MSETEX", 100, *keys, "EX", 1000) == 1
+            site.run(150)
+
+    send(client, f"CONFIG SET maxmemory-policy {policy} maxmemory 400000")
+    write(0, 2000)
+    full = client.call("DBSIZE")
+    Reader(client, "MAXAGE", 1000)
+    write(2000, 1000)
+    assert full > 1000
+    assert client.call("DBSIZE") > 0.9 * full
+    assert 50_000 < client.call("MEMORY", "USAGE", STREAM) < 150_000
+    assert "gap" not in last_events(client, 1000)
+
+
+def test_a_large_hash_is_read_once_for_many_writes(client, monkeypatch):
+    fields = {f"f{number}": "x" * 70 for number in range(200)}
+    client.call("HSET", "a", *(word for pair in fields.items() for word in pair))
+    read, reads, read_hash = Reader(client, "VALUES", 1 << 20), [], change_capture.ChangeCapture._read_hash
+    monkeypatch.setattr(
+        change_capture.ChangeCapture, "_read_hash", lambda *args: reads.append(1) or read_hash(*args)
+    )
+    lines = ["HSET a f1 new", "HINCRBY a n 1", "HDEL a f2 f3", "HSET a f2 1 f2 2 g 3", "HDEL a n"]
+    replies = send(client, "MULTI", *[each for line in lines for each in (line, "HGETALL a")], "EXEC")[-1]
+    for entry, words in zip(read.entries(), replies[1::2], strict=True):
+        *values, last = list(entry.items())[3:]
+        assert values == [
+            (f"value:{name}", value) for name, value in zip(words[::2], words[1::2], strict=True)
+        ]
+        assert last[0] == "time"
+    assert len(reads) <= 3, "each replica reads it once"
+
+
+def test_an_idle_worker_in_a_script_changes_nothing(site, client):
+    send(client, "XGROUP CREATE a g $ MKSTREAM", "XGROUP CREATECONSUMER a g me")
+    read = Reader(client)
+    site.run(10)
+    client.call("EVAL", "redis.call('XREADGROUP', 'GROUP', 'g', 'me', 'STREAMS', 'a', '>')", 1, "a")
+    assert read() == []
 
 
 def test_a_user_needs_all_the_keys_and_the_stream(site, client):
