@@ -249,9 +249,11 @@ class ChangeRules:
         ending = self._last_sync(stream, EXPIRED)
 
         def end(table: RuleTable) -> None:
-            if stream in self._due(table) and table.rules.pop(stream, None) and ending:
-                del table.expires_ms[stream]
-                table.endings |= ending
+            if stream in self._due(table) and stream in table.rules:
+                del table.rules[stream]
+                if ending:
+                    del table.expires_ms[stream]
+                    table.endings |= ending
 
         def forget(table: RuleTable) -> None:
             if table.is_ending(stream):

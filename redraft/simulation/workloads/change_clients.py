@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 from hiredis import ReplyError
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import ENCODED_FIELDS_MIN
 from redraft.simulation.checkers.change_history import LEDGER, ChangeHistory, Ledgers, Rule, Value
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.values import SCRIPT
@@ -38,6 +39,7 @@ OTHER_WRITES = (
     b"HSET @hash# kept ?", b"HSETEX @hash# PX 50 FIELDS 1 brief ?", b"PEXPIRE @hash# 100000000",
     b'JSON.SET @json# $ {"n":[?]}', b"JSON.DEL @json# $.n", b"SADD @set# a", b"SMOVE @set# @set~ a",
     b"SETRANGE @string# 1000 ?",
+    b"HSET @hash# " + b" ".join(b"%x 1" % at for at in range(ENCODED_FIELDS_MIN)),
 )  # fmt: skip
 """`@` is the prefix, `#` and `~` are the suffixes of two keys, and `?` is the number of the write."""
 READS = {b"string": b"GET", b"hash": b"HGETALL", b"ReJSON-RL": b"JSON.GET"}

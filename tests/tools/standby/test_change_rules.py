@@ -57,6 +57,17 @@ def test_a_comparison_finds_another_rule_and_a_reload_corrects_it(sites, small_p
     assert events(standby.tool.call) == ["start", "a", "gap", "a2"]
 
 
+def test_large_hashes_and_the_gaps_of_groups_reach_the_standby(sites, small_pair):
+    source, standby = small_pair
+    source.do("CHANGES ADD log PREFIX a VALUES 9999 MAXLEN 3|XGROUP CREATE log g 0")
+    sites.follow(source, standby)
+    fields = " ".join(f"f{number} 1" for number in range(200))
+    source.do(f"HSET a {fields}|HINCRBY a f1 1|HDEL a f2|HINCRBY a f1 1|CHANGES SYNC log")
+    assert "gap" in events(source.tool.call)
+    source.run(100)
+    sites.check_equal(source, standby)
+
+
 def test_a_refused_rule_does_not_stop_the_keys(sites, small_pair):
     source, standby = small_pair
     source.do("CHANGES ADD log PREFIX a|SET a 1|CHANGES SYNC log")
