@@ -9,6 +9,7 @@ from redraft.base.databases import prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.command import CommandKind
 from redraft.commands.context import Context
+from redraft.commands.gates import ENDED_CHANGE_STREAMS
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.table.all_commands import ROWS
 from redraft.replica.state.change_streams import follow_rules
@@ -123,3 +124,16 @@ def test_a_write_is_captured_only_if_it_changes_or_overwrites_its_key():
             overwrites.add(name.decode())
     assert overwrites <= set(OVERWRITES.split())
     assert not writes, "every write command has a form"
+
+
+@pytest.mark.parametrize(("version", "count"), [(ENDED_CHANGE_STREAMS - 1, 2), (ENDED_CHANGE_STREAMS, 1)])
+def test_old_entries_still_capture_an_empty_poll(version, count):
+    ctx = Context(Keyspace(HashEngine(), range(16384)))
+    ctx.keyspace.outbox.install(1, RuleSet(1, RULES[:1]))
+    ctx.begin(now_ms=START_MS, write=True, version=version)
+    execute_batch(ctx, encode_request(b"XGROUP CREATE jobs g $ MKSTREAM".split()), [(1, 2)])
+    follow_rules(ctx.keyspace)
+    for now_ms in (START_MS + 1, START_MS + 2):  # The first poll creates the consumer.
+        ctx.begin(now_ms=now_ms, write=True, version=version)
+        execute_batch(ctx, encode_request(b"XREADGROUP GROUP g me STREAMS jobs >".split()), [(1, 2)])
+    assert len(ctx.keyspace.capture.take()[0][0]) == count

@@ -276,6 +276,8 @@ class FakeNode:
     def used_bytes(self) -> int:
         return sum(context.keyspace.used_bytes for context in self.contexts.values())
 
+    counted_bytes = used_bytes
+
     @property
     def cluster(self) -> ClusterMap:
         return self.map
