@@ -170,9 +170,10 @@ class ClockSync:
             self._update()
             for peer in sorted(self._links.by_peer):  # They ask right away, in case this node fails.
                 self._report_to(peer)
-        # The two times differ only during an unrecorded step.  The last entry shows if the group took it.
-        is_behind = applier.clock_ms - applier.clock_base_ms - now_ms - time.steady_ms > STEP_MS
-        offset_ms = time.followed_ms if is_behind or not applier.clock_ms else time.steady_ms
+        # The two times differ only during an unrecorded step, which the group may or may not have taken.
+        earlier_ms, later_ms = sorted((time.steady_ms, time.followed_ms))
+        is_behind = applier.clock_ms - applier.clock_base_ms - now_ms - earlier_ms > STEP_MS
+        offset_ms = time.followed_ms if not applier.clock_ms else later_ms if is_behind else earlier_ms
         unix_ms = context.role.group_time_ms(now_ms + offset_ms - time.steps_ms)
         replica.start_clock(unix_ms + time.steps_ms, now_ms)
 
@@ -212,7 +213,7 @@ class ClockSync:
             return False
         now_ms, base_ms = context.now_ms(), clock.base_ms
         if not context.role.is_standby:
-            lasts_ms = 0 if time.records_steps else STEP_LASTS_MS
+            lasts_ms = STEP_LASTS_MS if is_step(time.gap_ms) and not time.records_steps else 0
             base_ms = clock.suitable_base(now_ms + time.followed_ms, now_ms, lasts_ms)
         # A large gap may mean that this node's topology is older than the group's last entry.
         steps_ms = clock.steps_ms if is_step(time.gap_ms) else time.steps_ms
