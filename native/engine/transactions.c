@@ -36,13 +36,13 @@ static bool are_in_c(const batch *b, window *w, slice requests, int64_t count, b
     return true;
 }
 
-PyObject *execute_transaction(batch *b, const request *r) {
+static PyObject *execute_block(batch *b, const request *r, slice proto_word) {
     const slice *words = r->words;
     int64_t count, proto, done = 0, counted_bytes = 0;
     window w;
     bool is_light;
-    if (r->word_count < WATCHED_AT || r->word_count % 2 == 0 || !equal(words[1], LITERAL("1")) ||
-        !parse_count(words[COUNT_AT], &count) || !parse_integer(words[PROTO_AT], &proto) || proto < 2 || proto > 3 ||
+    if (r->word_count % 2 == 0 || !equal(words[1], LITERAL("1")) ||
+        !parse_count(words[COUNT_AT], &count) || !parse_integer(proto_word, &proto) || proto < 2 || proto > 3 ||
         !are_unchanged(b, r) || !are_in_c(b, &w, words[REQUESTS_AT], count, &is_light)) {
         return DECLINED;
     }
@@ -69,4 +69,13 @@ PyObject *execute_transaction(batch *b, const request *r) {
     return reply ? PyObject_CallFunction(b->resume, "ONL(LLN)", b->context, reply, (long long)counted_bytes,
                                          (long long)(count - done), (long long)proto, new_bytes(rest))
                  : NULL;
+}
+
+PyObject *execute_transaction(batch *b, const request *r) {
+    if (r->word_count < WATCHED_AT) return DECLINED;
+    slice proto_word = r->words[PROTO_AT];
+    bool is_positioned = proto_word.size && proto_word.data[0] == '+';
+    PyObject *reply = execute_block(b, r, skip(proto_word, is_positioned));
+    if (!is_positioned || !reply || reply == DECLINED) return reply;
+    return PyObject_CallMethod(b->context, "with_position", "N", reply);
 }

@@ -310,6 +310,7 @@ static int plan_command(Planner *planner, const Command *command, bool is_slow, 
 static int join_steps(const Planner *planner) {
     Plan *plan = planner->plan;
     if (planner->forbids_joining || (planner->has_reads && planner->has_writes) || planner->client->watch_words) return 0;
+    if (plan->afterwards_role == EXEC) return 0; /* A divided transaction has no position for its messages. */
     for (Step *step = plan->steps; step < plan->steps + plan->count; step++)
         if (step->group < LOCAL) step->group = JOINED;
     return planner->client->may_join;

@@ -19,7 +19,8 @@ The caller supplies each command's role and each client's permissions.
 Invariants:
 
 - A pipeline is accepted as a whole (up to a WATCH) or not at all, and never if the node would reject a part.
-- Commands are deferred only at the end of a pipeline that addresses a single group.
+- Commands are deferred only at the end of a pipeline that addresses a single group.  In a transaction,
+  they also keep the pipeline from being joined.
 - A client has at most one pipeline in flight, and its socket is not read meanwhile.
 - A client's requests for one group are contiguous in one bundle, in the order sent.
 - A client's replies are sent together, in the order of its commands.

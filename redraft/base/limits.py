@@ -258,6 +258,8 @@ ADMISSION_TIMEOUT_MS: Final = 10_000
 """How long a joining node waits for admission.  This must cover an election and a commit."""
 PUBLISHED_BYTES_MAX: Final = 32 * MIB
 """The bytes of PUBLISH messages that may be queued for one peer.  Further messages are dropped."""
+HELD_MESSAGES_BYTES_MAX: Final = 16 * MIB
+"""The bytes of messages that a node holds to put them in order.  Beyond that, it delivers them all."""
 WITHHELD_BYTES_MAX: Final = MIB
 """The most bytes of messages held back from a subscriber until the other nodes know of its subscription."""
 DIAL_BACKOFF_FIRST_MS: Final = 20

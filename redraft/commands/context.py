@@ -16,7 +16,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import REPEATED_BYTES_MAX, REQUEST_STEPS_MAX, Local
 from redraft.base.denial import Denial
 from redraft.base.limits import LARGE_REPLY_BYTES
-from redraft.base.long_reply import LongReply, Reply, pieces_of
+from redraft.base.long_reply import LongReply, Reply, pieces_of, whole
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.arguments import INT64_MAX
@@ -35,6 +35,9 @@ from redraft.storage.keyspace.budget import UNLIMITED, OlderBudget, RequestBudge
 from redraft.storage.keyspace.keyspace import Keyspace
 
 REPLY_BYTES_UNLIMITED: Final[Local] = 1 << 62
+
+AFTER_ENTRY: Final[Local] = 1 << 31
+"""The place in a read's position (`redraft.commands.transaction.Position`), since it sees a whole entry."""
 
 
 class Usage(Protocol):
@@ -69,6 +72,7 @@ class Context:
         "keyspace",
         "long_replies",
         "now_ms",
+        "positions",
         "prefetch",
         "proto",
         "reply_bytes_left",
@@ -129,6 +133,8 @@ class Context:
         self.now_ms = now_ms
         self.write = write
         self.seed = seed
+        self.positions = 0
+        """The number of positions that the entry's requests have asked for."""
         self.deny_oom = deny_oom
         self.semantics = version
         self.clock_offset_ms = clock_offset_ms
@@ -221,6 +227,20 @@ class Context:
     def has_used_random(self) -> bool:
         """Whether any command in the current log entry has used random numbers."""
         return self._entry_random is not None
+
+    def next_position(self) -> bytes:
+        """Return the current request's `redraft.commands.transaction.Position`, to end a simple string."""
+        self.positions += 1
+        place = self.positions if self.write else AFTER_ENTRY
+        return b"@%d.%d.%d" % (self.keyspace.era, self.keyspace.index, place)
+
+    def with_position(self, reply: Reply) -> bytes:
+        """Append the current request's position to its reply, if that is an array.  C calls this too."""
+        data = whole(reply)
+        if not data.startswith(b"*"):
+            return data
+        end = data.index(b"\r")
+        return b"*%d%b+%b\r\n" % (int(data[1:end]) + 1, data[end:], self.next_position())
 
     def slot_of(self, key: bytes) -> int:
         """Return the slot of one of the request's keys."""

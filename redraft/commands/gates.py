@@ -353,6 +353,6 @@ RECORDED_CLOCK_STEPS: Final[Peers] = RELEASE_0_8
 LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
 """A node sends StillReading while it builds the reply to a forwarded read in slices."""
 ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8
-"""The messages of transactions that share a key are delivered in the order of their commits."""
+"""Transactions stamp their messages with log positions, whose era a split passes on to its new group."""
 ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
 """A change stream records only changes, causes no evictions, and marks every loss and its end."""

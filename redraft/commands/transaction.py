@@ -10,7 +10,8 @@ A *segment* is `count` consecutive raw requests.  Segments are separated by the 
 executes itself.  With one segment, the reply is the same as for Redis's EXEC.  With several, it is an array
 with one bulk string of replies per segment.  `index` is what WATCH returned for `key`.  A leading zero in
 `protocol` marks internal or repeated reads, which do not count as keyspace hits or misses.  Release 0.2
-ignores the zero and counts them.
+ignores the zero and counts them.  Since release 0.8, a plus sign before the first `protocol` asks for the
+transaction's `Position`, which becomes one more element of the reply.
 
 A transaction is a single log entry or a single read of the applied state, so no other command can interleave
 with it.  If a command fails, only that command is undone.  EXEC never misses a change to a watched key, and
@@ -22,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import starmap
+from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
@@ -36,6 +38,34 @@ Execute = Callable[[Context, bytes, Sequence[tuple[int, int]]], list[Reply]]
 
 Segment = tuple[int, int, bytes]
 """A run of queued commands: their count, the RESP version of their replies, and their raw bytes."""
+
+Position = tuple[int, int, int]
+"""A point in a group's history: its era, a log index, and a place in that entry.
+
+The positions at which a key is used ascend even if its slot moves, because that begins a later era.
+"""
+POSITIONED: Final = b"+"
+"""The sign with which a number in EXEC, WRITESET or PREPARE asks for the request's position."""
+
+
+def position_in(reply: bytes) -> Position:
+    """Decode the position in a simple string."""
+    era, index, place = reply.split()[0].partition(b"@")[2].split(b".")
+    return int(era), int(index), int(place)
+
+
+def ask_for_position(words: list[bytes]) -> int:
+    """Make an internal EXEC ask for its position.  Return the number of other elements in its reply."""
+    words[3] = POSITIONED + words[3]
+    return int(words[2] if words[1] == b"1" else words[1])
+
+
+def take_position(reply: bytes, count: int) -> tuple[bytes, Position | None]:
+    """Split the reply to EXEC into an array of its `count` usual elements, and its position or None."""
+    if not reply.startswith(head := array_head(count + 1)):
+        return reply, None
+    at = reply.rindex(b"+")
+    return array_head(count) + reply[len(head) : at], position_in(reply[at:])
 
 
 def encode_exec(
@@ -88,10 +118,12 @@ def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> R
         else:
             answers.append(execute(ctx, requests, [(count, segment_proto)]))
     ctx.proto, ctx.reply_bytes_left = proto, left
+    reply: Reply
     if len(answers) != 1:
-        return array([bulk(join_replies(replies)) for replies in answers])
-    (replies,) = answers
-    return _joined(ctx, array_head(len(replies)), replies)
+        reply = array([bulk(join_replies(replies)) for replies in answers])
+    else:
+        reply = _joined(ctx, array_head(len(answers[0])), answers[0])
+    return ctx.with_position(reply) if words[3].startswith(POSITIONED) else reply
 
 
 def resume_transaction(

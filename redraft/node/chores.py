@@ -67,6 +67,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (OFTEN_MS, node.change_delivery.review),
         (SECOND_MS, node.change_rules.expire),
         (EVERY_TICK, node.publisher.forget_old),
+        (EVERY_TICK, node.publications.end_overdue),
         # Transactions
         (RECOVERY_MS, lambda: context.transactions.review()),  # noqa: PLW0108 - the front end replaces it
         # Slots, placement and the topology

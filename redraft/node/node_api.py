@@ -13,6 +13,7 @@ from redraft.base.apply_format import VALUE_BYTES_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_BYTES_MAX
+from redraft.commands.gates import ORDERED_MESSAGES
 from redraft.node.parts import NodeParts
 from redraft.node.requests.barriers import Barrier, IsGathered
 from redraft.node.requests.leased_reads import LeasedView
@@ -60,7 +61,7 @@ class NodeApi:
         self.users = node.users
         self.role_fence = node.role_fence
         self.send = node.links.send
-        self.publisher = node.publisher
+        self.publisher, self.publications = node.publisher, node.publications
         self.questions = node.questions
         self.has_leader = node.has_leader
         self.blocked_keys = node.blocked_keys
@@ -93,6 +94,11 @@ class NodeApi:
         self.pacer, self.overload = node.context.pacer, node.context.overload
         self.timers = node.work.timers
         self.wall_ms = node.heartbeat.wall_ms
+
+    @property
+    def stamps_messages(self) -> bool:
+        """Whether the messages of transactions get stamps.  A standby has no writers to compete."""
+        return self.semantics >= ORDERED_MESSAGES and not self.role.is_standby
 
     def script_record(self, key: bytes) -> bytes | None:
         """Return a stored script record from the local topology replica, or None if there is none.

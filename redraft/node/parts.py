@@ -41,6 +41,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_progress import PeerProgress
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.peer_vitals import PeerVitals
+from redraft.node.peers.publications import Publications
 from redraft.node.peers.publisher import Publisher
 from redraft.node.peers.reachability import Reachability
 from redraft.node.peers.sickness import Sickness
@@ -278,6 +279,7 @@ class NodeParts:
         )
         self.vitals = PeerVitals(links)
         self.publisher = Publisher(context, links)
+        self.publications = Publications(context.node_id, context.incarnation, context.now_ms)
         self.blocked_keys = BlockedKeys(context, gateways, replicas, links, self.heartbeat.group_clock_ms)
         self.migrations = MigrationScheduler(
             context,

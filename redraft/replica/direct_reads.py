@@ -29,6 +29,11 @@ def index_of(replica: Replica) -> int:
     return replica.applier.keyspace.index
 
 
+def current_era(replica: Replica) -> int:
+    """Return the era of the replica's positions."""
+    return replica.applier.keyspace.era
+
+
 def begin_leased(replica: Replica, clock_ms: int) -> tuple[int, int, int, int]:
     """Count a read under a lease, and return its log index, its time, and that time's offset and base."""
     applier = replica.applier

@@ -9,6 +9,7 @@ the topology group.  See docs/internals/splits.md.
 
 from __future__ import annotations
 
+from redraft.commands.gates import ORDERED_MESSAGES
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import chunks_of_slot, encode_checkpoint, open_checkpoint
 from redraft.replica.state import change_streams
@@ -69,6 +70,8 @@ def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:
     assert point is not None
     ownership = SlotOwnership(outgoing.slots)
     ownership.decided[migration] = ImportDecision(True)
+    if point.semantics >= ORDERED_MESSAGES:  # The child's era must not be earlier than its parent's.
+        ownership.clock_ms = point.clock_ms
     keyspace.set_ownership(ownership)
     keyspace.databases = parent.keyspace.databases.of_slots(outgoing.slots)
     keyspace.collections_made = point.collections_made

@@ -32,11 +32,13 @@ from redraft.node.requests.read_executor import Read
 from redraft.node.runtime.health import IndexState
 from redraft.node.runtime.periodic import EVERY_TICK, Periodic
 from redraft.node.transport.client_messages import (
+    AwaitPublications,
     CatchUp,
     ChangedSettings,
     ClientCommand,
     Invalidate,
     Metrics,
+    OrderedCatchUp,
     ReadCursor,
     Readiness,
     Result,
@@ -243,6 +245,7 @@ class FrontEnd(Services):
             clients.advance_scheduled()
         if self.channels.changed or self.peer_subscriptions.releases:
             self.peer_subscriptions.flush()
+        self.message_order.flush()
         if clients.pushed:
             clients.send_pushed()
         self.reply_cache.flush()
@@ -329,7 +332,7 @@ class FrontEnd(Services):
                 return 0
             case ClientCommand(words):
                 return execute_for_peer(self, words)
-            case CatchUp():
+            case CatchUp() | OrderedCatchUp():
                 for message in self.peer_subscriptions.owed(peer, subject):
                     self.published(message)
                 return 0
@@ -340,7 +343,7 @@ class FrontEnd(Services):
                     self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""
                 )
             # Metrics and health checks are answered later, by the HTTP port (if any) and by `siblings`.
-            case Metrics() | Readiness():
+            case Metrics() | Readiness() | AwaitPublications():
                 return None
             case Invalidate(number, invalidations):
                 target = self.connections.get(number)

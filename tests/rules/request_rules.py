@@ -147,6 +147,19 @@ PUBLISH_AFTER_EARLIER_COMMANDS = Rule(
     "fails.",
     without_it="A subscriber is told about a result and cannot find it.",
 )
+MESSAGES_IN_COMMIT_ORDER = Rule(
+    "A subscriber's node holds the message of a transaction until every node has published the transactions "
+    "that it had in flight. It then delivers messages by the log positions at which their transactions had "
+    "their common keys, and those of a connection in the order in which they were sent.",
+    without_it="Two nodes run a script that increments a counter and publishes it. The subscriber hears 2 "
+    "and then 1, and keeps the old value.",
+    mutations=(
+        "publications-not-awaited",
+        "plain-message-overtakes",
+        "stamp-of-view",
+        "positions-without-era",
+    ),
+)
 COMMANDS_WAIT_FOR_WATCH = Rule(
     "The commands after a `WATCH` wait for its reply.",
     without_it="`EXEC` is sent without the watched key and misses a change.",

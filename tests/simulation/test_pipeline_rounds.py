@@ -39,6 +39,11 @@ FACTORS = dict.fromkeys(("blocks", "blocks with messages", "MSET and MGET"), 2.1
 """A divided write takes two entries instead of one if its replies aren't predicted, or if it locks first."""
 
 
+def _has_votes(stage):
+    nodes = [each.node for each in stage.cluster.processes]
+    return any(replica.transactions.votes for node in nodes for replica in node.replicas.values())
+
+
 def _rounds_on_grid(stage, load):
     events, tags, rounds = stage.cluster.events, [], {}
     for group, leader in enumerate(load.leaders, start=1):
@@ -48,6 +53,8 @@ def _rounds_on_grid(stage, load):
     for mix, keys, length in product(MIXES, KEYS, LENGTHS):
         names = (f"{number % keys}{tags[number % keys % len(tags)]}" for number in count())
         text = re.sub(r"\$", lambda _, names=names: next(names), "; ".join([MIXES[mix]] * length))
+        # The FORGET of an earlier transaction would otherwise take a round at a random moment.
+        stage.until(lambda: not _has_votes(stage), "the end of the earlier transactions")
         stage.wait(20)
         began_us = events.now_us
         replies = stage.call(2, *(line.encode().split() for line in text.split("; ")))

@@ -10,16 +10,26 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from redraft.node.transport.node_messages import Published
+from redraft.node.transport.node_messages import Ordered, Published
 
 KEPT_MS: Final = 2000.0
 KEPT_BYTES_MAX: Final = 2 << 20
 """The size limit of each of the two buffers of retained messages."""
 MESSAGE_BYTES: Final = 300
 """The memory overhead charged for each retained message, on top of its channel name and payload."""
+STAMPED_KEY_BYTES: Final = 40
 
 _Generation = dict[bytes, list[tuple[int, float, Published, list[int]]]]
 """Maps each channel to its messages, as (sequence number, time, message, peers that were sent it)."""
+
+
+def bytes_of(message: Published, previous: Ordered | None = None) -> int:
+    """Return the memory that a message takes.  Its stamp is free if the previous message has it too."""
+    size = len(message.channel) + len(message.message) + MESSAGE_BYTES
+    if isinstance(message, Ordered) and message.stamp and not (previous and previous.stamp is message.stamp):
+        for _position, keys in message.stamp.places:
+            size += MESSAGE_BYTES + STAMPED_KEY_BYTES * len(keys)
+    return size
 
 
 class KeptMessages:
@@ -41,7 +51,7 @@ class KeptMessages:
 
     def add(self, message: Published, peers: Iterable[int], now_ms: float) -> bool:
         """Retain a message that is sent only to `peers`.  Return False if there is no room."""
-        size = self._bytes + len(message.channel) + len(message.message) + MESSAGE_BYTES
+        size = self._bytes + bytes_of(message)
         if size > KEPT_BYTES_MAX:
             return False
         self._bytes = size

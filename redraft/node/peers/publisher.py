@@ -13,8 +13,11 @@ publishing must never overflow and close a link that Raft depends on.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import groupby
 from math import inf
 from typing import Final
+
+from msgspec.structs import replace
 
 from redraft.base.configuration.config import Config
 from redraft.base.limits import PUBLISHED_BYTES_MAX
@@ -22,8 +25,8 @@ from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.kept_messages import KEPT_MS, KeptMessages
 from redraft.node.peers.peer_links import Links, PeerLink
 from redraft.node.runtime.context import NodeContext
-from redraft.node.transport.client_messages import CatchUp, PeerQuestion
-from redraft.node.transport.node_messages import NO_GROUP, Published
+from redraft.node.transport.client_messages import CatchUp, OrderedCatchUp, PeerQuestion
+from redraft.node.transport.node_messages import NO_GROUP, Ordered, Published, Stamp
 
 ARRIVALS_MAX: Final = 4096
 """The maximum number of (peer, channel) pairs for which the last message's arrival time is recorded."""
@@ -48,13 +51,19 @@ class Publisher:
         self.missed = 0
         self.take_all: set[int] = set()
         """The peers that receive every message, as a new peer does until it has listed its subscriptions."""
+        self._sent_stamps: dict[int, Stamp] = {}
+        self._received_stamps: dict[int, Stamp] = {}
+        """The last stamp on each peer's link.  Many messages may share a stamp that has many keys."""
 
     def link_up(self, peer: int) -> None:
         """Send all messages to a newly connected peer, since its subscriptions are not known yet."""
         self.take_all.add(peer)
+        self._sent_stamps.pop(peer, None)
 
     def link_down(self, peer: int) -> None:
         self.take_all.discard(peer)
+        self._sent_stamps.pop(peer, None)
+        self._received_stamps.pop(peer, None)
 
     def publish(self, message: Published, subscribed: Collection[int]) -> None:
         """Send a published message to peers.  `subscribed` lists the peers with matching subscribers."""
@@ -76,9 +85,18 @@ class Publisher:
             if (link := links.get(peer)) is None:
                 continue
             if not is_congested(link, self._context.config):
-                self._links.send(peer, NO_GROUP, message)
+                sent = self._shortened(peer, message) if type(message) is Ordered else message
+                self._links.send(peer, NO_GROUP, sent)
             elif peer in subscribed or peer in self.take_all:
                 self.missed += 1
+
+    def _shortened(self, peer: int, message: Ordered) -> Ordered:
+        if (stamp := message.stamp) is None:
+            return message
+        if self._sent_stamps.get(peer) is stamp:
+            return replace(message, stamp=Stamp(stamp.name, []))
+        self._sent_stamps[peer] = stamp
+        return message
 
     def catch_up(self, peer: int, channels: Iterable[bytes]) -> None:
         """Send a peer the retained messages of these channels that it hasn't received."""
@@ -89,8 +107,12 @@ class Publisher:
             self.missed += len(found)
             return
         now_ms = self._context.now_ms()
-        messages = [(now_ms - time_ms, each.shard, each.channel, each.message) for time_ms, each in found]
-        self._links.send(peer, NO_GROUP, PeerQuestion(0, CatchUp(messages)))
+        for is_ordered, run in groupby(found, lambda each: isinstance(each[1], Ordered)):
+            messages = [(now_ms - time_ms, each) for time_ms, each in run]
+            plain = [(age_ms, each.shard, each.channel, each.message) for age_ms, each in messages]
+            ordered = [(age_ms, each) for age_ms, each in messages if isinstance(each, Ordered)]
+            subject = OrderedCatchUp(ordered) if is_ordered else CatchUp(plain)
+            self._links.send(peer, NO_GROUP, PeerQuestion(0, subject))
 
     def forget_old(self) -> None:
         """Drop the retained messages and arrival times that are no longer needed."""
@@ -108,6 +130,13 @@ class Publisher:
         if self._notes_until_ms and len(self._arrivals) < ARRIVALS_MAX:
             self._arrivals[hash((peer, message.channel))] = self._context.now_ms()
         self._context.clients.published(message)
+
+    def on_ordered(self, peer: int, group: int, message: Ordered) -> None:
+        if message.stamp is not None and message.stamp.places:
+            self._received_stamps[peer] = message.stamp
+        elif message.stamp is not None:
+            message = replace(message, stamp=self._received_stamps.get(peer))
+        self.on_published(peer, group, message)
 
     def note_arrivals(self) -> float:
         """Record the arrival times of messages for a while after a subscription.  Return the current time."""

@@ -11,6 +11,7 @@ from typing import TypeAlias
 import msgspec
 
 from redraft.base.checks import Check
+from redraft.node.transport.node_messages import Ordered
 
 
 class Subscribed(msgspec.Struct, array_like=True, tag=1):
@@ -46,6 +47,16 @@ class CatchUp(msgspec.Struct, array_like=True, tag=4):
     messages: list[tuple[float, bool, bytes, bytes]]
 
 
+class OrderedCatchUp(msgspec.Struct, array_like=True, tag=6):
+    """A `CatchUp` of ordered messages, each with its age in ms.  Requires the version of release 0.8."""
+
+    messages: list[tuple[float, Ordered]]
+
+
+class AwaitPublications(msgspec.Struct, array_like=True, tag=7):
+    """Is answered once the receiver's open publications have ended.  Requires the version of release 0.8."""
+
+
 class Readiness(msgspec.Struct, array_like=True, tag=16):
     """Asks another process of the machine to run a health check.  The result is a MessagePack `Verdict`."""
 
@@ -77,7 +88,16 @@ class ReadCursor(msgspec.Struct, array_like=True, tag=5):
 
 
 Subject: TypeAlias = (
-    Subscribed | ClientCommand | Invalidate | CatchUp | Readiness | Metrics | ChangedSettings | ReadCursor
+    Subscribed
+    | ClientCommand
+    | Invalidate
+    | CatchUp
+    | OrderedCatchUp
+    | AwaitPublications
+    | Readiness
+    | Metrics
+    | ChangedSettings
+    | ReadCursor
 )
 Result: TypeAlias = int | bytes | None
 """The answer to a peer's question.  It is None if the answering node's link had no room for it."""

@@ -83,6 +83,7 @@ from redraft.node.transport.node_messages import (
     LoadReport,
     Missed,
     NodeMessage,
+    Ordered,
     ProbeReply,
     ProbeRequest,
     Published,
@@ -238,6 +239,7 @@ _PACKED: Final[dict[type[Any], int]] = {
     WaitingBatch: 0x7A,
     Unlocked: 0x7B,
     StillReading: 0x7C,
+    Ordered: 0x7D,
 }
 
 URGENT: Final = frozenset(

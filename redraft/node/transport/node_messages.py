@@ -15,7 +15,8 @@ client:
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
 ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
 ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
-requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch, Unlocked and StillReading that of 0.8.
+requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch, Unlocked, StillReading and Ordered
+that of 0.8.
 """
 
 from __future__ import annotations
@@ -180,6 +181,24 @@ class Published(msgspec.Struct, frozen=True, gc=False):
     message: bytes
 
 
+class Stamp(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Says where a commit stands among those that have used the same keys."""
+
+    name: tuple[int, int, int]
+    places: list[tuple[tuple[int, int, int], list[int]]]
+    """Its position in each group (`redraft.commands.transaction`), and the hashes of its keys there."""
+
+
+class Ordered(Published, array_like=True, frozen=True, gc=False):
+    """A message of a transaction, or a later one of its connection (`server.pubsub.message_order`)."""
+
+    connection: int
+    stamp: Stamp | None
+    """It has no `places` if the link's previous stamp is the same."""
+    rank: int
+    """Orders the messages of a commit that has the jobs of several connections."""
+
+
 class LoadReport(msgspec.Struct, frozen=True, gc=False):
     """The load of the sender, for the leader of the topology group (`redraft.node.balancer.load_reports`)."""
 
@@ -276,6 +295,7 @@ NodeMessage: TypeAlias = (
     | Wake
     | CancelWait
     | Published
+    | Ordered
     | LoadReport
     | AclVersion
     | Missed

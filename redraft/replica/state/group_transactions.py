@@ -24,6 +24,7 @@ They are left out one by one, also for a watched key, and COMMIT needn't wait fo
 Since release 0.4, COMMIT also uses the settings, clock offset and semantics version of the vote, so its
 replies can be predicted (`redraft.replica.state.prediction`).  PREPARE may also carry a time before
 `branches`, and returns CHANGED if the entry's time is later (`redraft.transactions.workspace.read_set`).
+Since 0.8, a plus sign before `groups` has the vote's position appended to the word YES.
 
 A transaction that must read before it knows what to write may lock its keys first:
 
@@ -178,8 +179,10 @@ def left_out_by(votes: Iterable[bytes]) -> list[bytes]:
     return sorted({word for vote in votes for word in vote.split()[1:]})
 
 
-def _yes(vote: Vote) -> bytes:
-    return simple(b" ".join([b"YES", *(b"%d" % at for at in vote.left_out)])) if vote.left_out else YES
+def _yes(vote: Vote, position: bytes = b"") -> bytes:
+    if not (vote.left_out or position):
+        return YES
+    return simple(b" ".join([b"YES" + position, *(b"%d" % at for at in vote.left_out)]))
 
 
 # ---- the steps ----
@@ -274,7 +277,7 @@ def _vote(
     if carried:
         for own in _undecided(vote, carried).values():
             receipts.store(transactions, own, is_decided=False)
-    return _yes(vote)
+    return _yes(vote, ctx.next_position() if words[5].startswith(transaction.POSITIONED) else b"")
 
 
 def _prepare(

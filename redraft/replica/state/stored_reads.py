@@ -339,6 +339,8 @@ class Answer(msgspec.Struct, array_like=True):
     clock_ms: int
     clock_offset_ms: int
     found: Any
+    era: int = 0
+    """The era of a `redraft.commands.transaction.Position`.  Releases before 0.8 omit and ignore it."""
     clock_steps_ms: int = 0
 
     @property
@@ -394,5 +396,6 @@ def fetch(ctx: Context, words: list[bytes]) -> bytes:
         found = query.execute(ctx, index)
     except ConflictError:
         return CHANGED
-    answer = Answer(index, ctx.now_ms, ctx.clock_offset_ms, found, ctx.keyspace.clock_steps_ms)
+    keyspace = ctx.keyspace
+    answer = Answer(index, ctx.now_ms, ctx.clock_offset_ms, found, era_of(keyspace), keyspace.clock_steps_ms)
     return bulk(msgspec.msgpack.encode(answer))

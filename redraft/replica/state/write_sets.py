@@ -8,7 +8,7 @@ already checked the keys.  `expired` is the number of expired hash fields that t
 
 Since release 0.3, scripts that started without a linearizable read add `time`.  The write set is rejected if
 its entry's time is later.  Since 0.5, jobs of other nodes add `redraft.replica.state.receipts`.  A rejected
-write set changes nothing.
+write set changes nothing.  Since 0.8, a plus sign before `index` has the write set's position appended to OK.
 
 Replicas never run Lua, so different interpreters can't make them diverge.  The common case is also
 implemented in C (`native/engine/write_sets.c`).
@@ -27,8 +27,8 @@ from redraft.base.long_reply import Reply
 from redraft.base.resp import encode_request
 from redraft.commands.collections.collection import slice_size_of
 from redraft.commands.context import Context
-from redraft.commands.reply import OK
-from redraft.commands.transaction import Execute
+from redraft.commands.reply import OK, simple
+from redraft.commands.transaction import POSITIONED, Execute
 from redraft.replica.state import receipts
 from redraft.replica.state.change_capture import CARRIED
 from redraft.replica.state.group_transactions import CHANGED
@@ -66,13 +66,14 @@ def encode_write_set(
     *,
     expired_fields: int = 0,
     carried: Sequence[receipts.Receipt] = (),
+    is_positioned: bool = False,
 ) -> bytes:
     encode = msgspec.msgpack.encode
     lists = [keys, writes, events, expired_fields, carried]
     while len(lists) > 2 and not lists[-1]:
         lists.pop()
     condition = b"%d" % index if latest_ms is None else b"%d:%d" % (index, latest_ms)
-    return encode_request([b"REDRAFT", NAME, condition, *map(encode, lists)])
+    return encode_request([b"REDRAFT", NAME, POSITIONED * is_positioned + condition, *map(encode, lists)])
 
 
 def keys_of_write_set(words: Sequence[bytes]) -> list[bytes]:
@@ -87,6 +88,9 @@ def writes_of(words: Sequence[bytes]) -> list[KeyWrite]:
 
 def write_set_once(ctx: Context, words: list[bytes], execute: Execute) -> Reply:
     """Apply a write set together with its receipts, if it has any."""
+    if words[2].startswith(POSITIONED):
+        reply = write_set_once(ctx, [*words[:2], words[2][1:], *words[3:]], execute)
+        return simple(b"OK" + ctx.next_position()) if reply == OK else reply
     if len(words) <= receipts.RECEIPTS_AT:
         return write_set(ctx, words)
     votes, carried = ctx.keyspace.transactions, receipts.decode(words[receipts.RECEIPTS_AT])

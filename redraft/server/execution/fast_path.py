@@ -90,6 +90,7 @@ from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES, prof
 from redraft.server.execution.local_calls import Afterwards
 from redraft.server.execution.pop_bundles import PopBundle, Progress, hand_back
 from redraft.server.execution.script_calls import make_call
+from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.execution.waves import Waves
 from redraft.server.ports.client_sockets import EVENTS
 from redraft.server.scripts.calls import Call, Job
@@ -216,17 +217,31 @@ class FastPath:
         for bundled in bundles:
             bundle = Bundle(self, bundled)
             if afterwards := bundled[-1]:
-                members, connections = list(MEMBER.iter_unpack(bundle.members)), self._front.connections
-                ends = list(accumulate([count for _, _, count, _ in members]))
-                bundle.afterwards = {
-                    ends[position] - 1: Afterwards(connection, role, requests)
-                    for position, role, requests in afterwards
-                    if (connection := connections.get(members[position][0])) is not None
-                }
+                self._plan_afterwards(bundle, afterwards)
             if left:
                 self._front.reactor.after_callbacks(partial(begin, bundle))
             else:
                 begin(bundle)
+
+    def _plan_afterwards(self, bundle: Bundle, afterwards: list[tuple[int, int, bytes]]) -> None:
+        """Note the local work that follows a bundle, and have the transactions that publish stamped."""
+        members, front = list(MEMBER.iter_unpack(bundle.members)), self._front
+        ends, shares = list(accumulate(map(_COUNT, members))), list[bytes]()
+        bundle.afterwards = {}
+        for position, role, requests in afterwards:
+            number, fd, count, size = members[position]
+            if (connection := front.connections.get(number)) is None:
+                continue
+            stamped = None
+            if role == Role.EXEC and b"publish" in requests.lower() and front.node.stamps_messages:
+                shares = shares or bundle.data_by_connection()
+                *earlier, last = split_requests(shares[position]) if count > 1 else (shares[position],)
+                stamped = StampedExec(connection, last)
+                shares[position] = b"".join([*earlier, stamped.request])
+                members[position] = number, fd, count, size - len(last) + len(stamped.request)
+            bundle.afterwards[ends[position] - 1] = Afterwards(connection, role, requests, stamped)
+        if shares:
+            bundle.data, bundle.members = b"".join(shares), b"".join(starmap(MEMBER.pack, members))
 
     def _submit(self, bundle: Bundle) -> None:
         front, reservations = self._front, self._front.node.reservations

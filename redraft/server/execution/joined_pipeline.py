@@ -2,7 +2,8 @@
 
 The pipeline consists of *steps*, each of which would wait for a round if it ran alone:
 
-- consecutive operations that each need one group, with the messages among them;
+- consecutive operations that each need one group, with the messages among them, as long as the blocks that
+  publish all need the same group;
 - consecutive script calls;
 - an operation on several groups.
 
@@ -43,6 +44,7 @@ from redraft.server.clients.waiting import BlockedOn
 from redraft.server.execution import command_checks, local_calls
 from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, keys_of, operations_in
 from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
+from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
 from redraft.transactions.requests.outcomes import Outcome
@@ -121,6 +123,8 @@ class JoinedPipeline(LightTask):
         self._kept_apart: set[int] = set()
         """The commands that may no longer share a batch."""
         self._has_met_large = self._has_waited_in_vain = False
+        self._stamped: deque[StampedExec] = deque()
+        """The publications of the blocks in flight."""
         super().__init__(node.scheduler, self._run())
 
     def submit(self, part: Part) -> None:
@@ -199,7 +203,7 @@ class JoinedPipeline(LightTask):
         """Cut the operations that have no reply yet into steps."""
         is_ordered = self._connection.clients.config.ordered_pipelines
         steps: list[Step] = []
-        last = JOINED
+        last, publishing = JOINED, 0
         for each in operations:
             if each.reply is not None:
                 continue
@@ -208,13 +212,21 @@ class JoinedPipeline(LightTask):
                 continues = group == last == SCRIPTS and len(steps[-1]) < SHARED_OUTCOME_OPERATIONS_MAX
             else:
                 continues = not is_ordered or group == last or LOCAL in {group, last}
-            if continues:
+            # Blocks must commit in the order of their messages, or two pipelines could contradict each other.
+            is_stamped = group > 0 and self._is_stamped(each)
+            if continues and not (is_stamped and publishing not in {0, group}):
                 steps[-1].append(each)
             else:
                 steps.append([each])
+                publishing = 0
+            if is_stamped:
+                publishing = group
             if group != LOCAL or not continues:
                 last = group
         return steps
+
+    def _is_stamped(self, operation: Operation) -> bool:
+        return operation.is_publishing_block and self._node.stamps_messages
 
     def _next_batch(self, steps: deque[Step]) -> tuple[int, bool]:
         """Return how many of the leading steps run together, and whether they are divided among groups."""
@@ -244,7 +256,7 @@ class JoinedPipeline(LightTask):
                 return count
             if has_lost_group and any(map(self._silent_group_of, step)):
                 return count
-            if kind.uses_workspace and self._is_cheaper_alone(step):
+            if self._is_cheaper_alone(step) if kind.uses_workspace else any(map(self._is_stamped, step)):
                 return count
         return len(steps)
 
@@ -280,6 +292,9 @@ class JoinedPipeline(LightTask):
         by_group: defaultdict[int, list[Operation]] = defaultdict(list)
         groups = []
         for each in waiting:
+            if each.block and self._is_stamped(each):
+                self._stamped.append(StampedExec(connection, each.request))
+                each.request = self._stamped[-1].request
             if each.group != LOCAL:
                 groups.append(JOINED if is_divided else each.group)
                 by_group[groups[-1]].append(each)
@@ -294,12 +309,18 @@ class JoinedPipeline(LightTask):
         while waiting and not connection.closed:
             pipeline.resume()
             for reply in (yield from self._result(answered)):
-                self._answer(waiting.popleft(), reply)
+                if self._stamped and waiting[0].is_publishing_block:
+                    self._answer(waiting.popleft(), self._stamped[0].take(whole(reply)))
+                    self._stamped.popleft().end()
+                else:
+                    self._answer(waiting.popleft(), reply)
                 self._publish_leading(waiting)
             answered.clear()
             if waiting:
                 yield from self._deliver()
         self._in_flight = None
+        while self._stamped:
+            self._stamped.pop().end()
 
     def _transact(self, operation: Operation) -> Pausing[None]:
         """Execute an operation on several groups.  Only one of a pipeline waits until its time is up."""

@@ -14,6 +14,7 @@ from redraft.base.resp import CommandError, error
 from redraft.commands.reply import NULL_ARRAY, OK
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.execution import command_checks
+from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.node_commands import HANDLERS
 from redraft.server.protocol.resp_encoder import encode
 from redraft.server.sessions.handler import Reply
@@ -55,9 +56,14 @@ class Afterwards(NamedTuple):
     transaction (EXEC), or the WATCH command itself (WATCH).
     """
     requests: bytes
+    stamped: StampedExec | None = None
 
     def finish(self, reply: bytes, group: int) -> bytes:
         """Do the remaining local work, and return what to send in place of the group's last reply."""
+        if self.stamped is not None:
+            reply = self._execute(self.stamped.take(reply))
+            self.stamped.end()
+            return reply
         if self.role != Role.WATCH:
             return self._execute(reply)
         if not reply.startswith(b":"):

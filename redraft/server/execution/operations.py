@@ -60,6 +60,10 @@ class Operation(Struct, gc=False):
         return self.block or (self.request,)
 
     @property
+    def is_publishing_block(self) -> bool:
+        return bool(self.block) and not MESSAGES.isdisjoint(self.numbers)
+
+    @property
     def weight(self) -> int:
         """The number of its commands, where one such as MGET counts once for each key."""
         return len(self.numbers) if _BY_KEY.isdisjoint(self.numbers) else len(keys_of(self))

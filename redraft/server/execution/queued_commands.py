@@ -6,6 +6,9 @@ into a single request (`redraft.commands.transaction`), which joins a pipeline l
 Local commands such as PING and CLIENT run after the groups have replied, and not at all if a watched key has
 changed.  They split the other commands into *segments*, and their replies are inserted between the segments'
 replies.  Search commands are local too, so a query sees all writes, and none may be queued after it.
+
+Messages need their transaction's stamp (`redraft.server.pubsub.message_order`).  One group reports its
+position with the replies.  Over several groups, the transaction and its messages run like a script.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ from redraft.server.execution.long_commands import (
     has_room_for_transaction,
 )
 from redraft.server.execution.operations import BATCHED_IN_BLOCKS, MESSAGES, SPUBLISH
+from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.node_commands import HANDLERS, is_about_node_memory
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import credentials, parse_hello
@@ -61,6 +65,7 @@ from redraft.server.protocol.selected_database import stored_words
 from redraft.server.sessions.handler import run_at_once
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
+from redraft.server.sessions.subscriptions import groups_serving
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.requests.outcomes import Executed, Outcome, reply_to_failed_exec
@@ -74,7 +79,8 @@ QUEUED: Final = b"+QUEUED\r\n"
 _NOT_QUEUED: Final = ids_of(lambda command: command.never_queued)
 _DENIED_ON_OOM: Final = ids_of(lambda command: command.denied_on_oom)
 _WRITES: Final = ids_of(lambda command: command.kind is CommandKind.WRITE)
-_LOCKING: Final = _WRITES | ids_of(lambda command: command.all_groups)
+_ON_ALL_KEYS: Final = ids_of(lambda command: command.all_groups)
+_LOCKING: Final = _WRITES | _ON_ALL_KEYS
 _NUMBER, _DENIAL = attrgetter("number"), attrgetter("denial")
 _HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script", b"function"))
 _SEARCH: Final = ids_of(lambda command: command.group == "search")
@@ -279,7 +285,15 @@ def _group_of_exec(
         return SCRIPTS
     locks = watched or not numbers.isdisjoint(_LOCKING)
     is_allowed = connection.writes_several_groups if locks else port.splits_commands
-    return JOINED if is_allowed else error(CROSSSLOT)
+    if not is_allowed:
+        return error(CROSSSLOT)
+    may_run_as_script = connection.writes_several_groups and numbers.isdisjoint(_ON_ALL_KEYS)
+    queue.runs_as_script = may_run_as_script and _is_stamped(connection, queue)
+    return SCRIPTS if queue.runs_as_script else JOINED
+
+
+def _is_stamped(connection: Session, queue: CommandQueue) -> bool:
+    return not MESSAGES.isdisjoint(map(_NUMBER, queue.commands)) and connection.front.node.stamps_messages
 
 
 def _may_share_batch(connection: Session, queue: CommandQueue) -> bool:
@@ -300,16 +314,22 @@ def _way_in_group(
     if len(segments) == 1:
         return group
 
-    def answered(replies: list[bytes]) -> None:
-        if replies[0] in NULL_ARRAY or not replies[0].startswith(b"*"):  # The transaction wasn't executed.
-            connection.reply(replies[0])
+    def send() -> None:
+        stamped = StampedExec(connection, command.request) if _is_stamped(connection, queue) else None
+        requests = [(group, stamped.request if stamped else command.request)]
+        connection.fan_out(requests, write=command.kind == KIND_WRITE, then=partial(answered, stamped))
+
+    def answered(stamped: StampedExec | None, replies: list[bytes]) -> None:
+        reply = stamped.take(replies[0]) if stamped else replies[0]
+        if reply in NULL_ARRAY or not reply.startswith(b"*"):  # The transaction wasn't executed.
+            if stamped:
+                stamped.end()
+            connection.reply(reply)
         else:
             # An array of bulk strings can be parsed like a request.
-            _reply(connection, queue, [[each] for each in split_request(replies[0])])
+            _reply(connection, queue, [[each] for each in split_request(reply)], stamped)
 
-    return partial(
-        connection.fan_out, [(group, command.request)], write=command.kind == KIND_WRITE, then=answered
-    )
+    return send
 
 
 def _writes_after_query(queue: CommandQueue) -> bool:
@@ -336,6 +356,14 @@ def _segments(connection: Session, queue: CommandQueue) -> list[tuple[int, list[
     return segments
 
 
+def _may_publish_in_job(connection: Session, command: ScannedCommand) -> bool:
+    """Return whether a queued command is a message that is neither denied nor redirected."""
+    if command.number not in MESSAGES or command.denial or not connection.front.node.stamps_messages:
+        return False
+    channels = split_request(command.request)[1:2]
+    return command.number != SPUBLISH or not isinstance(groups_serving(connection, channels), bytes)
+
+
 def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched: list[WatchedKey]) -> None:
     if queue.runs_as_script:
         scripts = QueuedScripts()
@@ -344,6 +372,8 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
                 command.request = scripts.resolved(command.request)
             elif command.number == _SCRIPT and not command.denial:
                 scripts.note(split_request(command.request))
+            elif _may_publish_in_job(connection, command):
+                command.group = SEVERAL
     segments = _segments(connection, queue)
     commands = [ClientCommand(each.request, proto) for proto, segment in segments for each in segment]
 
@@ -363,7 +393,12 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
         connection.front.coordinator.execute(commands, ended, watched)
 
 
-def _reply(connection: Session, queue: CommandQueue, segments: Sequence[Sequence[bytes]]) -> None:
+def _reply(
+    connection: Session,
+    queue: CommandQueue,
+    segments: Sequence[Sequence[bytes]],
+    stamped: StampedExec | None = None,
+) -> None:
     """Run a transaction's local commands, and send their replies interleaved with the groups' replies."""
     local = [command for command in queue.commands if not command.group]
 
@@ -373,6 +408,8 @@ def _reply(connection: Session, queue: CommandQueue, segments: Sequence[Sequence
             own = _run_local(connection, command, size)
             size += len(own)
             pieces += (own, *segment)
+        if stamped:
+            stamped.end()
         connection.reply(b"".join(pieces))
 
     if waiting := {command.number for command in local} & _MAY_WAIT:

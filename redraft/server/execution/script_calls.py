@@ -9,7 +9,7 @@ from redraft.base.resp import encode_request
 from redraft.commands.reply import integer
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.commands.table.scripting import SCRIPT_CALLS
-from redraft.node.transport.node_messages import Published
+from redraft.node.transport.node_messages import Published, Stamp
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.node_commands import HANDLERS, pubsub
 from redraft.server.protocol.selected_database import Databases
@@ -110,8 +110,8 @@ class LocalCaller:
             audit.pending[self].append(lambda commit: entry(reply if reply.startswith(b"-") else commit))
         return entry is not None
 
-    def publish(self, words: list[bytes]) -> None:
-        self._connection.publish(Published(words[0].lower() == b"spublish", words[1], words[2]))
+    def publish(self, words: list[bytes], stamp: Stamp | None, rank: int, /) -> None:
+        self._connection.publish(Published(words[0].lower() == b"spublish", words[1], words[2]), stamp, rank)
 
 
 def make_call(connection: Session, request: bytes, database: int) -> Call:

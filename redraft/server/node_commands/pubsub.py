@@ -42,7 +42,9 @@ def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
             if group and connection.port.slot_map is not slot_map:
                 subscriptions.end_migrated(connection.front)
 
-        return _change_subscriptions(connection, args[1:], add)
+        connection.block(BlockedOn.PEERS)
+        _change_subscriptions(connection, args[1:], add)
+        return Reply.LATER
 
     return subscribe
 
@@ -52,9 +54,12 @@ def _unsubscribe(verb: bytes, kind: ChannelKind) -> Handler:
         """(P|S)UNSUBSCRIBE [name ...].  Without names, end all subscriptions of this kind."""
         names = args[1:] or subscriptions.names(connection, kind)
         if names:
-            return _change_subscriptions(
-                connection, names, partial(subscriptions.remove, connection, verb, kind)
+            remove = partial(subscriptions.remove, connection, verb, kind)
+            connection.block(BlockedOn.PEERS)  # The client is still owed the messages that are held.
+            connection.front.message_order.after_held(
+                partial(_change_subscriptions, connection, names, remove)
             )
+            return Reply.LATER
         subscriptions.confirm_none(connection, verb, kind)
         connection.reply(b"")
         return Reply.LATER
@@ -64,8 +69,8 @@ def _unsubscribe(verb: bytes, kind: ChannelKind) -> Handler:
 
 def _change_subscriptions(
     connection: Session, names: Sequence[bytes], change: Callable[[Sequence[bytes]], None]
-) -> Reply:
-    """Call `change` on one slice of the names at a time, and block the client until all are done."""
+) -> None:
+    """Call `change` on one slice of the names at a time, and then answer the client, which is blocked."""
 
     def change_slice(some: slice) -> None:
         if connection.closed:
@@ -76,9 +81,7 @@ def _change_subscriptions(
         if some.stop >= len(names):
             connection.reply(b"")  # An empty reply flushes the confirmations, unless they are withheld.
 
-    connection.block(BlockedOn.PEERS)
     subscriptions.in_slices(connection, len(names), change_slice)
-    return Reply.LATER
 
 
 def _publish(connection: Session, args: list[bytes]) -> Value:

@@ -23,7 +23,7 @@ from typing import Final
 from redraft.accel.glob import Patterns, matching_texts
 from redraft.node.peers.peer_questions import PeerQuestions, Results
 from redraft.node.peers.publisher import Publisher
-from redraft.node.transport.client_messages import CatchUp, Subscribed
+from redraft.node.transport.client_messages import CatchUp, OrderedCatchUp, Subscribed
 from redraft.node.transport.node_messages import Published
 from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
@@ -194,16 +194,22 @@ class PeerSubscriptions:
         """Call a function once the peers know the subscriptions that have just changed."""
         self.releases.append(then)
 
-    def owed(self, peer: int, late: CatchUp) -> list[Published]:
+    def owed(self, peer: int, late: CatchUp | OrderedCatchUp) -> list[Published]:
         """Return the messages in a peer's catch-up that this node's subscribers have missed."""
         since_ms: dict[tuple[bool, bytes], float] = {}
         found = []
-        for age_ms, shard, channel, text in late.messages:
+        messages: Iterable[tuple[float, Published]] = (
+            late.messages
+            if isinstance(late, OrderedCatchUp)
+            else [(age_ms, Published(shard, channel, text)) for age_ms, shard, channel, text in late.messages]
+        )
+        for age_ms, message in messages:
+            shard, channel = message.shard, message.channel
             if (shard, channel) not in since_ms:
                 names = self._channels.names_for(channel, shard=shard)
                 since_ms[shard, channel] = min(map(self._began_ms, names))
             if self._publisher.arrival_ms(peer, channel, age_ms) >= since_ms[shard, channel]:
-                found.append(Published(shard, channel, text))
+                found.append(message)
         return found
 
     def _began_ms(self, key: Key) -> float:

@@ -13,6 +13,7 @@ from redraft.commands.arguments import parse_integer
 from redraft.commands.command import CommandKind
 from redraft.commands.errors import NOT_INTEGER, wrong_arity
 from redraft.commands.table.scripting import SCRIPT_CALLS
+from redraft.node.transport.node_messages import Stamp
 from redraft.server.protocol.selected_database import Databases
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import Outcome
@@ -80,8 +81,8 @@ class Caller(Protocol):
     def audit(self, words: list[bytes], database: int, reply: bytes, /) -> bool:
         """Keep a command for the audit log until the script has ended.  Return whether it was kept."""
 
-    def publish(self, words: list[bytes]) -> None:
-        """Send the message of a PUBLISH or SPUBLISH."""
+    def publish(self, words: list[bytes], stamp: Stamp | None, rank: int, /) -> None:
+        """Send the message of a PUBLISH or SPUBLISH, which is the `rank`th of the commit with `stamp`."""
 
 
 class _Job:
@@ -191,6 +192,11 @@ class ScriptedExec(_Job):
         return any(
             isinstance(each, ClientCommand) and each.row.kind is CommandKind.WRITE for each in self.commands
         )
+
+    @property
+    def has_message(self) -> bool:
+        """Whether a command other than a script call publishes."""
+        return any(isinstance(each, ClientCommand) and each.row.channels for each in self.commands)
 
 
 class PlainCommands(ScriptedExec):

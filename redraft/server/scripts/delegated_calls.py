@@ -21,6 +21,7 @@ from redraft.commands.acl.permissions import User
 from redraft.commands.gates import PIPELINES_AS_JOBS
 from redraft.commands.reply import integer
 from redraft.commands.table.all_commands import COMMAND_IDS, reads_usage
+from redraft.node.transport.node_messages import Stamp
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, Job, PlainCommands, ScriptedExec
 from redraft.topology.users import SelectorRecord, UserRecord
@@ -111,9 +112,7 @@ def to_send(job: Job, semantics: int) -> SentJob | None:
         return None if job.failure else SentJob([(job.request, job.proto, job.database)], caller=caller)
     if any(call.failure for call in job.calls):
         return None
-    if semantics < PIPELINES_AS_JOBS and any(
-        isinstance(each, ClientCommand) and each.row.channels for each in job.commands
-    ):
+    if semantics < PIPELINES_AS_JOBS and job.has_message:
         return None
     commands = [
         (each.request, each.proto, each.database if isinstance(each, Call) else NO_SCRIPT)
@@ -192,5 +191,5 @@ class _RemoteCaller:
     def audit(self, _words: list[bytes], _database: int, _reply: bytes, /) -> bool:
         raise DeclinedError
 
-    def publish(self, words: list[bytes]) -> None:
-        self._delegation.effects.append(Effect(self._position, words, 0, is_message=True))
+    def publish(self, words: list[bytes], _stamp: Stamp | None, rank: int, /) -> None:
+        self._delegation.effects.append(Effect(self._position, words, 0, is_message=True, rank=rank))

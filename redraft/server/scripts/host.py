@@ -171,7 +171,9 @@ class ScriptHost(Host[Job]):
         return self._workspace.execute_small(command)
 
     def _publish(self, words: list[bytes], proto: int) -> bytes:
-        self._after_commit(partial(self._caller.publish, words), words)
+        messages, publish = self._workspace.messages, self._caller.publish
+        rank = messages.count = messages.count + 1
+        self._after_commit(lambda: publish(words, messages.stamp, rank), words)
         return self._caller.execute_local(words, proto)
 
     def _count_uses(self, command: Command, words: list[bytes]) -> None:

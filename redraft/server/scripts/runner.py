@@ -14,9 +14,10 @@ from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.reply import OK
 from redraft.node.runtime.scheduler import sleep
+from redraft.node.transport.node_messages import Stamp
 from redraft.server.diagnostics.audit_log import AuditLog
 from redraft.server.diagnostics.cross_slot import CrossSlotMeter
-from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job, PlainCommands
+from redraft.server.scripts.calls import FUNCTION_CALLS, Answer, Call, Job, ScriptedExec
 from redraft.server.scripts.catalog import Catalog
 from redraft.server.scripts.delegated_calls import CountReceivers, ScriptCosts, received_jobs, to_send
 from redraft.server.scripts.host import LongScripts, ScriptHost
@@ -38,6 +39,7 @@ class ScriptRunner:
 
     too_large = error(f"ERR A script may read and write {TRANSACTION_BYTES_MAX} bytes. Not executed")
     member_bytes = WRITE_BYTES
+    may_publish = True
 
     def __init__(
         self,
@@ -129,7 +131,9 @@ class ScriptRunner:
     def favors_leader(self, jobs: list[Job], is_contended: bool, has_conflicted: bool) -> bool:
         calls = _calls_of(jobs)
         if not calls:
-            return all(job.has_fallback for job in jobs) and _have_plain_write(jobs)
+            blocks = cast("list[ScriptedExec]", jobs)
+            may_go = all(job.has_fallback or job.has_message for job in blocks)
+            return may_go and any(job.has_write for job in blocks)
         node, slots = self.node, slots_of_keys(jobs[0].keys)
         has_replicas = set(map(node.group_of_slot.__getitem__, slots)) <= node.replicas.keys()
         return self.costs.favor_leader(
@@ -144,15 +148,18 @@ class ScriptRunner:
         self.audit.pending.pop(job.caller, None)
         return to_send(job, self.node.semantics)
 
-    def take_effect(self, job: Job, effect: Effect) -> None:
+    def take_effect(self, job: Job, effect: Effect, stamp: Stamp | None) -> None:
         if effect.is_message:
-            job.caller.publish(effect.words)
+            job.caller.publish(effect.words, stamp, effect.rank)
         else:
             job.caller.executed(effect.words, effect.database)
 
 
 def _have_plain_write(jobs: Sequence[Job]) -> bool:
-    return any(isinstance(job, PlainCommands) and job.has_write for job in jobs)
+    return any(
+        isinstance(job, ScriptedExec) and (job.has_fallback or job.has_message) and job.has_write
+        for job in jobs
+    )
 
 
 def _calls_of(jobs: Sequence[Job]) -> list[Call]:

@@ -22,7 +22,7 @@ from redraft.commands.generic.dialects import Dialect
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.runtime.scheduler import wait_until
-from redraft.node.transport.node_messages import Published
+from redraft.node.transport.node_messages import Ordered, Published, Stamp
 from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
@@ -55,6 +55,7 @@ from redraft.server.ports.moved_slots import IdleClients, Scans, SeenMasters
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.pubsub.channels import ChannelKind, Channels
 from redraft.server.pubsub.key_events import KeyEvents
+from redraft.server.pubsub.message_order import MessageOrder
 from redraft.server.pubsub.peer_subscriptions import PeerSubscriptions
 from redraft.server.pubsub.tracking import TrackingTable
 from redraft.server.scripts.runner import ScriptRunner
@@ -107,10 +108,10 @@ class Session(Connection):
 
     __slots__ = (
         "_fast_path", "author", "bursts", "capabilities", "connected_ms", "database", "dialect", "front",
-        "has_waited", "is_checked", "is_restricted", "last_command", "last_subcommand", "lib_name",
-        "lib_version", "name", "needs_admission", "no_evict", "no_touch", "readonly", "reply_mode", "scanner",
-        "seen_masters", "standby_owner", "subscriptions", "tracking", "transaction", "user",
-        "wants_functions_only", "wants_rdb_only", "watched",
+        "has_stamped", "has_waited", "is_checked", "is_restricted", "last_command", "last_subcommand",
+        "lib_name", "lib_version", "name", "needs_admission", "no_evict", "no_touch", "readonly",
+        "reply_mode", "scanner", "seen_masters", "stamp", "standby_owner", "subscriptions", "tracking",
+        "transaction", "user", "wants_functions_only", "wants_rdb_only", "watched",
     )  # fmt: skip
 
     def __init__(
@@ -131,6 +132,8 @@ class Session(Connection):
         self.last_subcommand = b""  # The last subcommand, as the client spelled it.
         self.has_waited = False  # Whether the next commands have already yielded to woken blocked clients.
         self.bursts: ScriptBursts | None = None
+        self.stamp: Stamp | None = None  # This is set while the messages of a MULTI block are published.
+        self.has_stamped = False  # Whether other nodes may hold messages that later ones must follow.
         self.transaction: multi.CommandQueue | None = None  # This is set between MULTI and EXEC.
         self.watched: multi.WatchedKeys | None = None
         self.subscriptions: Subscriptions | None = None
@@ -261,8 +264,11 @@ class Session(Connection):
         """Return the group for a command with the scanned `slot` and `group`, or an error such as MOVED."""
         return self.port.route(RouteQuery(slot, group, write, self.readonly, self.audience))
 
-    def publish(self, message: Published) -> int:
+    def publish(self, message: Published, stamp: Stamp | None = None, rank: int = 0) -> int:
         """Publish the client's message, and return the number of local receivers."""
+        if (stamp := stamp or self.stamp) or self.has_stamped:
+            message = Ordered(message.shard, message.channel, message.message, self.number, stamp, rank)
+            self.has_stamped = True
         pushed = self.pushed
         at = len(pushed.ready)
         count = self.front.publish(message)
@@ -440,6 +446,7 @@ class Services:
             lambda: bool(self.rdb_sync.replicas),
             is_member=lambda peer: any(each.node_id == peer for each in node.members),
         )
+        self.message_order = MessageOrder(node, self._deliver, reactor.wake)
         self.tracking = TrackingTable(lambda: clients.config.tracking_table_max_keys)
         self.key_events = KeyEvents(
             node, self.channels, self.tracking, self.publish, self.peer_subscriptions.when_known
@@ -551,6 +558,14 @@ class Services:
 
     def published(self, message: Published) -> int:
         """Deliver a message to this node's subscribers and Redis replicas.  Return the subscriber count."""
+        if type(message) is not Ordered:
+            return self._deliver(message)
+        count = self.channels.count_receivers(message.channel, shard=message.shard)
+        if count or self.rdb_sync.messages:
+            self.message_order.add(message)
+        return count
+
+    def _deliver(self, message: Published) -> int:
         if self.rdb_sync.messages:
             self.rdb_sync.published(message)
         publish = self.channels.publish_shard if message.shard else self.channels.publish

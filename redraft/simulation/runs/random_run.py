@@ -78,6 +78,8 @@ Only clusters with several groups, each on every node, qualify.
 """
 USERS_SHARE = 0.3
 """The fraction of runs with front ends that include a restricted user whose password keeps changing."""
+MESSAGES_SHARE = 0.25
+"""The fraction of runs about transactions, scripts or races in which clients also publish and subscribe."""
 SEARCH_SHARE = 0.12
 """The fraction of plain runs that are turned into search runs."""
 SKEW_SHARE = 0.5
@@ -266,6 +268,9 @@ class RandomRun(Run):
         self.transactions.protocols = self.queues.protocols = (2, 3)
         if not self.shape.all_slots and self.rng_of("logins").random() < USERS_SHARE:
             self.users.start(mean_ms=10)
+        may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
+        if may_publish and (publishing := self.rng_of("publishing")).random() < MESSAGES_SHARE:
+            self.messages.start(publishing.choice((3, 6, 10)), think_ms=publishing.choice((1, 5, 20)))
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))

@@ -54,6 +54,7 @@ from redraft.simulation.workloads.clients import Clients
 from redraft.simulation.workloads.digests import Digests
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.expiry_times import ExpiryTimes
+from redraft.simulation.workloads.messages import Messages
 from redraft.simulation.workloads.overloads import overloaded_nodes
 from redraft.simulation.workloads.pipelines import Pipelines
 from redraft.simulation.workloads.queues import LIST, Queues
@@ -200,6 +201,7 @@ class Run(ABC):
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
         self.users = Users(cluster, self.rng_of("users"))
+        self.messages = Messages(cluster, self.rng_of("messages"))
         self.searches = Searches(cluster, self.rng_of("searches"))
         self.values = Values(cluster, self.rng_of("values"))
         self.digests = Digests(cluster, self.rng_of("digests"))
@@ -229,6 +231,7 @@ class Run(ABC):
             self.searches,
             self.values,
             self.changes,
+            self.messages,
         )
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
@@ -291,7 +294,8 @@ class Run(ABC):
             stack.enter_context(capture_logs(self.cluster.trace))
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
-            for watcher in (self.points, self._applies, *checkers, ReadValues(self.cluster), self.true_time):
+            others = ReadValues(self.cluster), self.true_time, self.messages
+            for watcher in (self.points, self._applies, *checkers, *others):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
             # are too short to leave gaps in the change feed.
@@ -367,6 +371,7 @@ class Run(ABC):
             self.values,
             self.changes,
             self.expiry_times,
+            self.messages,
         )
         progress.converge(
             self.cluster, lambda: sum(each.unanswered for each in workloads), lambda: self.administration.done

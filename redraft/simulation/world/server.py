@@ -136,6 +136,7 @@ class Session:
         self._received = b""
         self._count = 0
         self._then: OnReplies | None = None
+        self._hear: Callable[[bytes], None] | None = None
         self._may_send = True
         self.is_open = True
 
@@ -149,6 +150,11 @@ class Session:
             return
         if self._server.trace is not None:
             self._trace("sends", b", ".join(map(b" ".join, commands)))
+        self._in_turn(partial(self._socket.sendall, b"".join(map(encode_request, commands))))
+
+    def listen(self, commands: Sequence[Words], hear: Callable[[bytes], None]) -> None:
+        """Subscribe, and pass all that arrives from now on to `hear`."""
+        self._hear = hear
         self._in_turn(partial(self._socket.sendall, b"".join(map(encode_request, commands))))
 
     def release(self) -> None:
@@ -179,7 +185,11 @@ class Session:
             return
         self._received += data
         replies = split_replies(self._received)
-        if len(replies) < self._count:
+        if self._hear is not None:
+            self._received = self._received[sum(map(len, replies)) :]
+            for each in replies:
+                self._hear(each)
+        elif len(replies) < self._count:
             self._server.partly_answered_us = self._server.events.now_us
         else:
             assert self._then is not None, f"a reply without a request: {self._received!r}"

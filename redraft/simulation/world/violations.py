@@ -33,6 +33,7 @@ class Checker(Enum):
     REPLIES = "replies"
     VALUES = "values"
     QUEUES = "queues"
+    MESSAGES = "messages"
     CACHES = "caches"
     FIELD_EXPIRY = "field expiry"
     TIME_TO_LIVE = "time to live"

@@ -298,6 +298,11 @@ class Keyspace:
 
     # ---- slots ----
 
+    @property
+    def era(self) -> int:
+        """The time at which the group last got slots from another, or 0."""
+        return self.ownership.clock_ms if self.ownership is not None else 0
+
     def set_ownership(self, ownership: SlotOwnership) -> None:
         """Set which slots the group owns and the migrations it takes part in."""
         before = self.foreign

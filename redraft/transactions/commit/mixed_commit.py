@@ -161,6 +161,7 @@ class MixedCommit:
                 self._commits[group] = tally, StepAnswer(result, answer.reply)
         elif is_vote:
             self._votes[group] = StepAnswer(result, answer.reply)
+            self._commit.note_position(group, self._votes[group])
             if result is not Result.YES:
                 self._commit.leave([group])
         else:

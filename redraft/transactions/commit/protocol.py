@@ -43,6 +43,7 @@ from redraft.commands.errors import (
     locked_for_group,
 )
 from redraft.commands.gates import EARLY_UNLOCK, LOCKED_RANGES, PREDICTED_REPLIES
+from redraft.commands.transaction import POSITIONED, Position, position_in
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Round, send_all
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait, wait_until
@@ -152,6 +153,8 @@ class Commit:
         """The time on the request clock at which the attempt stops waiting for locks."""
         self.has_rivals = False
         """Whether others have locks that the attempt wants.  If that is known, `lock` queues at once."""
+        self.positions: dict[int, Position] | None = None
+        """If this is set, it gets the position of each group's vote, unless the group's reply is lost."""
 
     def _enter(self, phase: CommitPhase) -> None:
         assert phase in _NEXT_PHASES.get(self._phase, ()), f"{phase} can't follow {self._phase}"
@@ -296,11 +299,17 @@ class Commit:
         votes = self._ask_in_order(steps) if in_order else self._ask(steps)
         if self._keeper is not None:
             self._keeper.cancel()
+        for group, vote in votes.items():
+            self.note_position(group, vote)
         if other_than(votes, Result.YES):
             self._settle(votes)
         assert len(votes) == len(branches), "every group must have voted"
         self.decide(left_out_by([vote.reply for vote in votes.values()]))
         return set(map(int, self._left_out))
+
+    def note_position(self, group: int, vote: StepAnswer) -> None:
+        if self.positions is not None and vote.reply.startswith(b"+YES@"):
+            self.positions[group] = position_in(vote.reply)
 
     def begin_mixed_vote(
         self, branches: Branches, latest_ms: Mapping[int, int] | None
@@ -333,6 +342,8 @@ class Commit:
             self._latch_keys(branches)
         self.latch.delays_peers, self._branches = self.goes_first, branches
         groups = b",".join([b"%d" % group for group in branches])
+        if self.positions is not None:
+            groups = POSITIONED + groups
         return {
             group: [
                 b"PREPARE",

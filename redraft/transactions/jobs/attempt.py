@@ -7,6 +7,9 @@
 Once all groups have voted yes, a write set can't fail, and its keys stay locked until it is stored.  Clients
 can therefore be answered before COMMIT.
 
+A commit with messages needs positions at which it had all its keys at once, or stamps could form a cycle.  It
+therefore votes if it has read several groups without locks, even if it has written nothing.
+
 ConflictError means that nothing was written.  AbortError carries the reply for the clients, which may say
 that the outcome is unknown.
 """
@@ -21,10 +24,13 @@ from typing import Final
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
+from redraft.commands.context import AFTER_ENTRY
 from redraft.commands.gates import PREPARE_TIME_LIMITS
-from redraft.commands.reply import OK
+from redraft.commands.transaction import Position, position_in
+from redraft.node.peers.publications import stamp_of
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Answer, send_all
+from redraft.node.transport.node_messages import Stamp
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
@@ -66,13 +72,40 @@ class Attempt:
         """Whether the attempt began at an open barrier in its groups (`redraft.node.requests.barriers`)."""
         self.on_sent: Callable[[], None] | None = None
         """Called once a write set that needs no votes is on its way."""
+        self._name: tuple[int, int, int] | None = None
+        self._positions: dict[int, Position] = {}
+
+    def expect_messages(self, workspace: Workspace) -> None:
+        """Have the commit find its positions if it has messages, and give these an estimated stamp."""
+        node = self._steps.node
+        if workspace.messages.count and node.stamps_messages:
+            self._name = node.publications.new_name()
+            workspace.messages.stamp = self.stamp(workspace.reads)
+
+    @property
+    def is_stamped(self) -> bool:
+        return self._name is not None
+
+    def stamp(self, reads: ReadSet, part: Mapping[int, Iterable[bytes]] | None = None) -> Stamp | None:
+        """Return the stamp of the commit, or of the write of a mixed commit that has the keys in `part`.
+
+        A group that has reported no position counts as of its view, since when the keys were unchanged.
+        """
+        if self._name is None:
+            return None
+        used = [
+            (self._positions.get(group) or (view.era, view.index, AFTER_ENTRY), keys)
+            for group, view in reads.views.items()
+            if (keys := view.records if part is None else part.get(group))
+        ]
+        return stamp_of(self._name if part is None else self._steps.node.publications.new_name(), used)
 
     def open_commit(self) -> Commit:
         """Return the transaction that holds the attempt's locks, or else a new one."""
-        if self._locks is not None:
-            return self._locks
-        commit = Commit(self._steps, self._retries, self._latch)
-        commit.until_ms, commit.goes_first = self.until_ms, self.has_barrier
+        if (commit := self._locks) is None:
+            commit = Commit(self._steps, self._retries, self._latch)
+            commit.until_ms, commit.goes_first = self.until_ms, self.has_barrier
+        commit.positions = self._positions if self.is_stamped else None
         return commit
 
     def lock(self, keys: Collection[bytes] | None, *, has_rivals: bool = False) -> bool:
@@ -105,12 +138,21 @@ class Attempt:
             assert reads.locked is not None, "only locks protect a read of all keys"
             assert not reads.locked, "keys that count as locked are not checked"
         workspace.close()  # Stop sharing the replica's trees, or applying the writes would have to copy them.
+        views = {group: view for group, view in reads.views.items() if view.records}
+        needs_positions = (
+            self.is_stamped
+            and len(views) > 1
+            and any(reads.unlocked(view.records) for view in views.values())
+        )
         if reads.leased and (
-            writes or workspace.has_written or workspace.has_shown_time or reads.has_unsettled_keys()
+            writes
+            or needs_positions
+            or workspace.has_written
+            or workspace.has_shown_time
+            or reads.has_unsettled_keys()
         ):
             raise UnconfirmedError
-        views = {group: view for group, view in reads.views.items() if view.records}
-        is_read = not (workspace.engine.is_cleared or (writes and workspace.has_written))
+        is_read = not (workspace.engine.is_cleared or needs_positions or (writes and workspace.has_written))
         latest_ms = reads.latest_clocks_ms()
         delegated: Delegated = {}
         for each in () if is_read else delegations:
@@ -137,6 +179,8 @@ class Attempt:
             has_all_locks = locks is not None and not any(
                 reads.unlocked(view.records) for view in views.values()
             )
+            if has_all_locks:  # The vote frees the keys that were only read, but the views were under locks.
+                commit.positions = None
             commit.vote(
                 _branches(workspace, writes, delegated), frees_reads=has_all_locks, latest_ms=latest_ms
             )
@@ -156,12 +200,20 @@ class Attempt:
         """Send each group its write set independently, conditional on its `checked` keys being unchanged."""
         assert delegated.keys() <= writes.keys(), "every receipt must be stored"
         reads, requests = workspace.reads, {}
+        is_positioned = self.is_stamped and self._locks is None
         for group, own in writes.items():
             view, events = reads.views[group], workspace.events.get(group, ())
             latest_ms, expired = reads.latest_clock_ms(view), workspace.take_expired_fields()
             carried = [each.receipt for each in delegated.get(group, ())]
             requests[group] = encode_write_set(
-                view.index, checked[group], own, events, latest_ms, expired_fields=expired, carried=carried
+                view.index,
+                checked[group],
+                own,
+                events,
+                latest_ms,
+                expired_fields=expired,
+                carried=carried,
+                is_positioned=is_positioned,
             )
         answers = send_all(
             self._steps.node.submit, requests, write=True, author=author, goes_first=self.has_barrier
@@ -171,6 +223,8 @@ class Attempt:
         if self._latch.keys:
             self._latch.end()
         _check(answers.result().values())
+        if is_positioned:
+            self._positions |= {group: position_in(each.reply) for group, each in answers.value.items()}
 
 
 def _confirm(reads: ReadSet) -> None:
@@ -184,7 +238,7 @@ def _check(answers: Iterable[Answer]) -> None:
     for answer in answers:
         if answer.has_error() and result_of(answer) is not Result.NOT_UPGRADED:
             raise AbortError(answer.reply)
-        if answer.reply != OK:
+        if not answer.reply.startswith(b"+OK"):
             raise ConflictError
 
 

@@ -27,7 +27,7 @@ import sys
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from enum import Enum, auto
 from functools import partial
 from itertools import accumulate, compress, groupby, takewhile
@@ -194,9 +194,14 @@ class Batch(Generic[JobT]):
             if (message := self._message()) is None:
                 self._commit_first_jobs()
             else:
-                self._delegate(*message)
+                with self._publication():
+                    self._delegate(*message)
             self._enter(BatchPhase.ROUTING)
         self._running(0)
+
+    def _publication(self) -> AbstractContextManager[None]:
+        """Have the messages of later commits wait for any that the jobs publish within the context."""
+        return self._node.publications.open() if self._kind.may_publish else nullcontext()
 
     # ---- where and when the jobs run ----
 
@@ -247,7 +252,7 @@ class Batch(Generic[JobT]):
         results = sent.results()
         self._context.contended.add(results.contended)
         for effect in results.effects:
-            self._kind.take_effect(self._jobs[effect.position], effect)
+            self._kind.take_effect(self._jobs[effect.position], effect, results.stamp)
         if results.outcomes:
             self._context.delegated_jobs += len(results.outcomes)
             self._answer(0, results.outcomes)
@@ -343,7 +348,8 @@ class Batch(Generic[JobT]):
                 to_lock |= dict.fromkeys(read + keys_of(self._jobs) + self._found_earlier())
             reads = self._new_reads(tries, attempt, to_lock)
             try:
-                has_ended = not self._jobs or self._try(tries, attempt, reads)
+                with self._publication():  # Jobs that only read take effect with their first read.
+                    has_ended = not self._jobs or self._try(tries, attempt, reads)
             except AllKeysNeededError:
                 to_lock = None
             except UnconfirmedError:
@@ -561,8 +567,11 @@ class Batch(Generic[JobT]):
                     undeclared[:] = filter(set(reads.wanted).__contains__, undeclared)
                 if self._contended:
                     self._report_shared_keys()
-                fits = self._fill_receipts(tries, reads, run.outcomes)
-                return fits and self._commit(tries, attempt, workspace, run.outcomes)
+                attempt.expect_messages(workspace)
+                fits = self._fill_receipts(tries, workspace, run.outcomes)
+                # The attempt's publication is overdue after a long script.
+                with self._publication() if attempt.is_stamped else nullcontext():
+                    return fits and self._commit(tries, attempt, workspace, run.outcomes)
         return True
 
     def _set_aside(self, position: int, failure: Exception) -> None:
@@ -576,14 +585,14 @@ class Batch(Generic[JobT]):
             if isinstance(failure, AllKeysNeededError):
                 raise failure
 
-    def _fill_receipts(self, tries: Tries, reads: GuessingReads, outcomes: list[Outcome]) -> bool:
+    def _fill_receipts(self, tries: Tries, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         """Put the outcomes of delegated jobs into their receipts.  Return False if fewer jobs must run."""
-        end = 0
+        end, reads = 0, workspace.reads
         for each, jobs in groupby(self._jobs[: len(outcomes)], _DELEGATION):
             first, end = end, end + len(list(jobs))
             if each is None:
                 continue
-            each.fill_receipt(outcomes[first:end])
+            each.fill_receipt(outcomes[first:end], workspace.messages.stamp)
             is_large = len(each.receipt.reply) > DELEGATED_BYTES_MAX
             if is_large and end - first > 1:
                 tries.jobs_max = len(outcomes) // 2
@@ -610,7 +619,10 @@ class Batch(Generic[JobT]):
                 return False
             self._answer(0, [outcome_of_error(failure.reply)] * len(own))
             return True
+        workspace.messages.stamp = attempt.stamp(workspace.reads)
         if delegations:
+            for each in delegations:
+                each.stamp = workspace.messages.stamp
             self._hand_back(delegations, Delegation.confirm)
         self._context.count(workspace)
         for action in workspace.deferred:

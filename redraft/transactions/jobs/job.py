@@ -18,6 +18,7 @@ from redraft.base.denial import Denial
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
 from redraft.node.runtime.scheduler import current_task
+from redraft.node.transport.node_messages import Stamp
 from redraft.transactions.requests.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
 from redraft.transactions.requests.outcomes import (
     AbortError,
@@ -81,6 +82,7 @@ class JobKind(Protocol[JobT]):
     """The overhead that each written collection member counts toward that limit."""
     conflicts: int
     """The number of times that a batch has met a conflict."""
+    may_publish: bool
 
     def prepare(self, jobs: list[JobT], /) -> bool:
         """Get jobs ready to run here, and return whether any is likely to write.  This may wait."""
@@ -103,7 +105,7 @@ class JobKind(Protocol[JobT]):
     def to_send(self, job: JobT, /) -> SentJob | None:
         """Describe a job for the delegate, or return None if only this node can run it."""
 
-    def take_effect(self, job: JobT, effect: Effect, /) -> None:
+    def take_effect(self, job: JobT, effect: Effect, stamp: Stamp | None, /) -> None:
         """Publish or show what a job has done at the delegate."""
 
 
@@ -168,6 +170,7 @@ class TransactionKind:
     too_large = error(KEYS_TOO_LARGE)
     member_bytes = 4
     conflicts = 0
+    may_publish = False
 
     def prepare(self, jobs: list[Transaction]) -> bool:
         return jobs[0].writes
@@ -192,7 +195,7 @@ class TransactionKind:
         commands = [(each.request, each.proto, NO_SCRIPT) for each in job.commands]
         return None if is_unwanted(job) else SentJob(commands, job.watched, job.is_wanted is not None)
 
-    def take_effect(self, _job: Transaction, effect: Effect) -> None:
+    def take_effect(self, _job: Transaction, effect: Effect, _stamp: Stamp | None) -> None:
         raise AssertionError(f"only scripts have effects such as {effect}")
 
 

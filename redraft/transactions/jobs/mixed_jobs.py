@@ -57,6 +57,14 @@ class MixedJobs:
         """The write of each job."""
         self._write_of = {key: numbers[first] for key, first in used.items()}
 
+    def keys_by_write(self) -> dict[int, dict[int, list[bytes]]]:
+        """Return the keys of each write, by group."""
+        found = defaultdict[int, dict[int, list[bytes]]](dict)
+        for group, keys in self._keys.items():
+            for key in keys:
+                found[self._write_of[key]].setdefault(group, []).append(key)
+        return found
+
     def validate(self, done: Done) -> Iterator[Verdict]:
         """Yield the verdicts on jobs that have changed nothing, and so need no votes."""
         failed = set(map(self._write_of.__getitem__, self._reads.unconfirmed_keys()))

@@ -8,11 +8,13 @@ group, it gets a batch that waits for its locks and its groups.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
 from itertools import groupby
 from typing import Final
 
 from redraft.commands.gates import SEQUENCER
+from redraft.node.transport.node_messages import Stamp
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import await_wave
 from redraft.transactions.batching.quorums import groups_of
@@ -26,7 +28,7 @@ from redraft.transactions.requests.outcomes import AbortError, Outcome, outcome_
 from redraft.transactions.requests.transaction import WRITE_TRIES, LockedError, Sharing, may_be_retried
 from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.read_set import SilentGroupError
-from redraft.transactions.workspace.workspace import Footprint, Workspace
+from redraft.transactions.workspace.workspace import Workspace
 
 SHARED_TRIES: Final = 5
 JOINING_SHARE: Final = 0.25
@@ -164,15 +166,16 @@ class SharedBatch(Batch[JobT]):
         if stored and workspace.has_written:
             commit = MixedCommit(attempt.open_commit(), *mixed.plan(stored), reads.latest_clocks_ms())
             verdicts = commit.verdicts(self._done, reply_ok=True, when_late=self._pass_on)
-        elif stored == {} and not reads.locked:
+        elif stored == {} and not (reads.locked or attempt.is_stamped):
             verdicts = mixed.validate(self._done)
         else:
             return super()._commit(tries, attempt, workspace, outcomes)
         workspace.close()
         self._enter(BatchPhase.COMMITTING)
         self._context.count(workspace)
-        assert workspace.footprints is not None
-        tries.has_lost_jobs = self._take_verdicts(verdicts, mixed.writes, outcomes, workspace.footprints)
+        keys = mixed.keys_by_write() if attempt.is_stamped else {}
+        stamp_of = cache(lambda write: attempt.stamp(reads, keys[write])) if keys else lambda _write: None
+        tries.has_lost_jobs = self._take_verdicts(verdicts, mixed.writes, outcomes, workspace, stamp_of)
         return True
 
     def _done(self, answered: int) -> None:
@@ -184,10 +187,12 @@ class SharedBatch(Batch[JobT]):
         verdicts: Iterable[Verdict],
         writes: list[int],
         outcomes: list[Outcome],
-        footprints: list[Footprint],
+        workspace: Workspace,
+        stamp_of: Callable[[int], Stamp | None],
     ) -> bool:
         """End each pipeline once all its writes have verdicts.  Return whether any has met a conflict."""
-        waiting, end = [], 0
+        waiting, end, footprints = [], 0, workspace.footprints
+        assert footprints is not None
         for own in _by_sender(self._jobs):
             if end < len(outcomes):
                 waiting.append((end, own))
@@ -205,11 +210,13 @@ class SharedBatch(Batch[JobT]):
                 ended = list(map(failures.__getitem__, own_writes))
                 count = _count_final(own_writes, ended) if any(ended) else len(ended)
                 if count and (delegation := jobs[0].delegation) is not None:
+                    delegation.stamp = stamp_of(max(own_writes))
                     (delegation.ask_for_recall if any(ended) else delegation.confirm)()
                     continue
                 for at, failure in enumerate(ended[:count], first):
                     results.append(outcome_of_error(failure.reply) if failure else outcomes[at])
                     for action in () if failure else footprints[at].deferred:
+                        workspace.messages.stamp = stamp_of(writes[at])
                         action()
                 answered += jobs[:count]
                 if count < len(jobs):

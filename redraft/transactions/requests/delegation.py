@@ -36,7 +36,7 @@ from redraft.commands.reply import OK, bulk
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, Question
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.node.transport.node_messages import Delegate, ForwardStatus
+from redraft.node.transport.node_messages import Delegate, ForwardStatus, Stamp
 from redraft.replica.state.receipts import UNDECIDED, Receipt
 from redraft.transactions.requests.outcomes import Executed, Failed, Outcome, Refused, WatchedKeyChanged
 from redraft.transactions.requests.plan import WatchedKey
@@ -96,6 +96,8 @@ class Effect(Struct, array_like=True, gc=False):
     words: list[bytes]
     database: int
     is_message: bool
+    rank: int = 0
+    """A message's place among those of its commit.  Releases before 0.8 omit and ignore it."""
 
 
 class Results(Struct, array_like=True, gc=False):
@@ -105,6 +107,8 @@ class Results(Struct, array_like=True, gc=False):
     effects: Sequence[Effect] = ()
     contended: Sequence[bytes] = ()
     """The keys that jobs of different nodes have shared.  Receipts omit them."""
+    stamp: Stamp | None = None
+    """The stamp for the messages, since release 0.8.  A receipt precedes the commit, and has an estimate."""
 
 
 _decode_payload: Final = msgpack.Decoder(Payload).decode
@@ -221,6 +225,8 @@ class Delegation:
         self.effects: list[Effect] = []
         """What the jobs have published or shown in the current attempt."""
         self.contended: Collection[bytes] = ()
+        self.stamp: Stamp | None = None
+        """The exact stamp, once the jobs are committed."""
         self._results = Results()
 
     @property
@@ -241,17 +247,20 @@ class Delegation:
         session = replica.applier.sessions.awaiting(receipt.origin, receipt.incarnation, receipt.sequence)
         return session is not None and session.replies.get(receipt.sequence) in (None, UNDECIDED)
 
-    def fill_receipt(self, outcomes: Sequence[Outcome]) -> None:
+    def fill_receipt(self, outcomes: Sequence[Outcome], stamp: Stamp | None) -> None:
         """Put the outcomes of the first jobs into the receipt, before they are committed."""
         assert 0 < len(outcomes) <= len(self.payload.jobs)
-        self._results = Results(outcomes, self.effects)
+        self._results = Results(outcomes, self.effects, stamp=stamp if self.effects else None)
         self.receipt.reply = bulk(msgpack.encode(self._results))
 
     def confirm(self) -> None:
         """Tell the origin that the jobs in the receipt are committed."""
         assert self.receipt.reply
-        self._results.contended = sorted(self.contended)
-        self._reply([bulk(msgpack.encode(self._results)) if self.contended else self.receipt.reply])
+        results = self._results
+        results.contended, results.stamp = sorted(self.contended), self.stamp if self.effects else None
+        self._reply(
+            [bulk(msgpack.encode(results)) if self.contended or results.stamp else self.receipt.reply]
+        )
 
     def decline(self) -> None:
         """Tell the origin that none of its jobs will run here."""

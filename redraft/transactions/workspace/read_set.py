@@ -76,6 +76,7 @@ class GroupView(Struct):
     records: dict[bytes, bytes | None] = field(default_factory=dict)
     fetched: dict[bytes, bytes | None] = field(default_factory=dict)
     """The records that the group has sent, whether or not they have been read."""
+    era: int = 0
 
 
 class ReadSet:
@@ -204,6 +205,7 @@ class ReadSet:
         if self._may_use_leases and (view := self._node.leased_view(group)) is not None:
             self.leased[group] = view.unapplied
             self._add_view(group, *direct_reads.begin_leased(self._replicas[group], view.clock_ms))
+            self.views[group].era = direct_reads.current_era(self._replicas[group])
             return True
         if not self._may_skip_round or not group or group in self._failures:
             return False
@@ -211,6 +213,7 @@ class ReadSet:
         if time is None or self._node.semantics < LEADER_VIEWS:
             return False
         self._add_view(group, direct_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
+        self.views[group].era = direct_reads.current_era(self._replicas[group])
         return True
 
     def has_unsettled_keys(self) -> bool:
@@ -391,6 +394,7 @@ class ReadSet:
         answer, view = decode_answer(fetched.reply), self.views.get(group)
         if view is None:
             self._add_view(group, answer.index, answer.clock_ms, answer.clock_offset_ms, answer.clock_base_ms)
+            self.views[group].era = answer.era
         elif (latest_ms := self.latest_clock_ms(view)) is not None and answer.clock_ms > latest_ms:
             raise ConflictError
         return answer.found

@@ -40,6 +40,7 @@ from redraft.commands.splitmix import SplitMix64
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Event, wait
+from redraft.node.transport.node_messages import Stamp
 from redraft.replica.state.change_capture import ChangeCapture
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
@@ -133,6 +134,14 @@ class Footprint(NamedTuple):
     deferred: list[Callable[[], None]]
 
 
+class Messages:
+    """What the messages of a workspace's jobs share.  The deferred actions that publish them refer to it."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.stamp: Stamp | None = None
+
+
 class Workspace:
     """A private view of the cluster's keys, on which commands run with their writes buffered.
 
@@ -166,6 +175,7 @@ class Workspace:
         self.events: dict[int, list[KeyEvent]] = {}
         """Maps each group to the keyspace events to publish with its writes."""
         self.deferred: list[Callable[[], None]] = []
+        self.messages = Messages()
         self._deferred_bytes = 0
         self._steps_max: int = REQUEST_STEPS_MAX
         self._remaining: dict[int, list[bytes]] = {}

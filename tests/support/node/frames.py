@@ -6,9 +6,11 @@ from hypothesis import strategies as st
 
 from redraft.base.changes import KeyChange
 from redraft.node.transport.client_messages import (
+    AwaitPublications,
     CatchUp,
     ClientCommand,
     Invalidate,
+    OrderedCatchUp,
     PeerAnswer,
     PeerQuestion,
     Subscribed,
@@ -42,6 +44,7 @@ from redraft.node.transport.node_messages import (
     ForwardStatus,
     LoadReport,
     Missed,
+    Ordered,
     ProbeReply,
     ProbeRequest,
     Published,
@@ -49,6 +52,7 @@ from redraft.node.transport.node_messages import (
     ReadIndexRequest,
     ReadReply,
     RoleEpoch,
+    Stamp,
     StillReading,
     TimeBasis,
     TimeReport,
@@ -179,6 +183,17 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (9, CancelRead(3), "2:4 68 00 9:2 91 03"),
     (9, DeferRead(3), "2:4 6a 00 9:2 91 03"),
     (9, StillReading(3), "2:4 7c 00 9:2 91 03"),
+    (
+        65535,
+        Ordered(False, b"c", b"m", 7, Stamp((1, 2, 3), [((0, 4, 5), [6])]), 8),
+        "23:4 7d 00 65535:2 96 c2 c40163 c4016d 07 92 93010203 91 92 93000405 9106 08",
+    ),
+    (
+        65535,
+        PeerQuestion(0, OrderedCatchUp([(2.0, Ordered(False, b"c", b"m", 7, None, 0))])),
+        "26:4 59 00 65535:2 9200 9206 91 92 cb4000000000000000 96 c2 c40163 c4016d 07 c0 00",
+    ),
+    (65535, PeerQuestion(1, AwaitPublications()), "4:4 59 00 65535:2 9201 9107"),
     (9, ExpireUrgently(), "1:4 69 00 9:2 90"),
     (9, WaitingBatch(b"k"), "4:4 7a 00 9:2 91 c4 01 6b"),
     (9, Unlocked([5], 2), "4:4 7b 00 9:2 92 91 05 02"),

@@ -18,9 +18,11 @@ from redraft.node.blocking.blocked_keys import BlockedRequest, Wakeup
 from redraft.node.blocking.reservations import Reservations
 from redraft.node.control.cluster_users import Edit
 from redraft.node.keys.change_feed import ChangeFeed
+from redraft.node.node_api import NodeApi
 from redraft.node.peers.heartbeat import Contact
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_questions import PeerQuestions
+from redraft.node.peers.publications import Publications
 from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.batch_delay import WRITE_CLIENTS_MAX, BatchWindow
 from redraft.node.requests.latches import Latches
@@ -76,7 +78,7 @@ class FakePublisher:
         self.missed = 0
 
     def publish(self, message: Published, _subscribed: object) -> None:
-        self.messages.append(message)
+        self.messages.append(Published(message.shard, message.channel, message.message))
         for node in self.others:
             node.clients.published(message)
 
@@ -217,6 +219,7 @@ class FakeNode:
         self.incarnation = 1
         self.clients: Clients = NoClients()
         self.publisher = FakePublisher()
+        self.publications = Publications(1, 1, self.now_ms)
         self.users = FakeUsers(self)
         self.disk_error: OSError | None = None
         self.migrations: tuple[MigrationRecord, ...] = ()
@@ -258,6 +261,8 @@ class FakeNode:
         self.saves = Saves(alone[0], lambda: True)
         self.quorum_size, self.gateways = 2, {}
         self.role, self.drains_writes = ClusterRole(), False
+
+    stamps_messages = NodeApi.stamps_messages
 
     @property
     def denial(self) -> bool:

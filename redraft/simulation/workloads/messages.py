@@ -1,0 +1,255 @@
+"""Clients whose scripts and transactions publish, and a subscriber at every node.
+
+Each transaction increments or reads some counters, so its reply shows its place in each key's history.  A
+subscriber must hear each message at most once, those of a connection in order, and those of transactions with
+a common key in the order of that key.  Only the last is excused, and only across a documented *lapse*.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import accumulate
+from typing import Any
+
+from redraft.accel.scan import key_slot
+from redraft.commands.errors import NOT_EXECUTED
+from redraft.commands.reply import NULL_ARRAY
+from redraft.node.peers.publications import Publications
+from redraft.node.transport.node_messages import Ordered, Published, Stamp
+from redraft.server.pubsub.message_order import MessageOrder
+from redraft.server.pubsub.peer_subscriptions import PeerSubscriptions
+from redraft.server.sessions.session import Services
+from redraft.simulation.workloads.single_commands import names_in_each_group, tags_of_group
+from redraft.simulation.world.cluster import Cluster
+from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import wrapped
+from redraft.simulation.world.server import Session, items_of, words_in
+from redraft.simulation.world.violations import Checker
+from redraft.transactions.commit.mixed_commit import MixedCommit
+from redraft.transactions.commit.protocol import Commit
+from redraft.transactions.commit.step_results import LOST, groups_with
+from redraft.transactions.requests.delegation import Delegation, PendingDelegation, Results
+
+SCRIPT = b"""
+local found = {}
+for at = 4, #ARGV, 2 do found[#found + 1] = redis.call(ARGV[at], ARGV[at + 1]) end
+redis.call(ARGV[1], ARGV[2], ARGV[3])
+return found
+"""
+CHANNELS = ((b"PUBLISH", b"ordered1"), (b"PUBLISH", b"ordered2"), (b"SPUBLISH", b"ordered3"))
+SUBSCRIPTIONS = ([b"SUBSCRIBE", b"ordered1"], [b"PSUBSCRIBE", b"ordered[2]"], [b"SSUBSCRIBE", b"ordered3"])
+Method = Callable[..., Any]
+
+
+@dataclass
+class Sent:
+    """A message, and what its transaction did."""
+
+    connection: Session
+    sent_us: int
+    uses: list[list[bytes]]
+    """The INCR or GET of each key."""
+    places: dict[bytes, int] = field(default_factory=dict)
+    """For each key, twice the counter's value, plus 1 for a read."""
+    has_failed: bool = False
+    is_late: bool = False
+    """Whether a node got it by catching up, which keeps the order only within a channel."""
+
+
+class Messages:
+    """A message's text is its index in `sent`."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self.counts = Counter[str]()
+        self.unanswered = 0
+        self.sent: list[Sent] = []
+        self.heard: dict[Process, dict[int, int]] = {}
+        """For each subscriber, the messages in the order of their delivery, and its time."""
+        self.excuses_lapses = True
+        self._cluster, self._rng = cluster, rng
+        self._keys: list[bytes] = []
+        self._owners: list[int] = []
+        self._lapses_us: list[int] = []
+        self._estimates: dict[object, Stamp] = {}
+        self._think_us = 0
+
+    def start(self, clients: int, *, think_ms: int) -> None:
+        self._keys, self._think_us = names_in_each_group(self._cluster, b"published", 2), think_ms * MS
+        for _ in range(clients):
+            self._act(None)
+
+    def call(self, process: Process, name: bytes = b"INCR", *, as_script: bool = False) -> Sent:
+        """Send one transaction on a key that began in group 1."""
+        key, session = b"published" + tags_of_group(self._cluster, 1)[0], process.server.session()
+        publish = [*CHANNELS[0], b"%d" % len(self.sent)]
+        self.sent.append(sent := Sent(session, self._cluster.events.now_us, [[name, key]]))
+        script = [[b"EVAL", SCRIPT, b"1", key, *publish, name, key]]
+        commands = script if as_script else [[b"MULTI"], [name, key], publish, [b"EXEC"]]
+        session.send(commands, lambda replies: self._note(sent, replies[-1]) if replies else None)
+        return sent
+
+    def stop(self) -> None:
+        self._think_us = 0
+
+    # ---- clients ----
+
+    def subscribe(self) -> None:
+        """Give every process a subscriber that has none yet."""
+        for process in self._cluster.processes:
+            if process not in self.heard:
+                self.heard[process] = {}
+                process.server.session().listen(SUBSCRIPTIONS, partial(self._hear, self.heard[process]))
+
+    def _hear(self, heard: dict[int, int], pushed: bytes) -> None:
+        if (words := words_in(pushed))[0].endswith(b"message"):
+            Checker.MESSAGES.require(int(words[-1]) not in heard, f"{words} was delivered twice")
+            heard[int(words[-1])] = self._cluster.events.now_us
+            self.counts["hear_message"] += 1
+
+    def _act(self, session: Session | None) -> None:
+        if not self._think_us:
+            return
+        self.subscribe()
+        if not (session and session.is_open):
+            if not self._cluster.processes:
+                self._cluster.events.after(self._think_us, partial(self._act, None))
+                return
+            session = self._rng.choice(self._cluster.processes).server.session()
+        first = len(self.sent)
+        operations = [self._draw(session) for _ in range(self._rng.choice((1, 1, 1, 2, 4)))]
+
+        def answered(replies: list[bytes] | None) -> None:
+            self.unanswered -= 1
+            for number, end in enumerate(accumulate(map(len, operations)), first) if replies else ():
+                assert replies is not None
+                self._note(self.sent[number], replies[end - 1])
+            self._cluster.events.after(self._rng.randint(0, 2 * self._think_us), partial(self._act, session))
+
+        self.unanswered += 1
+        session.send([command for each in operations for command in each], answered)
+
+    def _draw(self, session: Session) -> list[list[bytes]]:
+        """Return the commands of a script, a transaction or a plain PUBLISH."""
+        rng = self._rng
+        keys = rng.sample(self._keys, min(len(self._keys), rng.choice((0, 1, 1, 1, 2, 2, 3))))
+        uses = [[rng.choice((b"INCR", b"INCR", b"GET")), key] for key in keys]
+        publish = [*rng.choice(CHANNELS), b"%d" % len(self.sent)]
+        self.sent.append(Sent(session, self._cluster.events.now_us, uses))
+        if not keys:
+            return [publish]
+        if rng.random() < 0.5:
+            declared = keys if rng.random() < 0.8 else []
+            arguments = [word for each in (publish, *uses) for word in each]
+            return [[b"EVAL", SCRIPT, b"%d" % len(declared), *declared, *arguments]]
+        watch, local = [[b"WATCH", keys[0]]] * (rng.random() < 0.15), [[b"PING"]] * (rng.random() < 0.2)
+        return [*watch, [b"MULTI"], *uses, publish, *local, [b"EXEC"]]
+
+    def _note(self, sent: Sent, reply: bytes) -> None:
+        sent.has_failed = reply in NULL_ARRAY or reply.startswith(NOT_EXECUTED)
+        if sent.uses and reply.startswith(b"*") and not sent.has_failed:
+            for (name, key), item in zip(sent.uses, items_of(reply), strict=False):
+                sent.places[key] = 2 * int(words_in(item)[0] or 0) + (name == b"GET")
+
+    # ---- the check ----
+
+    def check(self) -> None:
+        require = Checker.MESSAGES.require
+        for process, heard in self.heard.items():
+            latest: dict[Session, int] = {}
+            highest: dict[bytes, tuple[int, int]] = {}
+            for number, heard_us in heard.items():
+                sent, what = self.sent[number], f"node {process.number} has delivered message {number}"
+                require(not sent.has_failed, f"{what}, whose transaction has failed")
+                if sent.is_late:
+                    continue
+                require(latest.get(sent.connection, -1) < number, f"{what} after a later one of its client")
+                latest[sent.connection] = number
+                for key, place in sent.places.items():
+                    if place >= highest.get(key, (0, 0))[0]:
+                        highest[key] = place, number
+                        continue
+                    other = highest[key][1]
+                    since_us = min(sent.sent_us, self.sent[other].sent_us)
+                    is_excused = any(since_us <= each <= heard_us for each in self._lapses_us)
+                    require(
+                        is_excused and self.excuses_lapses, f"{what} after {other}, which used {key!r} later"
+                    )
+                    self.counts["excuse_message"] += 1
+
+    # ---- lapses ----
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        with (
+            wrapped(MessageOrder, _answered=self._answered),
+            wrapped(Publications, end_overdue=self._end_overdue),
+            wrapped(Services, publish=self._publish),
+            wrapped(PendingDelegation, results=self._results),
+            wrapped(Delegation, fill_receipt=self._fill_receipt),
+            wrapped(Commit, _settle=self._settle),
+            wrapped(MixedCommit, _take=self._take),
+            wrapped(PeerSubscriptions, owed=self._owed),
+        ):
+            yield
+
+    def _lapse_if(self, has_happened: object) -> None:
+        if has_happened:
+            self._lapses_us.append(self._cluster.events.now_us)
+
+    def _answered(self, answered: Method, order: MessageOrder, *results: dict[int, int]) -> None:
+        """A round that lacks a node's answer is a lapse."""
+        if results:
+            nodes = {each.node.api.node_id for each in self._cluster.processes} - {order._node.node_id}
+            self._lapse_if((nodes | order._node.questions.link_ids().keys()) - results[0].keys())
+        answered(order, *results)
+
+    def _end_overdue(self, end_overdue: Method, publications: Publications) -> None:
+        count = len(publications._began_ms)
+        end_overdue(publications)
+        self._lapse_if(len(publications._began_ms) < count)
+
+    def _publish(self, publish: Method, front: Services, message: Published) -> Any:
+        """A slot that moves can divide a transaction, and wrong clocks can confuse its eras."""
+        if self._keys and message.channel.startswith(b"ordered"):
+            earlier, self._owners = (
+                self._owners,
+                [front.node.group_of_slot[key_slot(key)] for key in self._keys],
+            )
+            is_stamped = isinstance(message, Ordered) and message.stamp is not None
+            has_moved = self._owners != [self._cluster.map.group_of_slot[key_slot(key)] for key in self._keys]
+            may_lack_stamp = has_moved or not front.node.stamps_messages
+            self._lapse_if(earlier and earlier != self._owners)
+            self._lapse_if(may_lack_stamp and not is_stamped and self.sent[int(message.message)].uses)
+        return publish(front, message)
+
+    def _fill_receipt(self, fill: Method, delegation: Delegation, outcomes: Any, stamp: Stamp | None) -> None:
+        if stamp is not None:
+            self._estimates[stamp.name] = stamp
+        fill(delegation, outcomes, stamp)
+
+    def _results(self, results: Method, sent: PendingDelegation) -> Results:
+        """Jobs that were recalled come back with the estimate from their receipt."""
+        found: Results = results(sent)
+        self._lapse_if(found.stamp and found.stamp == self._estimates.get(found.stamp.name))
+        return found
+
+    def _settle(self, settle: Method, commit: Commit, votes: Any) -> None:
+        self._lapse_if(groups_with(votes, *LOST))
+        settle(commit, votes)
+
+    def _take(self, take: Method, commit: MixedCommit, *arguments: Any) -> None:
+        take(commit, *arguments)
+        self._lapse_if(commit._lost)
+
+    def _owed(self, owed: Method, *arguments: Any) -> Any:
+        found = owed(*arguments)
+        for message in found:
+            if message.channel.startswith(b"ordered"):
+                self.sent[int(message.message)].is_late = True
+        return found
