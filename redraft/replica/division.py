@@ -77,7 +77,7 @@ def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:
     keyspace.collections_made = point.collections_made
     child.applied_index = keyspace.index = point.index
     child.clock_ms, child.clock_offset_ms = point.clock_ms, point.clock_offset_ms
-    keyspace.clock_steps_ms = outgoing.clock_steps_ms or 0
+    keyspace.clock_steps_ms = outgoing.clock_steps_ms
     child.semantics = point.semantics
     keyspace.timelines = parent.history.through(point.index).timelines
     if (outbox := parent.keyspace.outbox.children.get(migration)) is not None:

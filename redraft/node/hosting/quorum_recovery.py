@@ -276,8 +276,10 @@ def _holding(
     """
     group, slots = record.group_id, sorted(slots_in(record.initial_slots))
     header, ownership = _newest_state(group, store, checkpoints)
-    index, clock_ms, offset_ms = (
-        (header.index, header.clock_ms, header.clock_offset_ms) if header else (0, 0, 0)
+    index, clock_ms, base_ms = (
+        (header.index, header.clock_ms, header.clock_offset_ms - header.clock_steps_ms)
+        if header
+        else (0, 0, 0)
     )
     for entry in _entries_after(view, index):
         if entry.kind in {EntryKind.SPLIT, EntryKind.CLOCK_OFFSET} or _MIGRATION_STEP in entry.data:
@@ -285,7 +287,7 @@ def _holding(
         if entry.kind in TIMED:
             clock_ms = max(clock_ms, decode_header(entry.data).clock_ms)
     else:
-        return Holding(ownership or SlotOwnership(slots), clock_ms, offset_ms)
+        return Holding(ownership or SlotOwnership(slots), clock_ms, base_ms)
     if group in checkpoints and checkpoint_header(checkpoints[group]).index == index:
         applier, _ = open_checkpoint(
             open_engine_at(directory.engine_path, group, checkpoints[group]), slots, None
@@ -295,7 +297,7 @@ def _holding(
     applier.guard = CrashGuard(CrashMarker(incidents=directory.identity.incidents), group)
     with nullcontext() if applier.disk is None else closing(applier.disk):
         ownership = _replay(applier, group, view, store)
-    return Holding(ownership or SlotOwnership(slots), applier.clock_ms, applier.clock_offset_ms)
+    return Holding(ownership or SlotOwnership(slots), applier.clock_ms, applier.clock_base_ms)
 
 
 def _open_splits(

@@ -26,7 +26,7 @@ class Holding(NamedTuple):
 
     ownership: SlotOwnership
     clock_ms: int
-    clock_offset_ms: int
+    clock_base_ms: int
 
 
 class SlotRepair(NamedTuple):
@@ -84,9 +84,7 @@ def plan_repair(
 def _newest_copies(holdings: Mapping[int, Holding]) -> dict[int, int]:
     """Map each slot that has a surviving copy to the group that served it most recently."""
     found: dict[int, int] = {}
-    for group in sorted(
-        holdings, key=lambda group: holdings[group].clock_ms - holdings[group].clock_offset_ms
-    ):
+    for group in sorted(holdings, key=lambda group: holdings[group].clock_ms - holdings[group].clock_base_ms):
         ownership = holdings[group].ownership
         slots = set(ownership.owned)
         # Clocks alone can't decide, because a source's clock keeps running after the handover.

@@ -215,6 +215,9 @@ class ClockSync:
         if not context.role.is_standby:
             lasts_ms = STEP_LASTS_MS if is_step(time.gap_ms) and not time.records_steps else 0
             base_ms = clock.suitable_base(now_ms + time.followed_ms, now_ms, lasts_ms)
+        if time.records_steps and not time.is_settled:
+            # If this node's time is behind, a larger base would make the next leader's clock leap.
+            base_ms = min(base_ms, clock.base_ms)
         # A large gap may mean that this node's topology is older than the group's last entry.
         steps_ms = clock.steps_ms if is_step(time.gap_ms) else time.steps_ms
         if (base_ms, steps_ms) == (clock.base_ms, clock.steps_ms):

@@ -5,7 +5,7 @@ time* is the steady time minus the *steps* that the topology has recorded, and s
 
 1. Only a majority of all machines' wall clocks counts.  The *gap* is how far it is ahead of the cluster time.
    Every majority contains a right clock, so with one machine down and another wrong, there is no gap.
-2. The steady time makes up a gap slowly.  A large gap that lasts is recorded as a step, which moves the
+2. The steady time makes up a small gap slowly.  A large gap that lasts is recorded as a step, which moves the
    cluster time and leaves the steady time alone.
 3. A node whose time the clocks bear out is *settled*.  Any other asks its peers for their steady time.  It
    takes that of a settled peer, or else the earliest.
@@ -113,7 +113,7 @@ class ClusterTime:
         # Nothing expires early if a guess goes back.
         if not self.basis or (self.basis is TimeBasis.GUESS and clocks_ms < unix_ms):
             unix_ms = clocks_ms
-        else:
+        elif not (self.records_steps and is_step(clocks_ms - unix_ms)):
             unix_ms += correction_ms(clocks_ms - unix_ms, now_ms - self._updated_ms)
         self.steady_ms, self.gap_ms, self._updated_ms = unix_ms + self.steps_ms, clocks_ms - unix_ms, now_ms
         if not is_step(self.gap_ms):

@@ -64,7 +64,7 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
             keyspace.transactions.drain(slots, point.clock_ms)
             return
         outgoing.frozen, outgoing.split = True, point
-        outgoing.clock_steps_ms = keyspace.clock_steps_ms or msgspec.UNSET
+        outgoing.clock_steps_ms = keyspace.clock_steps_ms
         if keyspace.outbox.version:
             keyspace.outbox.children[step.migration] = keyspace.outbox.copy_for(step.child)
     ownership.outgoing[step.migration] = outgoing

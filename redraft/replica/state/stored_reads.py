@@ -397,5 +397,5 @@ def fetch(ctx: Context, words: list[bytes]) -> bytes:
     except ConflictError:
         return CHANGED
     keyspace = ctx.keyspace
-    answer = Answer(index, ctx.now_ms, ctx.clock_offset_ms, found, era_of(keyspace), keyspace.clock_steps_ms)
+    answer = Answer(index, ctx.now_ms, ctx.clock_offset_ms, found, keyspace.era, keyspace.clock_steps_ms)
     return bulk(msgspec.msgpack.encode(answer))

@@ -59,7 +59,7 @@ def read_index_before_noop() -> Iterator[None]:
     def changed(replica: Replica) -> bool:
         found = leadership_changed(replica)
         if found and replica.leads:
-            replica.start_clock(0.0, 0.0, replica.raft.now_ms)
+            replica.start_clock(0.0, replica.raft.now_ms)
         return found
 
     leadership_changed = Replica.leadership_changed

@@ -73,9 +73,9 @@ def news_of_the_time_is_late(stage: Stage) -> None:
     stage.wait(STEP_LASTS_MS + 1000)
 
 
-@scenario(Shape(groups=2, front_ends=True, wrong_clocks={}), is_swept=False)
+@scenario(Shape(groups=2, front_ends=True, disk_engines=0.7, wrong_clocks={}), is_swept=False)
 def slots_move_after_a_correction(stage: Stage) -> None:
-    """All clocks are set back.  One group gets a new leader, and slots move just as the other follows."""
+    """All clocks are set back.  One group gets a new leader, slots move, and then a group is split."""
     stage.expiry_times.start(mean_ms=100)
     stage.wait(2000)
     stage.faults.machines.jump_all_clocks(-120_000)
@@ -85,3 +85,5 @@ def slots_move_after_a_correction(stage: Stage) -> None:
     for slot in range(40, 48):
         stage.call(2, [b"REDRAFT", b"MOVE-SLOTS", b"%d" % slot, b"2"])
         stage.wait(250)
+    stage.call(2, [b"REDRAFT", b"SPLIT-GROUP", b"1"])
+    stage.wait(1000)

@@ -52,8 +52,8 @@ class OutgoingMigration(msgspec.Struct):
     frozen: bool = False
     split: SplitPoint | None = None
     """The starting point if this is a split in place (`replica.state.splits`), whose slots never unfreeze."""
-    clock_steps_ms: int | msgspec.UnsetType = msgspec.UNSET
-    """The steps in the clock's offset at that point.  0 is omitted, as it is by older releases."""
+    clock_steps_ms: int = 0
+    """The steps in the clock's offset at that point."""
 
 
 class IncomingMigration(msgspec.Struct):
@@ -100,12 +100,16 @@ class _Stored(msgspec.Struct, array_like=True, frozen=True):
     closed_below: int
     clock_ms: int
     splits: list[tuple[int, SplitPoint]] = []
+    clock_steps: list[tuple[int, int]] = []
 
 
 def _trimmed(stored: _Stored | _StoredIncoming) -> Any:
-    """Return a struct's fields, omitting an empty last field so that the encoding matches release 0.2."""
+    """Return a struct's fields, without the empty optional ones that older releases lack."""
     fields = astuple(stored)
-    return fields if fields[-1] else fields[:-1]
+    required = len(fields) - len(stored.__struct_defaults__)
+    while len(fields) > required and not fields[-1]:
+        fields = fields[:-1]
+    return fields
 
 
 class SlotOwnership:
@@ -186,6 +190,7 @@ class SlotOwnership:
             self.closed_below,
             self.clock_ms,
             [(each, of.split) for each, of in outgoing if of.split is not None],
+            [(each, of.clock_steps_ms) for each, of in outgoing if of.clock_steps_ms],
         )
         return msgspec.msgpack.encode(_trimmed(stored))
 
@@ -205,6 +210,8 @@ class SlotOwnership:
             )
         for migration, split in stored.splits:
             ownership.outgoing[migration].split = split
+        for migration, steps_ms in stored.clock_steps:
+            ownership.outgoing[migration].clock_steps_ms = steps_ms
         ownership.decided = dict(stored.decided)
         ownership.closed = set(stored.closed)
         ownership.closed_below = stored.closed_below

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from redraft.accel.scan import key_slot
 from redraft.node.runtime.cluster_time import ClusterTime
 from redraft.node.transport.node_messages import TimeBasis
-from redraft.replica.group_clock import GAIN, NEAR_MS, SLEW
+from redraft.replica.group_clock import GAIN, NEAR_MS
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration
 from tests.rules import checks, raft_rules
@@ -268,7 +268,7 @@ def test_guess_never_replaces_knowledge() -> None:
 @checks(raft_rules.TTL_NEVER_ENDS_EARLY)
 @pytest.mark.parametrize("wrong_for_ms", [1500, 12_000])
 def test_restart_after_the_clocks_were_behind_for_a_while(wrong_for_ms: int) -> None:
-    """The lock gains only what the group's clock has slewed, whether or not the step was logged."""
+    """The lock gains nothing, whether or not the step was recorded."""
     cluster = Cluster()
     cluster.elect()
     asked_ms = take_lock(cluster, 1)
@@ -282,7 +282,7 @@ def test_restart_after_the_clocks_were_behind_for_a_while(wrong_for_ms: int) -> 
         cluster.start(node)
     cluster.elect()
     (left,) = cluster.call(1, [b"PTTL", b"b"], write=True)
-    assert -NEAR_MS <= int(left[1:]) - LIFE_MS + cluster.now - asked_ms <= SLEW * wrong_for_ms + NEAR_MS
+    assert -NEAR_MS <= int(left[1:]) - LIFE_MS + cluster.now - asked_ms <= NEAR_MS
 
 
 @checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
@@ -300,9 +300,29 @@ def test_all_groups_take_one_step_at_one_time(step_ms: int) -> None:
     assert cluster.run(6000, until=lambda: bool(node.topology.current.clock_steps_ms))
     cluster.run(500)
     steps_ms = node.topology.current.clock_steps_ms
-    assert steps_ms == pytest.approx(-step_ms, abs=11_000 * SLEW)
+    assert steps_ms == pytest.approx(-step_ms, abs=2)
     for group in (1, 2):
         assert (node.replicas[group].applier.clock_offset_ms, node.replicas[group].applier.clock_base_ms) == (
             steps_ms,
             0,
         )
+
+
+@pytest.mark.slow
+@checks(raft_rules.TTL_NEVER_ENDS_EARLY)
+def test_time_of_a_frozen_follower_changes_no_base() -> None:
+    """The leader can't tell who is right while the third node is down.  That node then takes over."""
+    cluster = Cluster()
+    cluster.elect()
+    asked_ms = take_lock(cluster, 1)
+    cluster.run(1200)
+    cluster.crash(3)
+    cluster.clocks[2].offset_ms, time = -60_000, cluster.nodes[2].context.cluster_time
+    time.resume(time.steady_ms - 60_000)
+    cluster.run(1000)
+    cluster.crash(1)
+    cluster.clocks[2].offset_ms = 0
+    cluster.start(3)
+    cluster.elect()
+    assert_lock_keeps_time(cluster, 3, asked_ms)
+    assert cluster.nodes[3].replicas[1].applier.clock_offset_ms == 0

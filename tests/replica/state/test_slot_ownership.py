@@ -462,4 +462,5 @@ def test_ownership_without_the_news_of_release_0_3_has_the_bytes_of_release_0_2(
         0,
     ]
     ownership.outgoing[8] = OutgoingMigration([1], 3, 0, 6, True, SplitPoint(6, 2, 1000, -5, 6, 9))
-    assert SlotOwnership.decode(ownership.encode()).outgoing == ownership.outgoing
+    for ownership.outgoing[8].clock_steps_ms in (0, -5):
+        assert SlotOwnership.decode(ownership.encode()).outgoing == ownership.outgoing
