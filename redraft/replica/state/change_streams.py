@@ -205,6 +205,8 @@ def _note_passed_groups(queue: ChangeQueue, stream: Stream) -> None:
     """Note that a gap is owed if a group has lost entries, and the stream has no gap ahead for it."""
     if stream_id.unpack(stream.last_id) != queue.last_id or stream.entries_added == stream.length:
         return
+    if not stream.length and queue.last_id[1] in (queue.warnings or {}).values():
+        return  # The gap waits for the next change, or a worker that deletes each entry would never rest.
     following = queue.last_id[1] + 1
     first = stream_id.unpack(stream.first_id)[1] if stream.length else following
     passed = [

@@ -370,6 +370,17 @@ def test_a_group_that_a_client_leaves_behind_finds_a_gap(client, line):
 
 
 @checks(change_rules.NO_FEEDBACK)
+def test_a_deleted_last_gap_returns_only_with_the_next_change(client):
+    Reader(client)
+    send(client, f"XGROUP CREATE {STREAM} idle $", "SET a 1", f"CHANGES SYNC {STREAM}")
+    for length in (1, 0, 0):
+        send(client, f"XTRIM {STREAM} MAXLEN 0", f"CHANGES SYNC {STREAM}")
+        assert client.call("XLEN", STREAM) == length
+    send(client, "SET a 2")
+    assert warned_groups(client, "idle") == [["group:idle"]]
+
+
+@checks(change_rules.NO_FEEDBACK)
 @pytest.mark.parametrize("policy", ["volatile-ttl", "allkeys-random"])
 def test_a_full_cache_keeps_its_keys_and_a_bounded_stream(site, client, policy):
     def write(first, count):
