@@ -118,6 +118,10 @@ MASTERS_ROUND_MS: Final = 1000
 """The time in which a cluster client is assumed to get the replies of all masters to one command."""
 IDLE_CLIENTS_MAX: Final = 1024
 """The most cluster clients without a connection whose slot maps a node remembers."""
+NEW_MASTER_MS: Final = 600_000
+"""How long after a master has appeared a node refuses connections of idle clients that may not know it."""
+NEW_MASTER_STRICT_MS: Final = 3000
+"""The first part of that time, in which it also refuses those of clients that have just loaded their map."""
 SCAN_CURSORS_MAX: Final = 1024
 """The most unfinished scans that the primary port or the replica port remembers."""
 REDIRECT_RETRY_MS: Final = 10

@@ -71,7 +71,7 @@ def _slots(connection: Session, *, is_summed: bool = False) -> int:
         return sum(bits_of(leaders.groups[each].slots) for each in connection.port.scope())
     reloads_map = connection.lib_name.startswith(b"go-redis")
     if not reloads_map:
-        front.idle_clients.check(connection.host_and_library, seen, leaders.masters)
+        front.idle_clients.check(connection.host_and_library, seen, leaders.masters, node.now_ms())
     if not is_summed:
         return seen.to_cover(leaders.masters, node.node_id)
     seen.check_sum(leaders.masters, node.node_id, node.now_ms(), reloads_map=reloads_map)

@@ -16,7 +16,13 @@ from dataclasses import dataclass
 from functools import reduce
 from typing import Final, NamedTuple
 
-from redraft.base.limits import IDLE_CLIENTS_MAX, MASTERS_ROUND_MS, SCAN_CURSORS_MAX
+from redraft.base.limits import (
+    IDLE_CLIENTS_MAX,
+    MASTERS_ROUND_MS,
+    NEW_MASTER_MS,
+    NEW_MASTER_STRICT_MS,
+    SCAN_CURSORS_MAX,
+)
 from redraft.base.resp import CommandError
 from redraft.node.runtime.scheduler import sleep
 from redraft.topology.slots import SLOTS
@@ -106,22 +112,30 @@ class IdleClients:
     """
 
     def __init__(self) -> None:
-        self._clients: deque[tuple[tuple[str, bytes], Masters]] = deque(maxlen=IDLE_CLIENTS_MAX)
+        self._clients: deque[tuple[tuple[str, bytes], Masters, float]] = deque(maxlen=IDLE_CLIENTS_MAX)
 
-    def add(self, client: tuple[str, bytes], masters: Masters) -> None:
-        self._clients.append((client, masters))
+    def add(self, client: tuple[str, bytes], masters: Masters, now_ms: float) -> None:
+        self._clients.append((client, masters, now_ms))
 
-    def check(self, client: tuple[str, bytes], seen: SeenMasters, masters: Masters) -> None:
-        """Raise CommandError, once for each connection, if it may belong to a client that lacks a master.
+    def check(self, client: tuple[str, bytes], seen: SeenMasters, masters: Masters, now_ms: float) -> None:
+        """Raise CommandError, once for each connection, if it may belong to a client that lacks a new master.
 
-        Each error accounts for one idle client.  That is the latest, so that new clients don't use up the
-        errors of older ones.
+        An error accounts for no idle client, because forked processes share one map.  A client that has just
+        loaded a whole map is assumed to own the next connection, unless a master has only just appeared.
         """
         alike = [] if seen.has_reloaded else [each for each in self._clients if each[0] == client]
-        if alike and masters.hidden_from(alike[0][1]) & ~masters.hidden_from(seen.known):
+        shown = masters.since_ms.items() & seen.known.since_ms.items()
+        missed_ms = [ms for _, old, _ in alike for _, ms in shown - old.since_ms.items()]
+        if not missed_ms or now_ms - max(missed_ms) >= NEW_MASTER_MS:
+            return
+        seen.has_reloaded = True
+        _, latest, added_ms = alike[-1]
+        is_fresh = added_ms >= max(now_ms - MASTERS_ROUND_MS, max(missed_ms) + NEW_MASTER_STRICT_MS)
+        if is_fresh and not masters.hidden_from(latest):
             self._clients.remove(alike[-1])
-            seen.told, seen.summed, seen.has_reloaded = masters, masters, True
-            raise CommandError(MAP_IS_OLD)
+            return
+        seen.told, seen.summed = masters, masters
+        raise CommandError(MAP_IS_OLD)
 
 
 class Scan(NamedTuple):

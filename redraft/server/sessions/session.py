@@ -153,7 +153,10 @@ class Session(Connection):
         """Assume that the client has the current slot map."""
         if self.port is self.front.primary_port:
             self.front.refresh()
+            before = self.seen_masters
             self.seen_masters = SeenMasters(self.front.leaders.masters, has_reloaded=has_reloaded)
+            if before is not None:
+                self.seen_masters.covered = before.covered  # A round of scans may be under way.
 
     @property
     def host_and_library(self) -> tuple[str, bytes]:
@@ -391,7 +394,9 @@ class Session(Connection):
     def _on_close(self) -> None:
         self._forget()
         if self.seen_masters and self.lib_name and self.last_command == COMMAND_IDS[b"command"]:
-            self.front.idle_clients.add(self.host_and_library, self.seen_masters.known)
+            self.front.idle_clients.add(
+                self.host_and_library, self.seen_masters.known, self.front.node.now_ms()
+            )
         del self.front.connections[self.number]
         self.front.listeners.room.used_bytes -= fixed_bytes(self.sock)
         self.front.rdb_sync.forget(self)

@@ -6,6 +6,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import TICK_MS
+from redraft.server.ports import moved_slots
 from redraft.server.ports.moved_slots import JUST_MOVED, MAP_IS_OLD
 from tests.support.server.served_cluster import ServedCluster
 
@@ -159,20 +160,55 @@ def test_a_sum_fails_once_after_slots_have_moved(site, command):
     assert [each.call(*command) for each in (*early, *late, reloading)] == [*expected, *expected, expected[0]]
 
 
-def test_errors_for_an_idle_client_end_and_spare_other_libraries(site):
-    def connect(library):
-        (client,) = masters(site, 1)
-        client.call("CLIENT", "SETINFO", "LIB-NAME", library)
-        return client
+def connect(site, library="redis-py"):
+    (client,) = masters(site, 1)
+    client.call("CLIENT", "SETINFO", "LIB-NAME", library)
+    return client
 
-    lead(site, 3, 2)
-    idle = connect("redis-py")
+
+def add_idle_client(site):
+    idle = connect(site)
     idle.call("COMMAND", "COUNT")
     idle.sock.close()
+    site.run(5 * TICK_MS)
+
+
+def test_errors_for_an_idle_client_end_and_spare_other_libraries(site, monkeypatch):
+    """Forked workers share one map, so each of their connections fails once."""
+    monkeypatch.setattr(moved_slots, "NEW_MASTER_MS", 4000)
+    lead(site, 3, 2)
+    add_idle_client(site)
+    site.run(4000)
     lead(site, 3, 3)
     count = str(len(own(site, 1)))
-    replies = [str(connect(each).call("DBSIZE")) for each in ("other", "redis-py", "redis-py")]
-    assert replies == [count, MAP_IS_OLD, count]
+    assert str(connect(site, "other").call("DBSIZE")) == count
+    for worker in (connect(site), connect(site)):
+        assert [str(worker.call("DBSIZE")) for _ in range(2)] == [MAP_IS_OLD, count]
+    site.run(4000)
+    assert str(connect(site).call("DBSIZE")) == count
+
+
+def test_a_client_that_has_just_loaded_its_map_is_spared(site):
+    lead(site, 3, 2)
+    add_idle_client(site)
+    lead(site, 3, 3)
+    count = str(len(own(site, 1)))
+    for before_ms, after_ms, reply in [(0, 0, MAP_IS_OLD), (3000, 0, count), (0, 1000, MAP_IS_OLD)]:
+        site.run(before_ms)
+        add_idle_client(site)
+        site.run(after_ms)
+        new, old = connect(site), connect(site)
+        assert [str(each.call("DBSIZE")) for each in (new, new, old)] == [reply, count, MAP_IS_OLD]
+
+
+def test_loading_the_map_during_a_round_of_scans_leaves_no_gap(site):
+    first, second, third = masters(site)
+    found = scan(lambda: first)
+    migrate(site)
+    for client in (first, second, third):
+        client.call("CLUSTER", "SLOTS")
+    assert set(found + scan(lambda: second) + scan(lambda: third)) == KEYS
+    assert sorted(scan(lambda: second)) == own(site, 2)
 
 
 def test_the_node_that_stands_in_during_an_election_covers_the_group(site):
