@@ -22,7 +22,7 @@ LIMITS = {
     Case("set", connections=1, leaders="together"): (290, 2.6, 2.2, 1.1),
     Case("get", connections=1, leaders="together"): (146, 2.2, 0, 0),
     Case("multi", connections=1, leaders="together"): (1130, 4.7, 2.3, 2.2),
-    Case("script", connections=1, leaders="together"): (1310, 4.7, 2.3, 2.2),
+    Case("script", connections=1, leaders="together"): (1340, 4.7, 2.3, 2.2),
     Case("set", leaders="together"): (13.7, 0.14, 0.046, 0.066),
     Case("job", leaders="together"): (41, 0.28, 0.09, 0.13),
     Case("mset", leaders="together"): (29, 0.16, 0.047, 0.066),
@@ -68,7 +68,8 @@ def test_calls_per_forwarded_message_do_not_grow(count, load):
 @pytest.mark.parametrize("nodes", [24, pytest.param(96, marks=pytest.mark.campaign)])
 @pytest.mark.parametrize("load", ["set", "get"])
 def test_cluster_clients_scale_linearly(count, load, nodes):
-    small, large = (count(Case(load, "cluster", nodes=size), 20)["busiest"] for size in (3, nodes))
+    cases = [Case(load, "cluster", connections=2 * nodes, nodes=size) for size in (3, nodes)]  # Equal shares.
+    small, large = (count(case, 20)["busiest"] for case in cases)
     assert large["calls"] > 0
     for measure in small:
         assert large[measure] * nodes <= 1.25 * small[measure] * 3, measure

@@ -341,7 +341,7 @@ HEURISTICS = {
     "prepare-behind-commit": Heuristic(no_prepare_behind_commit, LONE_MULTI, "rounds", 1.5),
     "prompt-commit-index": Heuristic(no_prompt_commit_index, LONE_MULTI._replace(nodes=(3,)), "rounds", 1.5),
     "batched-forget": Heuristic(
-        setting(steps, FORGET_MS=0), LONE_MULTI._replace(pause_us=20_000, measured_rounds=60), "entries", 1.1
+        setting(steps, FORGET_MS=0), LONE_MULTI._replace(pause_us=50_000, measured_rounds=200), "entries", 1.1
     ),
     "shared-locks": Heuristic(
         setting(shared_locks, _COMMANDS={}), Load((CELERY,), (1, 2), nodes=(1, 2)), "rounds", 1.5

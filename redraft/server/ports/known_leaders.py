@@ -58,8 +58,9 @@ class KnownLeaders:
         self._changed_for: dict[object, set[int]] = {}
         self._led: set[int] = set()
         self._voted: set[int] = set()  # The groups in which this node is a voter.
-        self._voters: set[int] = set()  # The nodes that have ever been a voter of a group.
-        self._answering: set[int] = set()  # The nodes in `_voters` that were up at the last refresh.
+        self._sharing: set[int] = set()  # The voters of all groups that have ever had a separate primary.
+        self._answering: set[int] = set()  # The nodes in `_sharing` that were up at the last refresh.
+        self._orphans: set[int] = set()  # The groups that have lost their leader, and may get a stand-in.
         self._groups: Sequence[Group] = ()
         self.group_of_slot: Sequence[int] = ()
         self._slot_table = array("H")
@@ -94,12 +95,14 @@ class KnownLeaders:
         self._collect()
         if node.groups is not self._groups:
             self._unchecked.update(self._follow_groups())
-        if (answering := set(filter(self._answers, self._voters))) != self._answering:
+        if self._sharing and (answering := set(filter(self._answers, self._sharing))) != self._answering:
             self._answering = answering
             self._unchecked.update(self.groups)
         if self._links_version != self._reachability.version:
             self._links_version, changed = self._reachability.version, True
             self._unchecked.update(self.groups)
+        self._unchecked |= self._orphans
+        self._orphans.clear()
         while self._unchecked:
             changed |= self._follow_leader(self._unchecked.pop())
         if changed:
@@ -128,7 +131,10 @@ class KnownLeaders:
         if group not in self.groups:
             return False
         before = self._last_leaders.get(group, 0), group in self._led
-        self._last_leaders[group] = self._reachability.leader_of(group) or before[0]
+        leader = self._reachability.leader_of(group)
+        self._last_leaders[group] = leader or before[0]
+        if before[0] and not (leader and self._answers(leader)):
+            self._orphans.add(group)
         if self.leads(group):
             self._led.add(group)
         else:
@@ -152,7 +158,7 @@ class KnownLeaders:
             self._voted.discard(number)
         for group in edit.written:
             self.groups[group.group_id] = group
-            self._voters.update(group.voters)
+            self._sharing.update(group.voters if group.primary else ())
             if self._node.node_id in group.voters:
                 self._voted.add(group.group_id)
             else:

@@ -43,6 +43,7 @@ def delay_counts_as_lag() -> Iterator[None]:
 def groups_follow_steps_alone() -> Iterator[None]:
     with (
         replaced(ClusterTime, allow_records=lambda _self, _is_allowed: None),
+        replaced(ClusterTime, close_unrecorded_gap=lambda _self, **_options: None),
         replaced(migration_driver, CLOCK_WAITS_MAX=0),
     ):
         yield

@@ -13,6 +13,7 @@ from redraft.node.control import reconciler
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.control.semantics_upgrade import SemanticsUpgrade
 from redraft.node.keys.change_feed import ChangeFeed
+from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.reachability import Reachability
 from redraft.node.peers.sickness import Sickness
@@ -63,7 +64,11 @@ def read_index_before_noop() -> Iterator[None]:
         return found
 
     leadership_changed = Replica.leadership_changed
-    with replaced(election, begin_term=begin_term), replaced(Replica, leadership_changed=changed):
+    with (
+        replaced(election, begin_term=begin_term),
+        replaced(Replica, leadership_changed=changed),
+        replaced(ClockSync, keep_in_step=lambda _self, _replica: False),
+    ):
         yield
 
 
