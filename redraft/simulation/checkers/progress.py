@@ -34,10 +34,13 @@ UNLOCKED_MS = 5000
 CONVERGED_MS = 20_000
 """This excludes each migration's limited wait for a lagging clock, which a slow node may never catch up.
 
-It also excludes the time that `snapshot_bytes_per_s` allows for the migrations that run at once.
+It also excludes the time that `snapshot_bytes_per_s` allows for the migrations and new replicas in progress.
 """
 COPY_COST = 2
-"""What a migration is charged for each stored byte, because every key and member has a fixed cost too."""
+"""What a copy is charged for each stored byte.
+
+Every key and member of a migration has a fixed cost too, and a transfer may wait for a local snapshot.
+"""
 
 
 def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: Callable[[], bool]) -> None:
@@ -83,11 +86,16 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
 
 
 def _copy_ms(cluster: Cluster) -> float:
-    """Return how long the rate limit may make it take to copy the source groups of all migrations."""
+    """Return how long the rate limit may make it take to copy the groups whose slots or replicas move."""
     topology, bytes_per_s = cluster.topology(), cluster.config.snapshot_bytes_per_s
     if topology is None or not bytes_per_s:
         return 0
-    sources = [_replicas(cluster, group).values() for group in {each.source for each in topology.migrations}]
+    groups = {each.source for each in topology.migrations}
+    for group in topology.groups:
+        replicas = _replicas(cluster, group.group_id).values()
+        if any(set(each.raft.configuration.voters) != set(group.voters) for each in replicas):
+            groups.add(group.group_id)
+    sources = [_replicas(cluster, group).values() for group in groups]
     size = sum(max((each.applier.keyspace.stored_bytes for each in own), default=0) for own in sources)
     return 1000 * COPY_COST * size / bytes_per_s
 
