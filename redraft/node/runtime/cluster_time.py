@@ -79,7 +79,7 @@ class ClusterTime:
         if self.is_confirmed:
             self.basis = TimeBasis.KNOWN
             return
-        clocks = [low for low, _high in readings]
+        clocks = [high for _low, high in readings]
         unix_ms = min((each for each in clocks if each >= logged_ms - STEP_MS), default=max(clocks))
         self.steady_ms, self.basis = unix_ms + self.steps_ms, TimeBasis.GUESS
 
@@ -88,12 +88,13 @@ class ClusterTime:
     def hear(self, steady: Reading, basis: TimeBasis, now_ms: float, *, is_settled: bool) -> None:
         """Correct the steady time by that of a peer."""
         (low, high), before_ms = steady, self.steady_ms
+        nearest_ms = min(max(before_ms, low), high)
         if basis > self.basis and high - low <= VAGUE_MS:
             # Too late a time is soon corrected by the next answers, but too early a time would spread.
-            self.steady_ms, self.basis = before_ms if low <= before_ms <= high else high, basis
+            self.steady_ms, self.basis = high if before_ms < low - AGREES_MS else nearest_ms, basis
         elif basis == self.basis != TimeBasis.NONE and not self.is_settled:
             if is_settled:
-                self.steady_ms, self._guided_ms = min(max(before_ms, low), high), now_ms
+                self.steady_ms, self._guided_ms = nearest_ms, now_ms
             # Nodes that make up a gap together would hold each other back by their small differences.
             elif now_ms - self._guided_ms > VAGUE_MS and high < before_ms - AGREES_MS:
                 self.steady_ms = high

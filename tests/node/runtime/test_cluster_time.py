@@ -326,3 +326,13 @@ def test_time_of_a_frozen_follower_changes_no_base() -> None:
     cluster.elect()
     assert_lock_keeps_time(cluster, 3, asked_ms)
     assert cluster.nodes[3].replicas[1].applier.clock_offset_ms == 0
+
+
+@checks(raft_rules.DELAY_MOVES_NO_TIME)
+def test_no_delay_moves_a_guess_by_right_clocks() -> None:
+    """Neither does a slow answer that misses the guess by the rounding of a clock."""
+    time = ClusterTime(0, 0)
+    time.go_by_clocks([(0, 0), (-3000, 3000)], -20_000)
+    assert (time.steady_ms, time.basis) == (0, TimeBasis.GUESS)
+    time.hear((1, 400), TimeBasis.KNOWN, 0, is_settled=False)
+    assert (time.steady_ms, time.basis) == (1, TimeBasis.KNOWN)
