@@ -204,7 +204,8 @@ class MachineFaults:
 
         def jump() -> None:
             if self._context.active:
-                self.jump_all_clocks(rng.choice(JUMPS_MS))
+                if self._context.cluster.is_upgraded():  # Before the switch, no jump can be recorded.
+                    self.jump_all_clocks(rng.choice(JUMPS_MS))
                 self.keep_clocks_jumping(rng)
 
         self._context.cluster.events.after(rng.randrange(3000 * MS), jump)
