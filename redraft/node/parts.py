@@ -111,9 +111,7 @@ class NodeParts:
         )
         self.sickness = Sickness(context, replicas, health, heartbeat)
         self.reachability = Reachability(context, links, leaders, heartbeat)
-        self.raft_timers = RaftTimers(
-            context, gateways, liveness=self.liveness, heartbeat=heartbeat, work=work
-        )
+        self.raft_timers = RaftTimers(context, gateways, liveness=self.liveness, work=work)
         self.read_rounds = ReadRounds(heartbeat, self.liveness)
         self.leader_balance = LeaderBalance(
             context,

@@ -16,7 +16,6 @@ from collections.abc import Mapping
 from math import inf
 
 from redraft.node.doze import DOZE_TICK_MS
-from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
@@ -30,7 +29,7 @@ from redraft.replica.replica import Replica
 
 class RaftTimers:
     __slots__ = (
-        "_changes", "_context", "_followed", "_gateways", "_heard_until_ms", "_heartbeat", "_liveness",
+        "_changes", "_context", "_followed", "_gateways", "_heard_until_ms", "_liveness",
         "_wall_offset_ms", "_work", "was_thrifty",
     )  # fmt: skip
 
@@ -40,13 +39,11 @@ class RaftTimers:
         gateways: Mapping[int, GroupGateway],
         *,
         liveness: Liveness,
-        heartbeat: Heartbeat,
         work: PendingWork,
     ) -> None:
         self._context = context
         self._gateways = gateways
         self._liveness = liveness
-        self._heartbeat = heartbeat
         self._work = work
         self.was_thrifty = False
         """Whether any leader was deferring entries to followers outside its quorum at the last tick."""

@@ -218,7 +218,7 @@ class MachineFaults:
             self.advance_group_clock(rng.choice(leaders), rng.choice((30, 300, 3000)))
 
     def advance_group_clock(self, leader: Replica, by_ms: int) -> None:
-        """Advance a group's clock, as an election would while the wall clocks are briefly ahead."""
+        """Advance a group's clock, as a leader would whose steady time is ahead."""
         assert leader.clock is not None
         cluster = self._context.cluster
         cluster.trace_event(0, f"the clock of group {leader.group.group_id} is ahead by {by_ms} ms")
