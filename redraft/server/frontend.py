@@ -245,10 +245,12 @@ class FrontEnd(Services):
             clients.advance_scheduled()
         if self.channels.changed or self.peer_subscriptions.releases:
             self.peer_subscriptions.flush()
-        self.message_order.flush()
+        if self.message_order.held:
+            self.message_order.flush()
         if clients.pushed:
             clients.send_pushed()
-        self.reply_cache.flush()
+        if self.reply_cache.is_used:
+            self.reply_cache.flush()
 
     def is_quiet(self) -> bool:
         """Return whether no client is waiting and none has sent a command since the previous call."""

@@ -151,11 +151,13 @@ class ReplyCache:
         self._view: ClusterView | None = None  # The view for the current flush cycle.
         self._sent = 0  # The number of reply bytes sent in this flush cycle.
         self._stepped = False  # Whether a build has advanced in this flush cycle.
+        self.is_used = False
+        """Whether `flush` has anything to do."""
 
     def view(self) -> ClusterView:
         """Return the state of the cluster, which is computed once per flush cycle."""
         if self._view is None:
-            self._view = self._current_view()
+            self._view, self.is_used = self._current_view(), True
         return self._view
 
     def _current_view(self) -> ClusterView:
@@ -248,10 +250,8 @@ class ReplyCache:
         return bool(self._due)
 
     def flush(self) -> None:
-        """Advance one build and send finished replies.  Call this at the end of each flush cycle."""
+        """Advance one build and send finished replies.  Call this at the end of a flush cycle."""
         self._view, self._sent = None, 0
-        if not (self._askers or self._due or self._stepped):
-            return
         if self._askers and not self._stepped:
             self._step(next(iter(self._askers)))
         over_memory = self._clients.memory.is_over
@@ -262,6 +262,7 @@ class ReplyCache:
         if self._askers or (self._due and not over_memory):
             self._clients.reactor.wake()
         self._view, self._sent, self._stepped = None, 0, False
+        self.is_used = bool(self._askers or self._due)
 
     def _send(self, asker: _Asker, content: object) -> None:
         connection = asker.connection

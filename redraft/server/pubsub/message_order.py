@@ -68,7 +68,7 @@ class MessageOrder:
             then()
 
     def flush(self) -> None:
-        """End a round whose answers have come, and begin the next.  Call this in every flush cycle."""
+        """End a round whose answers have come, and begin the next.  Call this while messages are held."""
         if self._awaited:
             return
         if self._due:
