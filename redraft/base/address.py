@@ -71,6 +71,15 @@ class Address(NamedTuple):
             return self.host == ALL_ADDRESSES
 
 
+def is_ip_address(host: str) -> bool:
+    """Return whether a host is given by its IP address, and not by a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def parse_address(text: str, *, any_port: bool = False) -> Address:
     """Parse `HOST:PORT[@PEERPORT]` or `redis://HOST[:PORT]`, or raise ConfigError.
 

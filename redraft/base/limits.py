@@ -284,8 +284,6 @@ SHARED_OUTCOME_OPERATIONS_MAX: Final = 64
 """A pipeline with more operations locks its keys first, so that a lost group needn't fail them all."""
 DELEGATED_BYTES_MAX: Final = 512 * KIB
 """A script or transaction whose request or results are larger is not sent to the leader."""
-PROMPT_CLOSE_MS: Final = 1000
-"""A leader whose link closes this soon after it was sent a script, or answered a Ping, didn't hang."""
 SIGN_OF_LIFE_MS_MAX: Final = 1000
 """How long a node that has recalled a script waits for the former leader to show that it didn't hang."""
 SCRIPT_CLOCK_LAG_MS_MAX: Final = 500

@@ -354,5 +354,7 @@ LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
 """A node sends StillReading while it builds the reply to a forwarded read in slices."""
 ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8
 """Transactions stamp their messages with log positions, whose era a split passes on to its new group."""
+RELAYED_HOSTS: Final[Peers] = RELEASE_0_8
+"""A node sends PeerHosts to a peer that asks it to probe others.  Only that peer needs the version."""
 ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
 """A change stream records only changes, causes no evictions, and marks every loss and its end."""

@@ -40,6 +40,7 @@ from redraft.node.transport.node_messages import (
     LoadReport,
     Missed,
     Ordered,
+    PeerHosts,
     ProbeReply,
     ProbeRequest,
     Published,
@@ -147,6 +148,7 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         TimeReport: node.clock_sync.on_report,
         ProbeRequest: node.reachability.on_probe_request,
         ProbeReply: node.reachability.on_probe_reply,
+        PeerHosts: node.reachability.on_peer_hosts,
         BrokenLinks: node.reachability.on_broken_links,
         ForwardBatch: on_forward_batch,
         WaitingBatch: lambda peer, group, message: gateways[group].holds.waiting.on_waiting_batch(

@@ -124,7 +124,7 @@ class Node(NodeParts):
         for replica in self.replicas.values():
             # A promise not to vote that was made on this link must outlast the link.
             replica.raft.consult_liveness()
-        self.reachability.link_down(peer, now_ms)
+        self.reachability.link_down(peer)
         self.heartbeat.link_down(peer, now_ms)
         self.blocked_keys.link_down(peer)
         self.change_feed.link_down(peer)

@@ -56,8 +56,13 @@ LONG_SCRIPTS_RUN_AT_ORIGIN = Rule(
     mutations=("long-script-not-declined",),
 )
 SCRIPT_HANGS_ONE_NODE = Rule(
-    "An origin runs a recalled script only if the delegate answers again, or its link closed promptly. Jobs "
-    "that have come back are delegated again only to the successor of a live delegate.",
+    "An origin runs a recalled script unless the delegate's last sign of life since then was that it is "
+    "computing. Jobs that have come back are delegated again only to the successor of a live delegate.",
     without_it="One script hangs the leader and then its origin, and the group has no quorum.",
-    mutations=("hung-script-rerun", "late-close-trusted", "returned-jobs-sent-again"),
+    mutations=(
+        "hung-script-rerun",
+        "silent-delegate-suspected",
+        "late-close-trusted",
+        "returned-jobs-sent-again",
+    ),
 )

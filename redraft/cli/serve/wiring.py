@@ -487,6 +487,7 @@ async def _run(
     front.stop_node = stop.set
     front.load_search = load_in_background
     front.rdb_sync.command = _sync_command(front.config)
+    node.reachability.suggest_ips = peers.suggest_ips
     peers.on_tls_ports = front.leaders.set_tls_ports
     driver.add_tick(front.tick)
     driver.clients_are_quiet, front.tick_interval_ms = front.is_quiet, lambda: driver.sleep_ms

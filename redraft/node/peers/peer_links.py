@@ -20,6 +20,11 @@ class PeerLink(Protocol):
     link_id: int
 
     @property
+    def ip(self) -> str:
+        """The IP address at which the peer seems to accept connections."""
+        ...
+
+    @property
     def release(self) -> str:
         """The version of redraft that the peer runs."""
         ...
@@ -52,8 +57,6 @@ class Links:
         self.by_peer: dict[int, PeerLink] = {}
         self._now_ms = now_ms
         self._since_ms: dict[int, float] = {}
-        self.closed_ms: dict[int, float] = {}
-        """The time at which a link to each peer has last closed."""
         self.role_epochs: defaultdict[int, int] = defaultdict(int)
         """The epoch of the cluster's role that each peer has last reported."""
         self.due: set[int] = set()
@@ -69,10 +72,7 @@ class Links:
 
     def remove(self, peer: int) -> bool:
         """Forget the link to a peer, and return whether there was a link."""
-        if self.by_peer.pop(peer, None) is None:
-            return False
-        self.closed_ms[peer] = self._now_ms()
-        return True
+        return self.by_peer.pop(peer, None) is not None
 
     def send(self, peer: int, group: int, message: Any) -> None:
         """Queue a message for a peer, or silently drop it if the peer is not connected."""

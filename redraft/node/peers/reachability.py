@@ -4,7 +4,7 @@ A node can't tell a dead peer from a broken link, so it asks a few other peers t
 indirect probe of SWIM).  If one of them gets an answer and this node still gets none, the link is *broken*.
 That peer also relays which groups the silent one leads.  Both ends report a broken link to all nodes, whereas
 a dead node causes no broadcast.  A link that fails in one direction is broken too, because a Ping and its
-Pong need both.
+Pong need both.  The peers also say at which IP address they reach the silent one, as DNS may be out of date.
 
 Everything here is repeated and expires.  It decides only where leaders, clients and scripts should go, so
 safety doesn't depend on it.
@@ -18,15 +18,16 @@ from collections.abc import Callable, Iterable, Mapping
 from math import ceil, inf
 from typing import Final
 
-from redraft.base.limits import PROMPT_CLOSE_MS, SIGN_OF_LIFE_MS_MAX
+from redraft.base.limits import SIGN_OF_LIFE_MS_MAX
 from redraft.base.wiring import unwired
-from redraft.commands.gates import REACHABILITY_PROBES
+from redraft.commands.gates import REACHABILITY_PROBES, RELAYED_HOSTS
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import wait_until
-from redraft.node.transport.node_messages import NO_GROUP, BrokenLinks, ProbeReply, ProbeRequest
+from redraft.node.transport.node_messages import NO_GROUP, BrokenLinks, PeerHosts, ProbeReply, ProbeRequest
+from redraft.raft.liveness import BUSY_MS
 from redraft.topology.cluster_map import Member
 
 REPEAT_HEARTBEATS: Final = 5
@@ -63,8 +64,10 @@ class Reachability:
         """The peers in `_probed` whose last ProbeReply is recent."""
         self._reports: dict[int, tuple[float, list[int]]] = {}
         """Maps each peer to the time and the content of its last BrokenLinks."""
-        self._silently_closed_ms: dict[int, float] = {}
-        """Maps each peer to the last time that its link closed long after its last answer to a Ping."""
+        self._closed_busy_ms: dict[int, float] = {}
+        """Maps each peer to the last time that it was still busy before its link closed."""
+        self.checked: set[frozenset[int]] = set()
+        """The pairs of nodes whose link has carried a probe since `check_link` was last called for it."""
         self.broken: Mapping[int, set[int]] = {}
         """Maps both ends of each broken link to the nodes that they can't reach."""
         self.sick: set[int] = set()
@@ -74,6 +77,8 @@ class Reachability:
         self.version = 0
         """A counter that changes with the sick nodes, the broken links, and what is behind those links."""
         self.on_change: Callable[[], None] = unwired
+        self.suggest_ips: Callable[[int, Mapping[int, str]], None] = lambda _sender, _ips: None
+        """Tells the transport where a peer reaches other nodes."""
 
     # ---- what is known ----
 
@@ -111,24 +116,34 @@ class Reachability:
     def may_have_hung(self, peer: int, since_ms: float) -> bool:
         """Return whether a peer may have hung in work that it was sent at `since_ms`.  This may wait.
 
-        It hasn't if it answers a new Ping on the same link, or if that link closed soon after `since_ms` or
-        after an answered Ping.  After a longer silence, a watchdog may have closed it by killing the peer.
+        A node that computes for long says so on its keepalive connection, whereas one that loses its power or
+        its network just goes silent.  So a peer has hung if such a message is the last that it has sent.
         """
-        links, state = self._links, self._leaders.liveness.peer(peer)
-        number = self._heartbeat.open_read_round((peer,))
+        heartbeat, state = self._heartbeat, self._leaders.liveness.peer(peer)
+        number, overdue_ms = heartbeat.open_read_round((peer,)), BUSY_MS + self._context.config.heartbeat_ms
 
-        def has_closed() -> bool:
-            return links.closed_ms.get(peer, -inf) >= since_ms
+        def is_known() -> bool:
+            is_silent = state.busy_ms < since_ms and heartbeat.contact(peer).silent_ms > overdue_ms
+            return is_silent or state.acked_round >= number or not self._links.link_id(peer)
 
-        wait_until(lambda: has_closed() or state.acked_round >= number, SIGN_OF_LIFE_MS_MAX)
-        if has_closed():
-            return self._silently_closed_ms.get(peer, -inf) > since_ms + PROMPT_CLOSE_MS
-        return state.acked_round < number
+        wait_until(is_known, SIGN_OF_LIFE_MS_MAX)
+        return max(self._closed_busy_ms.get(peer, -inf), self._still_busy_ms(peer)) >= since_ms
 
-    def link_down(self, peer: int, now_ms: float) -> None:
-        """Note whether a peer was silent when its link closed.  Call this before its liveness is reset."""
-        if now_ms - self._leaders.liveness.peer(peer).contact_ms > PROMPT_CLOSE_MS:
-            self._silently_closed_ms[peer] = now_ms
+    def _still_busy_ms(self, peer: int) -> float:
+        """Return when a peer last said that it was busy, or -inf if it has answered a later Ping."""
+        state = self._leaders.liveness.peer(peer)
+        return state.busy_ms if state.busy_ms > state.contact_ms else -inf
+
+    def link_down(self, peer: int) -> None:
+        """Note whether a peer was busy when its link closed.  Call this before its liveness is reset."""
+        self._closed_busy_ms[peer] = max(self._closed_busy_ms.get(peer, -inf), self._still_busy_ms(peer))
+
+    def check_link(self, one: int, other: int) -> None:
+        """Have one of two peers that answer this node ping the other.  If it can, they get into `checked`."""
+        self.checked.discard(frozenset((one, other)))
+        # Releases before 0.8 don't probe over a new link, so the newer node is asked.
+        pinged, asked = sorted((one, other), key=self._links.semantics)
+        self._links.send(asked, NO_GROUP, ProbeRequest([pinged], is_check=True))
 
     def beat(self, members: Iterable[Member]) -> None:
         """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""
@@ -156,19 +171,30 @@ class Reachability:
         self._update()
 
     def on_probe_request(self, peer: int, _group: int, message: ProbeRequest) -> None:
-        connecting_ms = CONNECTING_MS + CONNECTING_MS_PER_PEER * len(self._links.by_peer)
+        links, answers = self._links, self._heartbeat.answers
+        connecting_ms = CONNECTING_MS + CONNECTING_MS_PER_PEER * len(links.by_peer)
         for node in message.nodes:
-            is_settled = min(self._links.age_ms(peer), self._links.age_ms(node)) >= connecting_ms
-            if is_settled and self._heartbeat.answers(node):
+            is_settled = min(links.age_ms(peer), links.age_ms(node)) >= connecting_ms
+            if message.is_check or (is_settled and answers(node)):
                 self._context.scheduler.spawn(self._probe, peer, node)
+        hosts = {each: links.by_peer[each].ip for each in message.nodes if each in links.by_peer}
+        if hosts and not message.is_check and links.semantics(peer) >= RELAYED_HOSTS:
+            links.send(peer, NO_GROUP, PeerHosts(hosts))
+
+    def on_peer_hosts(self, peer: int, _group: int, message: PeerHosts) -> None:
+        self.suggest_ips(peer, message.hosts)
 
     def _probe(self, asker: int, node: int) -> None:
         """Ping a node for a peer.  Only a new answer counts, since the node may have died a moment ago."""
+        patience_ms = self._context.config.election_timeout_ms
+        if not wait_until(lambda: node in self._links.by_peer, patience_ms):
+            return
         state, number = self._leaders.liveness.peer(node), self._heartbeat.open_read_round((node,))
-        if wait_until(lambda: state.acked_round >= number, self._context.config.election_timeout_ms):
+        if wait_until(lambda: state.acked_round >= number, patience_ms):
             self._links.send(asker, NO_GROUP, ProbeReply(node, dict(state.claims)))
 
     def on_probe_reply(self, peer: int, _group: int, message: ProbeReply) -> None:
+        self.checked.add(frozenset((peer, message.node)))
         self._context.scheduler.spawn(self._judge_link, peer, message)
 
     def _judge_link(self, peer: int, message: ProbeReply) -> None:

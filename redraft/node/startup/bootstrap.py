@@ -266,21 +266,21 @@ class Bootstrap:
         """Return all nodes that should be connected to each other, including this one."""
         return self.known_members.members()
 
-    def peer_seen(self, peer: NodeDescriptor) -> bool:
+    def peer_seen(self, peer: NodeDescriptor, ip: str = "") -> bool:
         """Record an accepted peer's handshake.  Returns whether the identity or the members changed."""
         before = self._directory.identity
         # `_has_forgotten_admission` relies on the starts of such new nodes not being saved.
         if not (peer.auto_join and peer.stage == BootstrapStage.NEW):
-            self._save_starts(peer)
+            self._save_starts(peer, ip)
         if not self.is_formed:
             self.stages.peer_seen(peer)
         has_advanced = self._directory.identity != before
         self._update_ports(peer)
         return (self.stage != BootstrapStage.NEW and self.known_members.peer_seen(peer)) or has_advanced
 
-    def _save_starts(self, peer: NodeDescriptor) -> None:
+    def _save_starts(self, peer: NodeDescriptor, ip: str) -> None:
         """Save a peer's incarnation, and any newer incarnations of other nodes that it reports."""
-        news = {peer.hex_id: PeerStart(peer.incarnation, peer.start_id)}
+        news = {peer.hex_id: PeerStart(peer.incarnation, peer.start_id, ip)}
         for hex_id, incarnation, start_id in peer.seen_starts:
             known = self._peer_starts.get(hex_id)
             if hex_id != self._directory.identity.hex_id and (
@@ -290,6 +290,10 @@ class Bootstrap:
         if any(self._peer_starts.get(hex_id) != start for hex_id, start in news.items()):
             self._peer_starts |= news
             self._directory.save_peer_starts(self._peer_starts)
+
+    def last_ips(self) -> dict[str, str]:
+        """Return the IP address at which each node was last reached, by hex ID."""
+        return {hex_id: start.ip for hex_id, start in self._peer_starts.items()}
 
     def mark_older_copy(self) -> None:
         """Bar this data directory from starting again, because a peer has seen a later incarnation."""

@@ -4,7 +4,7 @@
     DIR/identity    one line of JSON, then its CRC-32 as eight hex digits; always replaced as a whole
     DIR/revision    the newest version of the identity, in JSON, which reveals an older copy of that file
     DIR/topology    the newest topology that the node has seen, with DIR/topology-changes (`topology_file`)
-    DIR/peers       the latest known incarnation of each other node, in JSON
+    DIR/peers       the latest known incarnation and IP address of each other node, in JSON
     DIR/clock       the offset of the wall clock from the monotonic clock during this boot, in JSON
     DIR/semantics   the semantics version that the cluster uses, in JSON; absent for the oldest version
     DIR/password    the password of the node's local user, regenerated at each start
@@ -243,6 +243,8 @@ class PeerStart(msgspec.Struct, frozen=True):
 
     incarnation: int
     start_id: str
+    ip: str = ""
+    """Where this node has last reached it.  Releases before 0.8 drop this field."""
 
 
 class Revision(msgspec.Struct, frozen=True, order=True):

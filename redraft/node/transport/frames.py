@@ -84,6 +84,7 @@ from redraft.node.transport.node_messages import (
     Missed,
     NodeMessage,
     Ordered,
+    PeerHosts,
     ProbeReply,
     ProbeRequest,
     Published,
@@ -240,6 +241,7 @@ _PACKED: Final[dict[type[Any], int]] = {
     Unlocked: 0x7B,
     StillReading: 0x7C,
     Ordered: 0x7D,
+    PeerHosts: 0x7E,
 }
 
 URGENT: Final = frozenset(

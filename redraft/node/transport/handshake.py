@@ -184,6 +184,8 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     """The label by which to place a new cluster's replicas, or None if the node can't found one that way."""
     localities: Annotated[tuple[str, ...], Meta(max_length=NODES_MAX)] = ()
     """The founders' labels in the node's promise, until the cluster is formed."""
+    bound_ip: Annotated[str, Meta(max_length=255)] = ""
+    """The IP address on which the node accepts peers, unless it listens on all of them."""
 
     @property
     def address(self) -> str:

@@ -53,8 +53,8 @@ _link_ids = itertools.count(1)
 class Link:
     """One end of a connection to a peer, driven by a reactor.
 
-    `node_id`, `incarnation`, `release`, `semantics` and `timing` are the peer's.  `link_id` is unique in this
-    process.
+    `node_id`, `incarnation`, `ip`, `release`, `semantics` and `timing` are the peer's.  `link_id` is unique
+    in this process.
     """
 
     __slots__ = (
@@ -75,6 +75,7 @@ class Link:
         "bytes_sent",
         "closed",
         "incarnation",
+        "ip",
         "link_id",
         "node_id",
         "release",
@@ -97,6 +98,7 @@ class Link:
         on_backlog: Callable[[Link], None] = lambda _link: None,
         timing: Timing = UNKNOWN_TIMING,
         release: str = "",
+        ip: str = "",
     ) -> None:
         """Take ownership of `connection`.  `on_message` receives the peer's node ID, a group and a message.
 
@@ -104,6 +106,7 @@ class Link:
         """
         self._on_backlog = on_backlog
         self.node_id = node_id
+        self.ip = ip
         self.release = release
         self.semantics = semantics
         self.timing = timing

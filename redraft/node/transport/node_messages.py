@@ -15,8 +15,8 @@ client:
 AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
 ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
 ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
-requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch, Unlocked, StillReading and Ordered
-that of 0.8.
+requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch, Unlocked, StillReading, Ordered and
+PeerHosts that of 0.8.
 """
 
 from __future__ import annotations
@@ -251,6 +251,14 @@ class ProbeRequest(msgspec.Struct, array_like=True):
     """Asks the receiver to ping these nodes, which don't answer the sender."""
 
     nodes: list[int]
+    is_check: bool = False
+    """Whether a health check asks, about nodes that do answer the sender.  Releases before 0.8 ignore it."""
+
+
+class PeerHosts(msgspec.Struct, array_like=True):
+    """The IP addresses of those nodes of a ProbeRequest that the sender has a link to."""
+
+    hosts: dict[int, str]
 
 
 class ProbeReply(msgspec.Struct, array_like=True):
@@ -302,6 +310,7 @@ NodeMessage: TypeAlias = (
     | TimeReport
     | ProbeRequest
     | ProbeReply
+    | PeerHosts
     | BrokenLinks
     | ClusterRole
     | RoleEpoch

@@ -10,8 +10,10 @@ When two nodes have no link, both dial, since only one of them may know the othe
    immediately if it has no link.  Releases before 0.3 neither make nor accept offers.
 3. The larger node uses whichever connection brings a WELCOME, replacing any older link.
 
-If a name resolves to a different member that has no link, the next dial to that member uses this name.  If a
-node vanishes without closing its link and can't dial on its return, its peer redials when the link times out.
+DNS may be out of date.  A node that starts therefore first dials the IP addresses at which it has last
+reached the members.  If a member without a link answers at another's name, or a third node knows its IP
+address, every other dial to that member goes there.  If a node vanishes without closing its link and can't
+dial on its return, its peer redials when the link times out.
 
 Invariants:
 - When two dials cross, exactly one gets a WELCOME from the smaller node.
@@ -27,13 +29,13 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 import trio
 from msgspec.structs import replace
 
-from redraft.base.address import Address, TlsPorts
+from redraft.base.address import Address, TlsPorts, is_ip_address
 from redraft.base.errors import PeerRefusedError, RemovedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
 from redraft.base.wiring import unwired
@@ -91,8 +93,12 @@ class Membership(Protocol):
     def descriptor(self) -> NodeDescriptor: ...
     def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None: ...
 
-    def peer_seen(self, peer: NodeDescriptor) -> bool:
-        """Record the descriptor of an accepted node.  Returns whether that changed anything."""
+    def peer_seen(self, peer: NodeDescriptor, ip: str) -> bool:
+        """Record the descriptor and address of an accepted node.  Returns whether that changed anything."""
+        ...
+
+    def last_ips(self) -> Mapping[str, str]:
+        """Return the IP address at which each node was last reached, by hex ID."""
         ...
 
     def mark_older_copy(self) -> None:
@@ -146,7 +152,8 @@ class Peers:
         self._dialled: set[int] = set()
         """The peers whose current link was dialed by this node."""
         self._alternate_hosts: dict[int, str] = {}
-        """Maps a peer to another host name at which it unexpectedly answered, for the next dial only."""
+        """Maps a peer to another host at which it has answered some node, for one dial only."""
+        self._bound_ip = ""
         self._link_down_events: dict[int, trio.Event] = {}
         self._keepalive_events: dict[int, trio.Event] = {}
         """For each peer that this node dialed, an event that is set when its keepalive or link closes."""
@@ -168,7 +175,7 @@ class Peers:
         return tls or not self._contacts.tls.required
 
     def _descriptor(self) -> NodeDescriptor:
-        return replace(self._membership.descriptor(), tls_ports=self._tls_ports)
+        return replace(self._membership.descriptor(), tls_ports=self._tls_ports, bound_ip=self._bound_ip)
 
     # ---- tasks ----
 
@@ -177,7 +184,9 @@ class Peers:
     ) -> None:
         """Accept peers until cancelled.  Reports the port once it is bound.  Raises AddressError."""
         listeners = open_listeners(host, port)
-        task_status.started(listeners[0].socket.getsockname()[1])
+        bound = Address(*listeners[0].socket.getsockname()[:2])
+        self._bound_ip = "" if bound.is_wildcard else bound.host
+        task_status.started(bound.port)
         await trio.serve_listeners(self._accept, listeners)
 
     async def introduce(self, address: Address) -> None:
@@ -273,8 +282,10 @@ class Peers:
         new = [
             each for key, each in self._members.items() if key not in self._link_tasks and each.node_id != own
         ]
+        ips = self._membership.last_ips()
         new.sort(key=lambda member: abs(member.node_id - own))  # Each node dials in a different order.
         for place, member in enumerate(new):
+            self._suggest(member, ips.get(member.hex_id))
             scope = self._link_tasks[member.hex_id] = trio.CancelScope()
             delay_ms = place * DIAL_SPACING_MS - DIAL_BACKOFF_LAST_MS
             self._nursery.start_soon(self._maintain_link, member, delay_ms, scope)
@@ -290,12 +301,13 @@ class Peers:
             await self._keep_dialing(hex_id)
 
     async def _keep_dialing(self, hex_id: str) -> None:
-        backoff_ms = DIAL_BACKOFF_FIRST_MS
+        backoff_ms, was_alternate = DIAL_BACKOFF_FIRST_MS, False
         while True:
             member = self._members[hex_id]
             peer, started = member.node_id, trio.current_time()
             self._redial_events[peer] = redial = trio.Event()
-            host = self._alternate_hosts.pop(peer, member.host)
+            host = member.host if was_alternate else self._alternate_hosts.pop(peer, member.host)
+            was_alternate = host != member.host
             if peer not in self.links and await self._dial_link(member, host):
                 await self._keep_keepalive(member, host, self.links[peer])
             while peer in self.links:
@@ -382,7 +394,8 @@ class Peers:
                 self._membership.mark_duplicate()
             raise
         try:
-            self._on_handshake(result.peer, redials=purpose == Purpose.INTRODUCE and not offers_link)
+            ip = _ip_of(result, connection, dialled=True)
+            self._on_handshake(result.peer, ip, redials=purpose == Purpose.INTRODUCE and not offers_link)
         except OSError:
             connection.close()
             raise
@@ -397,7 +410,8 @@ class Peers:
             await self._admit(result.peer, connection)
             return
         try:
-            self._on_handshake(result.peer, redials=result.purpose == Purpose.INTRODUCE)
+            ip = _ip_of(result, connection, dialled=False)
+            self._on_handshake(result.peer, ip, redials=result.purpose == Purpose.INTRODUCE)
         except OSError as error:  # The disk is full.  The peer will retry.
             self._contacts.log_once(
                 result.peer.address, "can't save what was agreed with", error.strerror or str(error)
@@ -468,8 +482,8 @@ class Peers:
             "and copy it again. If not, delete the file `duplicate` in it, and start again in a few seconds.",
         )
 
-    def _on_handshake(self, peer: NodeDescriptor, *, redials: bool) -> None:
-        if self._membership.peer_seen(peer):
+    def _on_handshake(self, peer: NodeDescriptor, ip: str, *, redials: bool) -> None:
+        if self._membership.peer_seen(peer, ip):
             self._changed.set()
             self.refresh()
         member = self._members.get(peer.hex_id)
@@ -482,6 +496,18 @@ class Peers:
         if member is not None and member.node_id not in self.links and host != member.host:
             # Don't redial before the backoff ends, or two dials could keep triggering each other.
             self._alternate_hosts[member.node_id] = host
+
+    def suggest_ips(self, sender: int, ips: Mapping[int, str]) -> None:
+        """Remember where a peer reaches some members, in case their names are out of date."""
+        is_remote = not Address(self.links[sender].ip, 0).is_loopback
+        for member in self._members.values():
+            ip = ips.get(member.node_id)
+            if ip and not (is_remote and Address(ip, 0).is_loopback):
+                self._suggest(member, ip)
+
+    def _suggest(self, member: Member, ip: str | None) -> None:
+        if ip and member.node_id not in self.links and not is_ip_address(member.host):
+            self._alternate_hosts[member.node_id] = ip
 
     def _add_link(self, result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> bool:
         """Make a connection the link to its peer.  If that isn't possible, close it and return False."""
@@ -502,6 +528,7 @@ class Peers:
                 connection,
                 node_id=member.node_id,
                 incarnation=peer.incarnation,
+                ip=_ip_of(result, connection, dialled=dialled),
                 release=peer.software,
                 semantics=peer.semantics,
                 timing=peer.timing,
@@ -564,6 +591,14 @@ class Peers:
         self._link_down_events[link.node_id].set()
         self._on_keepalive_lost(link.node_id)
         self._on_down(link.node_id)
+
+
+def _ip_of(result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> str:
+    """Return the IP address at which a peer seems to accept connections, or "" if it has hung up."""
+    try:
+        return (not dialled and result.peer.bound_ip) or str(connection.getpeername()[0])
+    except OSError:
+        return ""
 
 
 def _current_members(members: Sequence[Member]) -> dict[str, Member]:

@@ -10,19 +10,22 @@ Invariants:
 - Every caller is called back once, within SURVEY_MS plus one tick.  Concurrent callers share a survey.
 - No node's readiness depends on another node's readiness, and a node never waits for a group that can't help
   it catch up.  Two nodes therefore can't wait for each other.
-- A peer counts as caught up only on the basis of an answer that arrives during the survey.
+- A peer counts as caught up only on the basis of an answer that arrives during the survey.  Likewise, two
+  peers count as linked only if one reports during the survey that the other has answered a new Ping.
 - A peer's first answer raises the targets however late it comes, because it may have been queued behind the
   very entries that are missing.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import combinations
 from typing import Final
 
 from redraft.base.checks import Check, Verdict
 from redraft.base.plurals import listed
-from redraft.commands.gates import PROGRESS_REQUESTS
+from redraft.commands.gates import PROGRESS_REQUESTS, REACHABILITY_PROBES
 from redraft.node.control.crash_loops import describe
 from redraft.node.node import Node
 from redraft.node.peers.peer_progress import index_of
@@ -54,6 +57,7 @@ class Survey:
         """The groups that passed only because they have no majority to catch up with."""
         self.unborn: Collection[int] = ()
         """The groups that a split has yet to create, as of the current polling round."""
+        self._asked_links: set[frozenset[int]] = set()
 
     def run(self, passes: Callable[[Survey, int], bool]) -> None:
         """Poll the peers until `passes` holds for every group, or until SURVEY_MS has elapsed."""
@@ -95,6 +99,18 @@ class Survey:
         if node_id == node.context.node_id:
             return group in node.replicas and index_of(node.replicas[group]) >= target
         return self.has_answered(node_id) and node.progress.replies[node_id].indexes.get(group, -1) >= target
+
+    def unproven_links(self, peers: Collection[int]) -> list[frozenset[int]]:
+        """Return the pairs of these peers that haven't yet shown that they are linked, and ask them to."""
+        reachability = self._node.reachability
+        if self._node.context.semantics < REACHABILITY_PROBES:
+            return []
+        pairs = [frozenset(each) for each in combinations(sorted(peers), 2)]
+        for pair in pairs:
+            if pair not in self._asked_links:
+                self._asked_links.add(pair)
+                reachability.check_link(*sorted(pair))
+        return [each for each in pairs if each not in reachability.checked]
 
 
 class Checks:
@@ -321,17 +337,33 @@ class Checks:
 
     def _can_do_without(self, survey: Survey, group: int) -> bool:
         """Return whether a group keeps a majority without this machine, or waiting for one is pointless."""
+
+        def has_quorum(voters: Configuration) -> bool:
+            counted = self._counted(survey, voters, group)
+            return _has_linked_quorum(voters, counted, survey.unproven_links(counted))
+
         return group in survey.unborn or all(
-            each.is_quorum(
-                {
-                    voter
-                    for voter in _voters(each) - self._machine
-                    if not self._why_not_counted(survey, voter, group)
-                }
-            )
-            or self._is_indispensable(group)
-            for each in self._electorates(group)
+            has_quorum(each) or self._is_indispensable(group) for each in self._electorates(group)
         )
+
+    def _counted(self, survey: Survey, voters: Configuration, group: int) -> set[int]:
+        others = _voters(voters) - self._machine
+        return {each for each in others if not self._why_not_counted(survey, each, group)}
+
+    def _causes(self, survey: Survey) -> str:
+        """Say why the survey's open groups can't do without this machine."""
+        nodes: defaultdict[str, set[int]] = defaultdict(set)
+        pairs: set[frozenset[int]] = set()
+        for group in survey.open_groups:
+            for each in self._electorates(group):
+                counted = self._counted(survey, each, group)
+                pairs.update(survey.unproven_links(counted))
+                for voter in _voters(each) - self._machine - counted:
+                    nodes[self._why_not_counted(survey, voter, group)].add(voter)
+        causes = [(sorted(nodes[reason]), reason) for reason in sorted(nodes)]
+        causes += [(pair, "no link to each other") for pair in sorted(map(sorted, pairs))]
+        text = "; ".join(f"{listed('node', ids)}: {reason}" for ids, reason in causes)
+        return text or "replicas are being moved"
 
     def _safety(self, groups: list[int]) -> Verdict:
         voters = {voter for group in groups for each in self._electorates(group) for voter in _voters(each)}
@@ -343,20 +375,7 @@ class Checks:
         if self._node.health.lost_file:
             return Verdict(f"the node would lose data: {self._node.health.sickness}")
         if survey.open_groups:
-            reasons = {
-                voter: reason
-                for group in survey.open_groups
-                for each in self._electorates(group)
-                for voter in _voters(each) - self._machine
-                if (reason := self._why_not_counted(survey, voter, group))
-            }
-            causes = "; ".join(
-                f"{listed('node', sorted(voter for voter in reasons if reasons[voter] == reason))}: {reason}"
-                for reason in sorted(set(reasons.values()))
-            )
-            return Verdict(
-                f"{_name(survey.open_groups)} would have no majority ({causes or 'replicas are being moved'})"
-            )
+            return Verdict(f"{_name(survey.open_groups)} would have no majority ({self._causes(survey)})")
         lost = [
             each
             for each in self._node.gateways
@@ -370,6 +389,17 @@ class Checks:
 
 def _voters(configuration: Configuration) -> set[int]:
     return {*configuration.voters, *configuration.outgoing}
+
+
+def _has_linked_quorum(voters: Configuration, counted: set[int], unlinked: list[frozenset[int]]) -> bool:
+    """Return whether some of the counted voters form a majority in which no pair is unlinked.
+
+    Whichever of them has the longest log can then be elected, and can commit.
+    """
+    if not voters.is_quorum(counted):
+        return False
+    pair = next((each for each in unlinked if each <= counted), None)
+    return pair is None or any(_has_linked_quorum(voters, counted - {each}, unlinked) for each in pair)
 
 
 def _name(groups: list[int]) -> str:

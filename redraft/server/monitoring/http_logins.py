@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import ipaddress
 import os
 import re
 import socket
@@ -17,7 +16,7 @@ from http import HTTPStatus
 
 import trio
 
-from redraft.base.address import Audience
+from redraft.base.address import Audience, is_ip_address
 from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import User
@@ -108,12 +107,10 @@ def _check_protected_mode(visitor: Visitor, host: bytes) -> None:
         raise HttpError(HTTPStatus.FORBIDDEN, logins.denial.decode())
     name = re.sub(r":\d*$", "", os.fsdecode(host)).strip("[]").lower()
     own = ("localhost", config.host, config.own_address.host, socket.gethostname())
-    if logins.is_protected and not logins.needs_password and name not in map(str.lower, own):
-        try:
-            ipaddress.ip_address(name)
-        except ValueError:
-            sentence = "DENIED In protected mode, use the node's own name or address, or set a password."
-            raise HttpError(HTTPStatus.FORBIDDEN, sentence) from None
+    is_known = name in map(str.lower, own) or is_ip_address(name)
+    if logins.is_protected and not logins.needs_password and not is_known:
+        sentence = "DENIED In protected mode, use the node's own name or address, or set a password."
+        raise HttpError(HTTPStatus.FORBIDDEN, sentence)
 
 
 def _record(visitor: Visitor, reason: str, subject: bytes, name: bytes) -> None:

@@ -293,6 +293,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "delegate-ignores-permissions": (delegation.delegated_script_is_forbidden, Checker.REPLIES),
     "long-script-not-declined": (delegation.delegated_script_turns_long, Checker.REPLIES),
     "hung-script-rerun": (delegation.delegate_hangs, Checker.REPLIES),
+    "silent-delegate-suspected": (delegation.delegate_loses_power, Checker.REPLIES),
     "late-close-trusted": (delegation.hung_delegate_is_killed, Checker.REPLIES),
     "returned-jobs-sent-again": (delegation.returned_script_conflicts, Checker.REPLIES),
     "blocked-clients-not-reported-to-new-leader": (blocking.worker_outlives_leader, Checker.WAKE_UPS),

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from math import inf
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
 from redraft.commands.reply import OK
-from redraft.node.peers import reachability
 from redraft.node.peers.reachability import Reachability
 from redraft.node.requests.pending_work import Route
 from redraft.node.requests.write_path import WritePath
@@ -130,9 +128,15 @@ def hung_script_rerun() -> Iterator[None]:
         yield
 
 
-@mutation("a link that closes after a long silence doesn't show that the delegate was well")
+@mutation("an origin remembers that the delegate was busy when its link closed")
 def late_close_trusted() -> Iterator[None]:
-    with replaced(reachability, PROMPT_CLOSE_MS=inf):
+    with replaced(Reachability, link_down=_nothing):
+        yield
+
+
+@mutation("an origin runs a script whose delegate has merely gone silent")
+def silent_delegate_suspected() -> Iterator[None]:
+    with replaced(Reachability, may_have_hung=lambda *_: True):
         yield
 
 

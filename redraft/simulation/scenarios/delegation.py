@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 
-from redraft.base.limits import PROMPT_CLOSE_MS
+from redraft.accel.keepalive import SCRIPT_BUSY_MAX_S
 from redraft.commands.reply import OK, bulk, integer
 from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch
 from redraft.server.scripts.delegated_calls import ScriptCosts
@@ -30,6 +30,8 @@ from redraft.transactions.jobs import batch
 
 ONE_GROUP = Shape(front_ends=True, settings={"request_timeout_ms": 5000, "leader_wait_ms": 3000})
 TWO_GROUPS = replace(ONE_GROUP, groups=2)
+IN_SCRIPT = replace(ONE_GROUP, busy_max_s=SCRIPT_BUSY_MAX_S)
+HANG_MS = 5000
 DELEGATE, ORIGIN = 1, 3
 STEP_MS = 5
 """The virtual time that each of a script's steps takes within `_slow_steps`."""
@@ -199,25 +201,40 @@ def recall_before_abort(stage: Stage) -> None:
 
 
 def _stop_delegate(stage: Stage) -> _Client:
-    """Stop the delegate before it has run a script, which to the origin looks like a hang in that script."""
+    """Stop the delegate before it has run a script, as if its machine had lost power."""
     client = _Client(stage, 1)
     stage.pause(DELEGATE)
     client.delegate()
     return client
 
 
+def _hang_delegate(stage: Stage) -> _Client:
+    """Keep the delegate computing from the moment that it is sent a script."""
+    client = _Client(stage, 1)
+    stage.hold(Match(Delegate))
+    client.delegate()
+    stage.keep_busy(DELEGATE, HANG_MS)
+    return client
+
+
 @scenario(ONE_GROUP)
+def delegate_loses_power(stage: Stage) -> None:
+    """A leader goes silent after it was sent a script, so the origin runs that script."""
+    _stop_delegate(stage).expect()
+
+
+@scenario(IN_SCRIPT)
 def delegate_hangs(stage: Stage) -> None:
-    """A leader goes silent after it was sent a script, which must then run nowhere else."""
-    _stop_delegate(stage).expect(b"", error=b"-TRYAGAIN")
+    """A leader computes without end after it was sent a script, which must then run nowhere else."""
+    _hang_delegate(stage).expect(b"", error=b"-TRYAGAIN")
 
 
-@scenario(ONE_GROUP)
+@scenario(IN_SCRIPT)
 def hung_delegate_is_killed(stage: Stage) -> None:
-    """A watchdog kills a leader that has been silent since it was sent a script, and restarts it."""
-    client = _stop_delegate(stage)
+    """A watchdog kills a leader that has been computing since it was sent a script, and restarts it."""
+    client = _hang_delegate(stage)
     stage.hold(Match(ForwardBatch, sender=ORIGIN, group=1))
-    stage.wait(PROMPT_CLOSE_MS + 100)
+    stage.wait(HANG_MS // 4)
     stage.restart(DELEGATE)
     stage.release()
     client.expect(b"", error=b"-TRYAGAIN")
@@ -233,11 +250,12 @@ def delegate_dies_before_commit(stage: Stage) -> None:
 
 @scenario(ONE_GROUP)
 def slow_delegate_dies(stage: Stage) -> None:
-    """A leader is killed while a script has long waited there.  It answered Pings, so the script is run."""
+    """A leader is killed while a script has long waited there.  It has recovered from being busy."""
     client = _Client(stage, 1)
     stage.hold(Match(Delegate))
     client.delegate()
-    stage.wait(PROMPT_CLOSE_MS + 500)
+    stage.keep_busy(DELEGATE, 500)
+    stage.wait(1500)
     stage.restart(DELEGATE)
     client.expect()
 

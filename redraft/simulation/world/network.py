@@ -124,7 +124,7 @@ class Link:
         "there",
     )
     queued_bytes = 0
-    release = "simulated"
+    ip = release = "simulated"
 
     @property
     def semantics(self) -> int:

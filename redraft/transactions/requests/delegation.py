@@ -14,9 +14,9 @@ keep the promises of a job that runs at its origin:
 3. The delegate *declines* whatever is long, large, stuck or forbidden, or needs the client's connection.  If
    a commit fails, it asks for a recall instead.  The origin runs declined and recalled jobs itself, so it
    reports every failure, SCRIPT KILL works there, and no job can harm one leader after another.
-4. The origin runs a recalled script only if the delegate has shown that it didn't hang in it.  Otherwise the
-   script's client gets -TRYAGAIN.  Jobs that have come back are sent again only if the delegate is alive and
-   has a successor, because all origins would otherwise compete after each change of leader.
+4. The origin runs a recalled script, unless the delegate was still computing when it was last heard of.  The
+   script's client then gets -TRYAGAIN.  Jobs that have come back are sent again only if the delegate is alive
+   and has a successor, because all origins would otherwise compete after each change of leader.
 5. A job brings its caller's permissions.  Its messages and its lines for MONITOR go back with its result.
 6. The delegate *refuses* jobs that have queued too long for a shared key.  Declined ones would compete.
 """

@@ -233,7 +233,7 @@ async def test_peers_link_with_the_node_that_took_a_members_address(monkeypatch:
     async with process(1) as one, process(3) as new, trio.open_nursery() as nursery:
         removed = Member(2, f"{2:040x}", "127.0.0.1", 3, 1, 1, new.port)
 
-        def peer_seen(_peer: NodeDescriptor) -> bool:
+        def peer_seen(_peer: NodeDescriptor, _ip: str) -> bool:
             one.membership.known = [one.member, removed, new.member]
             return True
 
@@ -350,6 +350,36 @@ async def test_peers_without_a_secret_accept_loopback_only(monkeypatch: pytest.M
         async with stream:
             sent = await stream.receive_some()
         assert b"loopback addresses only" in sent
+
+
+@pytest.mark.parametrize("right", ["suggestion", "name"])
+async def test_peers_dial_both_a_name_and_the_ip_that_a_third_node_knows(monkeypatch, right: str) -> None:
+    """Only node 1 can dial node 2, and one of the two ways leads nowhere, however often it is suggested."""
+    connect, names = handshake_io._connect, {"two.test": "127.0.0.9"}
+    monkeypatch.setattr(handshake_io, "_connect", lambda host, port: connect(names.get(host, host), port))
+    async with (
+        process(1) as one,
+        process(2, host="127.0.0.2") as two,
+        process(3) as three,
+        trio.open_nursery() as nursery,
+    ):
+        two.host = two.membership.host = "two.test"
+        nursery.start_soon(one.keep_linked, two, three)
+        nursery.start_soon(three.keep_linked, one, two)
+        await until(lambda: 3 in one.peers.links)
+        one.port = 1
+        nursery.start_soon(two.keep_linked, one, three)
+        await until(lambda: 2 in three.peers.links)
+        assert (three.peers.links[2].ip, 2 in one.peers.links) == ("127.0.0.2", False)
+
+        def is_linked() -> bool:
+            one.peers.suggest_ips(3, {2: "127.0.0.2" if right == "suggestion" else "127.0.0.9"})
+            return 2 in one.peers.links
+
+        if right == "name":
+            names["two.test"] = "127.0.0.2"
+        await until(is_linked)
+        nursery.cancel_scope.cancel()
 
 
 async def test_peers_detect_another_node_at_an_address() -> None:

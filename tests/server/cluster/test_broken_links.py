@@ -11,7 +11,7 @@ from rich.console import Console
 
 from redraft.base.address import Address
 from redraft.cli.client.status_view import print_report
-from redraft.commands.semantics import RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_7, RELEASE_0_8
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.peers.peer_links import Links
@@ -21,7 +21,7 @@ from redraft.tools.status import Report
 from redraft.topology.records import Gathering
 from redraft.topology.state import SetGathering
 from tests.rules import checks, cluster_rules
-from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.cluster_in_memory import Cluster, Link
 from tests.support.server.served_cluster import ServedCluster
 
 
@@ -146,6 +146,16 @@ def test_node_that_dies_and_connects_again_is_no_broken_link(site, sent):
     cluster.connect(2, 3)
     cluster.run(1500)
     assert sent & {ProbeRequest, ProbeReply, BrokenLinks} == {ProbeRequest}
+
+
+@pytest.mark.parametrize(("semantics", "expected"), [(RELEASE_0_8, [(3, {2: Link.ip})]), (RELEASE_0_7, [])])
+def test_third_node_tells_where_it_reaches_a_peer(site, semantics, expected):
+    suggested = []
+    site.cluster.nodes[1].reachability.suggest_ips = lambda *arguments: suggested.append(arguments)
+    site.cluster.links[3, 1].semantics = semantics
+    site.cluster.partition(1, 2)
+    site.cluster.run(1100)
+    assert suggested[:1] == expected
 
 
 def test_nothing_is_probed_before_the_upgrade(site, sent):

@@ -191,6 +191,31 @@ def test_a_node_that_stops_does_not_count():
     assert cluster.safety(3) == PASSES
 
 
+@pytest.mark.parametrize("cut", [Cluster.partition, Cluster.silence])
+def test_the_others_must_reach_each_other_now(cut):
+    cluster = elected()
+    assert cluster.safety(3) == PASSES
+    cut(cluster, 1, 2)
+    assert cluster.safety(3) == Verdict(
+        "the topology group and group 1 would have no majority (nodes 1 and 2: no link to each other)"
+    )
+    cluster.disconnect(1, 2)
+    cluster.cut.clear()
+    cluster.connect(1, 2)
+    assert cluster.safety(3) == PASSES
+
+
+def test_a_majority_of_the_others_with_all_its_links_is_enough():
+    cluster = elected(size=5)
+    cluster.place({1: (1, 2, 3, 4, 5)})
+    cluster.partition(1, 2)
+    cluster.run(3000)
+    assert cluster.safety(5) == PASSES
+    cluster.partition(3, 4)
+    cluster.run(3000)
+    assert "nodes 1 and 2: no link to each other; nodes 3 and 4: no link" in cluster.safety(5).reason
+
+
 @pytest.mark.parametrize("size", [1, 2])
 def test_too_few_voters_are_a_final_verdict(size):
     cluster = elected(size=size)

@@ -216,6 +216,7 @@ class Link:
     """One direction of a connection."""
 
     queued_bytes = 0
+    ip = "192.0.2.1"
     release = "9.9.9"
     semantics = NEWEST
 

@@ -45,6 +45,7 @@ from redraft.node.transport.node_messages import (
     LoadReport,
     Missed,
     Ordered,
+    PeerHosts,
     ProbeReply,
     ProbeRequest,
     Published,
@@ -172,7 +173,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, ClusterRole(epoch=2), "8:4 74 00 65535:2 81 a5 65 70 6f 63 68 02"),
     (65535, RoleEpoch(2), "2:4 75 00 65535:2 91 02"),
     (65535, Missed([2, 3]), "4:4 70 00 65535:2 91 92 02 03"),
-    (65535, ProbeRequest([2]), "3:4 76 00 65535:2 91 91 02"),
+    (65535, ProbeRequest([2]), "4:4 76 00 65535:2 92 91 02 c2"),
+    (65535, PeerHosts({2: "::1"}), "7:4 7e 00 65535:2 91 81 02 a3 3a 3a 31"),
     (65535, ProbeReply(2, {1: 5}), "5:4 77 00 65535:2 92 02 81 01 05"),
     (65535, BrokenLinks([2]), "3:4 78 00 65535:2 91 91 02"),
     (

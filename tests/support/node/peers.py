@@ -37,6 +37,7 @@ class Membership:
         self.is_older_copy = False
         self.known: list[Member] = []
         self.disk_full = False
+        self.ips: dict[str, str] = {}
 
     def descriptor(self) -> NodeDescriptor:
         return NodeDescriptor(
@@ -56,7 +57,10 @@ class Membership:
     def check_peer(self, peer: NodeDescriptor, _purpose: Purpose) -> Refusal | None:
         return self.refused.get(peer.hex_id)
 
-    def peer_seen(self, peer: NodeDescriptor) -> bool:
+    def last_ips(self) -> dict[str, str]:
+        return self.ips
+
+    def peer_seen(self, peer: NodeDescriptor, _ip: str) -> bool:
         if self.disk_full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.seen_peers.append(peer)
