@@ -65,7 +65,7 @@ class Reachability:
         self._reports: dict[int, tuple[float, list[int]]] = {}
         """Maps each peer to the time and the content of its last BrokenLinks."""
         self._closed_busy_ms: dict[int, float] = {}
-        """Maps each peer to the last time that it was still busy before its link closed."""
+        """Maps each peer to the last time that it was busy, and then silent until its link closed."""
         self.checked: set[frozenset[int]] = set()
         """The pairs of nodes whose link has carried a probe since `check_link` was last called for it."""
         self.broken: Mapping[int, set[int]] = {}
@@ -135,8 +135,12 @@ class Reachability:
         return state.busy_ms if state.busy_ms > state.contact_ms else -inf
 
     def link_down(self, peer: int) -> None:
-        """Note whether a peer was busy when its link closed.  Call this before its liveness is reset."""
-        self._closed_busy_ms[peer] = max(self._closed_busy_ms.get(peer, -inf), self._still_busy_ms(peer))
+        """Note whether a watchdog may have killed a hung peer.  Call this before its liveness is reset.
+
+        A node in a script soon stops saying that it is busy.  If it still did, it had some other work.
+        """
+        if -inf < (busy_ms := self._still_busy_ms(peer)) < self._context.now_ms() - BUSY_MS:
+            self._closed_busy_ms[peer] = busy_ms
 
     def check_link(self, one: int, other: int) -> None:
         """Have one of two peers that answer this node ping the other.  If it can, they get into `checked`."""
@@ -177,7 +181,9 @@ class Reachability:
             is_settled = min(links.age_ms(peer), links.age_ms(node)) >= connecting_ms
             if message.is_check or (is_settled and answers(node)):
                 self._context.scheduler.spawn(self._probe, peer, node)
-        hosts = {each: links.by_peer[each].ip for each in message.nodes if each in links.by_peer}
+        hosts = {
+            each: links.by_peer[each].ip for each in message.nodes if links.link_id(each) and answers(each)
+        }
         if hosts and not message.is_check and links.semantics(peer) >= RELAYED_HOSTS:
             links.send(peer, NO_GROUP, PeerHosts(hosts))
 

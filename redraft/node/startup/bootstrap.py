@@ -291,9 +291,9 @@ class Bootstrap:
             self._peer_starts |= news
             self._directory.save_peer_starts(self._peer_starts)
 
-    def last_ips(self) -> dict[str, str]:
-        """Return the IP address at which each node was last reached, by hex ID."""
-        return {hex_id: start.ip for hex_id, start in self._peer_starts.items()}
+    def last_ip(self, hex_id: str) -> str:
+        """Return the IP address at which a node was last reached, or ""."""
+        return self._peer_starts[hex_id].ip if hex_id in self._peer_starts else ""
 
     def mark_older_copy(self) -> None:
         """Bar this data directory from starting again, because a peer has seen a later incarnation."""

@@ -10,10 +10,9 @@ When two nodes have no link, both dial, since only one of them may know the othe
    immediately if it has no link.  Releases before 0.3 neither make nor accept offers.
 3. The larger node uses whichever connection brings a WELCOME, replacing any older link.
 
-DNS may be out of date.  A node that starts therefore first dials the IP addresses at which it has last
-reached the members.  If a member without a link answers at another's name, or a third node knows its IP
-address, every other dial to that member goes there.  If a node vanishes without closing its link and can't
-dial on its return, its peer redials when the link times out.
+DNS may be out of date.  Every other dial to a member that is known by name therefore goes to where it was
+last found: at another member's name, by a third node, or by this node, even before a restart.  If a node
+vanishes without closing its link and can't dial on its return, its peer redials when the link times out.
 
 Invariants:
 - When two dials cross, exactly one gets a WELCOME from the smaller node.
@@ -97,8 +96,8 @@ class Membership(Protocol):
         """Record the descriptor and address of an accepted node.  Returns whether that changed anything."""
         ...
 
-    def last_ips(self) -> Mapping[str, str]:
-        """Return the IP address at which each node was last reached, by hex ID."""
+    def last_ip(self, hex_id: str) -> str:
+        """Return the IP address at which a node was last reached, or ""."""
         ...
 
     def mark_older_copy(self) -> None:
@@ -282,10 +281,8 @@ class Peers:
         new = [
             each for key, each in self._members.items() if key not in self._link_tasks and each.node_id != own
         ]
-        ips = self._membership.last_ips()
         new.sort(key=lambda member: abs(member.node_id - own))  # Each node dials in a different order.
         for place, member in enumerate(new):
-            self._suggest(member, ips.get(member.hex_id))
             scope = self._link_tasks[member.hex_id] = trio.CancelScope()
             delay_ms = place * DIAL_SPACING_MS - DIAL_BACKOFF_LAST_MS
             self._nursery.start_soon(self._maintain_link, member, delay_ms, scope)
@@ -306,7 +303,7 @@ class Peers:
             member = self._members[hex_id]
             peer, started = member.node_id, trio.current_time()
             self._redial_events[peer] = redial = trio.Event()
-            host = member.host if was_alternate else self._alternate_hosts.pop(peer, member.host)
+            host = member.host if was_alternate else self._alternate_host(member)
             was_alternate = host != member.host
             if peer not in self.links and await self._dial_link(member, host):
                 await self._keep_keepalive(member, host, self.links[peer])
@@ -317,6 +314,12 @@ class Peers:
             with trio.move_on_after(_with_jitter(backoff_ms, DIAL_BACKOFF_LAST_MS) / 1000):
                 await redial.wait()
             backoff_ms = min(2 * backoff_ms, max(DIAL_BACKOFF_LAST_MS, self._dial_all_ms()))
+
+    def _alternate_host(self, member: Member) -> str:
+        """Return where a member was last found, or else its own host."""
+        last_ip = self._membership.last_ip(member.hex_id)
+        host = last_ip if _may_replace(member.host, last_ip) else member.host
+        return self._alternate_hosts.pop(member.node_id, host)
 
     async def _dial_link(self, member: Member, host: str) -> bool:
         """Dial a member once; return whether that connection has become the link."""
@@ -341,14 +344,14 @@ class Peers:
         Without that connection, a busy peer may lose its leaderships.  Failed dials are retried, because the
         peer may be too busy to answer right now.
         """
-        down = self._link_down_events[link.node_id]
+        down, other_host = self._link_down_events[link.node_id], member.host
         while not down.is_set():
             lost = self._keepalive_events[link.node_id] = trio.Event()
             if link.semantics >= KEEPALIVE_CONNECTIONS and not self.has_keepalive(link.node_id):
                 connection = await self._dial_member(member, host, Purpose.KEEPALIVE)
-                # After a failure, go back to the member's own host name, which may be correct by now.
-                host = member.host if connection is None else host
-                if connection is not None:
+                if connection is None:  # Try the member's own host name in turn, as it may be correct by now.
+                    host, other_host = other_host, host
+                else:
                     self._add_keepalive(*connection)
             if link.semantics < KEEPALIVE_CONNECTIONS or self.has_keepalive(link.node_id):
                 await lost.wait()
@@ -501,13 +504,10 @@ class Peers:
         """Remember where a peer reaches some members, in case their names are out of date."""
         is_remote = not Address(self.links[sender].ip, 0).is_loopback
         for member in self._members.values():
-            ip = ips.get(member.node_id)
-            if ip and not (is_remote and Address(ip, 0).is_loopback):
-                self._suggest(member, ip)
-
-    def _suggest(self, member: Member, ip: str | None) -> None:
-        if ip and member.node_id not in self.links and not is_ip_address(member.host):
-            self._alternate_hosts[member.node_id] = ip
+            ip = ips.get(member.node_id, "")
+            is_useful = member.node_id not in self.links and _may_replace(member.host, ip)
+            if is_useful and not (is_remote and Address(ip, 0).is_loopback):
+                self._alternate_hosts[member.node_id] = ip
 
     def _add_link(self, result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> bool:
         """Make a connection the link to its peer.  If that isn't possible, close it and return False."""
@@ -591,6 +591,11 @@ class Peers:
         self._link_down_events[link.node_id].set()
         self._on_keepalive_lost(link.node_id)
         self._on_down(link.node_id)
+
+
+def _may_replace(host: str, ip: str) -> bool:
+    """Return whether an IP address may be dialed for a host.  Only a name can be out of date."""
+    return is_ip_address(ip) and not is_ip_address(host)
 
 
 def _ip_of(result: HandshakeResult, connection: AnySocket, *, dialled: bool) -> str:

@@ -366,8 +366,10 @@ class Checks:
         return text or "replicas are being moved"
 
     def _safety(self, groups: list[int]) -> Verdict:
-        voters = {voter for group in groups for each in self._electorates(group) for voter in _voters(each)}
-        survey = Survey(self._node, groups, voters - {self._id})
+        electorates = {frozenset(_voters(each)) for group in groups for each in self._electorates(group)}
+        survey = Survey(self._node, groups, set[int]().union(*electorates) - {self._id})
+        for voters in electorates:  # The links are tested while the voters catch up.
+            survey.unproven_links(list(filter(self._node.heartbeat.answers, voters - self._machine)))
         files, end_ms = self._node.file_check, self._node.context.now_ms() + SURVEY_MS
         files.start()
         survey.run(self._can_do_without)

@@ -234,10 +234,19 @@ def hung_delegate_is_killed(stage: Stage) -> None:
     """A watchdog kills a leader that has been computing since it was sent a script, and restarts it."""
     client = _hang_delegate(stage)
     stage.hold(Match(ForwardBatch, sender=ORIGIN, group=1))
-    stage.wait(HANG_MS // 4)
+    stage.wait(HANG_MS // 3)
     stage.restart(DELEGATE)
     stage.release()
     client.expect(b"", error=b"-TRYAGAIN")
+
+
+@scenario(ONE_GROUP)
+def busy_delegate_is_killed(stage: Stage) -> None:
+    """A leader is killed in a long command while a script waits there, so the origin runs that script."""
+    client = _hang_delegate(stage)
+    stage.wait(HANG_MS // 3)
+    stage.restart(DELEGATE)
+    client.expect()
 
 
 @scenario(ONE_GROUP)

@@ -382,6 +382,23 @@ async def test_peers_dial_both_a_name_and_the_ip_that_a_third_node_knows(monkeyp
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize(("last_ip", "hosts"), [("::1", ["::1", "two.test"] * 2), ("a..b", ["two.test"] * 4)])
+async def test_peers_dial_a_members_last_ip_and_its_name_in_turns(monkeypatch, last_ip, hosts) -> None:
+    dialled = []
+
+    async def refuse(host: str, _port: int) -> None:
+        dialled.append(host)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(handshake_io, "_connect", refuse)
+    async with process(1) as one, trio.open_nursery() as nursery:
+        one.membership.ip = last_ip
+        nursery.start_soon(one.keep_linked, Member(2, f"{2:040x}", "two.test", 2, 1, 1, 1))
+        await until(lambda: len(dialled) == 4)
+        assert dialled == hosts
+        nursery.cancel_scope.cancel()
+
+
 async def test_peers_detect_another_node_at_an_address() -> None:
     """If another node answers at an address, the connection is refused."""
     async with process(1) as one, process(2) as two:

@@ -37,7 +37,7 @@ class Membership:
         self.is_older_copy = False
         self.known: list[Member] = []
         self.disk_full = False
-        self.ips: dict[str, str] = {}
+        self.ip = ""
 
     def descriptor(self) -> NodeDescriptor:
         return NodeDescriptor(
@@ -57,8 +57,8 @@ class Membership:
     def check_peer(self, peer: NodeDescriptor, _purpose: Purpose) -> Refusal | None:
         return self.refused.get(peer.hex_id)
 
-    def last_ips(self) -> dict[str, str]:
-        return self.ips
+    def last_ip(self, _hex_id: str) -> str:
+        return self.ip
 
     def peer_seen(self, peer: NodeDescriptor, _ip: str) -> bool:
         if self.disk_full:
