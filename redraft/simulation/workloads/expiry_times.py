@@ -97,14 +97,24 @@ class ExpiryTimes:
     def _new_key(self) -> bytes:
         return b"expiry%d%b" % (next(self._numbers), self._rng.choice(self._tags))
 
-    def _call(self, commands: list[list[bytes]], then: Callable[[list[bytes], float], None]) -> None:
-        """Send a pipeline.  If all of it succeeds, pass on each reply's last word and the true time."""
+    def _call(
+        self,
+        commands: list[list[bytes]],
+        then: Callable[[list[bytes], float], None],
+        needed: _Expiry | None = None,
+    ) -> None:
+        """Send a pipeline.  If all of it succeeds, pass on each reply's last word and the true time.
+
+        If it `needed` a key that is no longer protected when the replies come, they may be errors.
+        """
         if not (nodes := [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]):
             return
         process = self._rng.choice(nodes)
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
+            if needed is not None and not self._is_protected(needed):
+                return
             if replies and all(outcome_of(each) is Outcome.OK for each in replies):
                 then([words_in(each)[-1] for each in replies], self._true_time.now_ms(process))
 
@@ -139,7 +149,7 @@ class ExpiryTimes:
         source, expiry.key = expiry.key, self._new_key()
         command = [self._rng.choice((b"RENAME", b"COPY")), source, expiry.key]
         if self._is_protected(expiry):
-            self._call([command], lambda _replies, _now_ms: self._expiries.append(expiry))
+            self._call([command], lambda _replies, _now_ms: self._expiries.append(expiry), expiry)
 
     def _is_protected(self, expiry: _Expiry) -> bool:
         """Return whether the key must last its time.  A Unix time means nothing while the clocks jump."""
