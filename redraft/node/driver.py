@@ -40,7 +40,7 @@ SWITCH_INTERVAL_S = 0.0005
 The loop may have to wait after every system call, so Python's default of 5 ms is too long.
 """
 HAND_OVER_S = 2.0
-"""How long a graceful stop waits for leadership transfers and pending requests to finish."""
+"""How long a graceful stop waits for clients to move, and then for leadership transfers and requests."""
 
 log = logging.getLogger("redraft.node")
 
@@ -106,6 +106,14 @@ class Driver:
             if isinstance(error, OSError) and error.errno in DISK_FAILURES:
                 raise StorageFailedError(f"The disk failed: {error}; this node stops.") from error
             raise
+
+    async def see_clients_off(self, have_left: Callable[[], bool]) -> None:
+        """Begin to transfer leadership, but keep serving until clients `have_left`, or for HAND_OVER_S."""
+        with trio.move_on_after(HAND_OVER_S), self._reactor.prioritize_tasks():
+            while not have_left():
+                self._node.hand_over(keeps_serving=True)
+                self._reactor.wake()
+                await trio.sleep(TICK_MS / 1000)
 
     async def hand_over(self) -> None:
         """Prepare to shut down: stop accepting requests, transfer leadership and answer pending requests.

@@ -212,14 +212,16 @@ class Node(NodeParts):
         """Whether every request was answered, every transaction has ended, and the topology is saved."""
         return self.requests.drained and self.context.transactions.idle and not self.topology.cache.is_saving
 
-    def hand_over(self) -> bool:
+    def hand_over(self, *, keeps_serving: bool = False) -> bool:
         """Transfer leaderships to live voters for a graceful stop.
 
         Return True once no group is left that another voter could take over.
         """
-        if not self.context.stopping:
+        if not self.context.stop_announced:
+            self.context.stop_announced = True
+            self.heartbeat.open_round()  # Peers must send neither leaderships nor clients here.
+        if not (keeps_serving or self.context.stopping):
             self.context.stopping = True
-            self.heartbeat.open_round()  # Announce the stop, so that peers don't transfer leadership back.
             self.topology.cache.try_to_save()
         return self.leader_balance.hand_over()
 

@@ -63,6 +63,7 @@ from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
 from redraft.server.ports.connection_room import fixed_bytes
 from redraft.server.sessions import authentication, standby, subscriptions, tracking
+from redraft.server.sessions.moving import MovingClients
 from redraft.server.sessions.session import Services, Session
 from redraft.transactions.coordinator import Coordinator
 
@@ -84,6 +85,7 @@ class FrontEnd(Services):
         self.tick_interval_ms: Callable[[], float] = unwired
         """A function that returns the expected time between ticks.  Any excess is event-loop latency."""
         self._ticked_ms = self.now_ms
+        self.moving_clients = MovingClients(self)
         self.chores = Periodic([
             # ---- the cluster and its other nodes ----
             (LEADERS_REFRESH_MS, self.refresh),
@@ -99,6 +101,7 @@ class FrontEnd(Services):
             (CLIENTS_CRON_MS, self.listeners.handshakes.close_stalled),
             (CLIENTS_CRON_MS, self.memory.check),
             (CLIENTS_CRON_MS, self.clients.close_idle),
+            (CLIENTS_CRON_MS, self.moving_clients.review),
         ])  # fmt: skip
         self.fast_path = FastPath(self)
         reactor.add_filter(self.fast_path.receive)
@@ -325,6 +328,7 @@ class FrontEnd(Services):
         self.redirects.map_changed()
         self.blocked_clients.map_changed()
         self.migrations.refresh()
+        self.moving_clients.review()
 
     def _answer(self, peer: int, subject: Subject) -> Result:
         """Answer a peer's question about this node's clients."""

@@ -1,6 +1,6 @@
 """A campaign: Celery through a rolling restart and a kill -9 of the leader, and the same on a redis-server.
 
-    python -m tests.programs.celery_restarts [--kills N] [--only SERVER] [--rates]
+    python -m tests.programs.celery_restarts [--kills N] [--only SERVER] [--rates] [--move]
 
 Each node has a producer, a queue and a worker of its own, so that a task goes through one node only.
 Workers acknowledge late and note each task in a file; producers send nothing twice.  The exit code is 1 if
@@ -16,6 +16,10 @@ Needs the extra `programs`.
 
 `--kills N` repeats the kill, `--only` selects one of the servers, and `--rates` only measures one worker's
 throughput.
+
+With `--move`, the nodes have addresses of their own and only restart in turn, while default redis-py clients
+also take locks and send commands.  Clients then move to other nodes, so a fault through any node counts.
+This needs redis-py 8.
 """
 
 from __future__ import annotations
@@ -41,7 +45,8 @@ from celery.signals import worker_init
 from kombu.exceptions import OperationalError
 from kombu.transport.redis import QoS
 
-from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.harness import OWN_HOSTS, Cluster, Node
+from tests.support.cluster.moving_calls import calls_through
 from tests.support.cluster.ports import HOST
 from tests.support.cluster.processes import DiedError, Process
 from tests.support.cluster.wait import wait_until
@@ -100,7 +105,7 @@ class Lane:
         self._accepted: set[str] = set()
         self._refused: set[str] = set()
         self._crashes = 0
-        url = f"redis://{HOST}:{node.port}/0"
+        url = f"redis://{node.host}:{node.port}/0"
         self.app = celery.Celery(broker=url)
         self.app.conf.broker_transport_options = {"global_keyprefix": prefix}
         command = [
@@ -219,9 +224,17 @@ def settle(lanes: Sequence[Lane]) -> None:
 
 
 def outage(
-    cluster: Cluster, lanes: Sequence[Lane], node: Node, end: Callable[[Node], None], *labels: str
+    cluster: Cluster,
+    lanes: Sequence[Lane],
+    node: Node,
+    end: Callable[[Node], None],
+    *labels: str,
+    is_invisible: bool = False,
 ) -> bool:
-    """End and restart a node under load, and print the counts; return whether the others had no fault."""
+    """End and restart a node under load, and print the counts.
+
+    Return whether the other nodes had no fault, and with `is_invisible` this one neither.
+    """
     stop, living = threading.Event(), [lane for lane in lanes if lane.node is not node]
     with ThreadPoolExecutor(len(lanes)) as pool:
         producers = [pool.submit(lane.produce, stop) for lane in lanes]
@@ -241,7 +254,7 @@ def outage(
         through = f"{lane.node.number}, {'living' if lane in living else 'ended'}"
         print(ROW.format(*labels, through, *counts[lane]), flush=True)
     is_traced = all(each.lost == each.popped + each.unsent for each in counts.values())
-    return is_traced and not any(counts[lane].faults for lane in living)
+    return is_traced and not any(counts[lane].faults for lane in (lanes if is_invisible else living))
 
 
 def redis_command(number: int, ports: Sequence[int], directory: Path) -> list[str]:
@@ -279,6 +292,26 @@ def run_redraft(directory: Path, kills: int) -> bool:
     return passed
 
 
+def run_moves(directory: Path) -> bool:
+    passed = True
+    with (
+        Cluster(directory, hosts=OWN_HOSTS) as cluster,
+        lanes_of(cluster) as lanes,
+        calls_through(cluster.nodes) as calls,
+    ):
+
+        def stop(node: Node) -> None:
+            cluster.terminate(node)
+            calls.work_a_stretch()
+
+        for node in cluster.nodes:
+            passed &= outage(
+                cluster, lanes, node, stop, "redraft", f"SIGTERM {node.number}", is_invisible=True
+            )
+    print(f"redis-py {redis.__version__}: {calls.summary()}; none failed or took effect twice.")
+    return passed
+
+
 def run_redis(directory: Path, kills: int) -> None:
     with Cluster(directory, size=1, command=redis_command) as cluster, lanes_of(cluster) as lanes:
         outage(cluster, lanes, cluster.nodes[0], cluster.terminate, "redis-server", "SIGTERM")
@@ -290,12 +323,17 @@ def run_redis(directory: Path, kills: int) -> None:
 @click.option("--kills", default=1, help="How often each server is killed.")
 @click.option("--only", type=click.Choice(["redraft", "redis-server"]), help="Leave out the other server.")
 @click.option("--rates", is_flag=True, help="Only measure one worker, without outages.")
-def main(kills: int, only: str | None, rates: bool) -> None:
+@click.option("--move", is_flag=True, help="Only restart nodes whose clients move to other nodes.")
+def main(kills: int, only: str | None, rates: bool, move: bool) -> None:
     if rates:
         print_rates()
         return
+    if move and redis.VERSION[0] < 8:
+        raise click.UsageError("--move needs redis-py 8 or later, whose default is RESP3.")
     print(ROW.format("server", "outage", "through node", *Counts._fields))
     with tempfile.TemporaryDirectory() as directory:
+        if move:
+            sys.exit(None if run_moves(Path(directory)) else "FAILED: a fault in a restart.")
         passed = only == "redis-server" or run_redraft(Path(directory, "redraft"), kills)
         if only != "redraft":
             run_redis(Path(directory, "redis"), kills)

@@ -22,12 +22,13 @@ class Authority:
         self.file = directory / "ca.crt"
         self._ca.cert_pem.write_to_path(self.file)
 
-    def issue(self, *, expired: bool = False) -> Path:
-        """Return a file with a new certificate for the tests' hosts, and its key."""
+    def issue(self, *hosts: str, expired: bool = False) -> Path:
+        """Return a file with a new certificate for `hosts`, by default the tests' own, and its key."""
         self._issued += 1
         path = self.file.with_name(f"{self._issued}.pem")
         end = datetime(2001, 1, 1, tzinfo=UTC) if expired else None
-        self._ca.issue_cert(HOST, LOCALHOST, not_after=end).private_key_and_cert_chain_pem.write_to_path(path)
+        issued = self._ca.issue_cert(*(hosts or (HOST, LOCALHOST)), not_after=end)
+        issued.private_key_and_cert_chain_pem.write_to_path(path)
         return path
 
     def settings(self, **others: object) -> dict[str, Any]:

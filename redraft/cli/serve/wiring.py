@@ -519,6 +519,7 @@ async def _run(
                 nursery.start_soon(supervision.attend, node, reactor.wake)
             await stop.wait()
             notify_systemd("STOPPING=1")
+            await driver.see_clients_off(front.moving_clients.leave_for_stop)
             if front.blocked_clients.stop_popping(node.context.now_ms()):
                 await trio.sleep(LAST_REPORTS_MS / 1000)
             await driver.hand_over()

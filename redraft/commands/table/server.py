@@ -10,7 +10,7 @@ from redraft.base.databases import ALL_DATABASES
 from redraft.commands import transaction
 from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
 from redraft.commands.generic import keyspace_commands
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_6
+from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_6, RELEASE_0_8
 
 _connection = partial(make_command, group="connection", local=True)
 _server = partial(make_command, group="server", local=True)
@@ -119,6 +119,9 @@ _CLIENT = (
                 usage=f"ip:port|<{_FILTERS}>", audit=WITH_ARGUMENTS),
     _connection("client|list", -2, _ADMIN, since="2.4.0", summary="Lists the open connections",
                 complexity="O(N)", usage=_FILTERS, tips=_VARIES, audit=None),
+    _connection("client|maint_notifications", -3, _SELF, since="8.0.0", acl_semantics=RELEASE_0_8,
+                summary="Sets whether the client is sent to another node before this one stops",
+                usage="ON|OFF [MOVING-ENDPOINT-TYPE type]"),
     _connection("client|no-evict", 3, _ADMIN, since="7.0.0",
                 summary="Excludes the connection from client eviction", usage="ON|OFF", audit=None),
     _connection("client|no-touch", 3, _SELF, since="7.2.0",

@@ -156,6 +156,7 @@ class NodeContext:
         "semantics",
         "share",
         "started_ms",
+        "stop_announced",
         "stopping",
         "transactions",
     )  # fmt: skip
@@ -181,6 +182,8 @@ class NodeContext:
         self.role = ClusterRole()
         self.drains_writes = False
         """Whether writes admitted under the cluster's previous role may still be in progress on this node."""
+        self.stop_announced = False
+        """Whether peers are told that this node stops.  It still serves clients until it is `stopping`."""
         self.stopping = False
         self.share = MachineShare(node_id, lambda: self.config)
         self.measurements = Measurements()

@@ -245,7 +245,7 @@ class Health:
         return (
             (OVER_MEMORY if self.over_memory else 0)
             | (DISK_FULL if self.is_full else 0)
-            | (STOPPING if self._context.stopping else 0)
+            | (STOPPING if self._context.stop_announced else 0)
             | (LAGGING if self.is_lagging or self._behind else 0)
             | (LOADING if self.is_loading else 0)
             | (INDEXES_FULL if self.indexes_full else 0)

@@ -7,10 +7,10 @@ expired, or that other nodes would reject, therefore never replaces a working on
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
@@ -45,28 +45,32 @@ class TlsContexts(NamedTuple):
     dialer: ssl.SSLContext | None = None
     expiry: Mapping[str, int] = {}
     """The Unix expiry times of the `server` and `client` certificates and the earliest-expiring `ca`."""
+    names: Collection[tuple[str, str]] = ()
+    """The subject alternative names of the server certificate, as (kind, name)."""
 
 
 def load_contexts(config: Config) -> TlsContexts:
     """Build TLS contexts from the configured certificate files.  Raises ConfigError."""
     if config.tls_cert_file is None:
         return TlsContexts()
-    expiry = _expiry("server", [_check_dates(config, config.tls_cert_file)])
+    own = _check_dates(config, config.tls_cert_file)
+    names = cast("Collection[tuple[str, str]]", (own or {}).get("subjectAltName", ()))
+    expiry = _expiry("server", [own])
     clients = _clients_context(config) if config.tls_port else None
     if not config.has_tls_ca:
-        return TlsContexts(clients, expiry=expiry)
+        return TlsContexts(clients, expiry=expiry, names=names)
     acceptor, dialer = _context(config, server_side=True), _context(config, server_side=False)
     if not _has_tls_unique(config):
         note_bindings(acceptor)
         note_bindings(dialer)
     expiry |= _expiry("ca", acceptor.get_ca_certs())
     if config.tls_cluster == "no":
-        return TlsContexts(clients, acceptor, expiry=expiry)
+        return TlsContexts(clients, acceptor, expiry=expiry, names=names)
     try:
         expiry |= _expiry("client", [_handshake_in_memory(dialer, acceptor)[1].getpeercert()])
     except ssl.SSLError as error:
         raise ConfigError(explain(error, own="this node", other="this node")) from None
-    return TlsContexts(clients, acceptor, dialer, expiry)
+    return TlsContexts(clients, acceptor, dialer, expiry, names)
 
 
 def _expiry(kind: str, certificates: Iterable[Mapping[str, object] | None]) -> dict[str, int]:

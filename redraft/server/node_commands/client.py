@@ -15,6 +15,7 @@ from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
 from redraft.server.sessions.handler import Handler, MachineCommand, Reply, ask_peers, in_task, siblings_for
+from redraft.server.sessions.moving import would_lose_state
 from redraft.server.sessions.session import REPLIES_OFF, REPLIES_ON, REPLIES_SKIP, Services, Session
 
 
@@ -58,6 +59,28 @@ def _capa(connection: Session, args: list[bytes]) -> Value:
     """
     if any(word.lower() == b"redirect" for word in args[2:]):
         connection.capabilities = "r"
+    return OK
+
+
+def _maint_notifications(connection: Session, args: list[bytes]) -> Value:
+    """CLIENT MAINT_NOTIFICATIONS ON|OFF [moving-endpoint-type TYPE]: ask for MOVING messages.
+
+    Every type but `none` gets the announced address.  `none` asks for a message without an address, on which
+    a client would only come back here, so it gets no message.
+    """
+    match [word.lower() for word in args[2:]]:
+        case [b"on" | b"off" as switch]:
+            kind = b""
+        case [b"on" | b"off" as switch, b"moving-endpoint-type", kind]:
+            if kind not in (b"internal-ip", b"internal-fqdn", b"external-ip", b"external-fqdn", b"none"):
+                raise CommandError(
+                    "ERR moving-endpoint-type must be internal-ip, internal-fqdn, external-ip, external-fqdn "
+                    "or none"
+                )
+        case _:
+            raise CommandError(SYNTAX)
+    # State from the handshake counts too: node-redis would return to that database, whichever it has by then.
+    connection.wants_moving = switch == b"on" and kind != b"none" and not would_lose_state(connection)
     return OK
 
 
@@ -181,6 +204,7 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"info": _info,
     b"kill": _kill,
     b"list": _list,
+    b"maint_notifications": _maint_notifications,
     b"no-evict": _no_evict,
     b"no-touch": _no_touch,
     b"pause": MachineCommand(_pause, since=SIBLING_PROCESSES),

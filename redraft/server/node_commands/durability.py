@@ -29,6 +29,7 @@ from redraft.server.sessions.handler import (
     reply_when,
     siblings_for,
 )
+from redraft.server.sessions.moving import may_have_moved
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 
@@ -167,6 +168,12 @@ def shutdown(connection: Session, args: list[bytes]) -> Reply:
         raise CommandError(SYNTAX)
     if b"safe" in options and b"force" not in options and (group := _group_at_risk(connection)) is not None:
         raise CommandError(f"ERR Errors trying to SHUTDOWN. Group {group} would have no quorum")
+    # redis-py repeats SHUTDOWN when the connection closes, so it would stop each node that it is moved to.
+    if b"force" not in options and may_have_moved(connection):
+        raise CommandError(
+            "ERR This client may have been moved here from another node. Use SHUTDOWN FORCE to stop this one"
+        )
+    connection.wants_moving = False
     logging.getLogger("redraft.server").warning("SHUTDOWN from %s: stopping", connection.address)
     connection.clients.audit.finish(connection, b"+OK")
     connection.block(BlockedOn.CLOSE)

@@ -111,7 +111,7 @@ class Session(Connection):
         "has_stamped", "has_waited", "is_checked", "is_restricted", "last_command", "last_subcommand",
         "lib_name", "lib_version", "name", "needs_admission", "no_evict", "no_touch", "readonly",
         "reply_mode", "scanner", "seen_masters", "stamp", "standby_owner", "subscriptions", "tracking",
-        "transaction", "user", "wants_functions_only", "wants_rdb_only", "watched",
+        "transaction", "user", "wants_functions_only", "wants_moving", "wants_rdb_only", "watched",
     )  # fmt: skip
 
     def __init__(
@@ -170,6 +170,7 @@ class Session(Connection):
         self.reply_mode = REPLIES_ON
         self.name = b""
         self.no_evict = self.no_touch = False
+        self.wants_moving = False  # CLIENT MAINT_NOTIFICATIONS sets this.
         self.wants_rdb_only = self.wants_functions_only = False  # REPLCONF sets these options for SYNC.
         self.dialect: Dialect | None = None  # The RDB dialect of a server that is about to become a replica.
         self.set_readonly(on=False)

@@ -23,7 +23,7 @@ from tests.support.server.harness import Site
 ALL = [row for command in COMMANDS for row in (command, *command.subcommands)]
 OF_MODULES = {row.name for row in ALL if b"." in row.name}
 """Neither oracle has modules."""
-OURS = OWN | set()
+OURS = OWN | {b"client|maint_notifications"}
 """The commands that only redraft has: those of administrators, and any that are added to this set."""
 NEWER = {row.name for row in ALL if tuple(map(int, row.since.split("."))) >= (7, 2)} - OF_MODULES - OURS
 LATER = OURS | OF_MODULES | NEWER

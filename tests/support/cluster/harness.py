@@ -11,6 +11,7 @@ It is built from the parts of `redraft.testing`, and adds what only our own test
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import os
 import shutil
@@ -42,14 +43,16 @@ ROOT = Path(__file__).resolve().parents[3]
 PROBES = [f"ready:{number}" for number in range(24)]
 
 Command = Callable[[int, Sequence[int], Path], list[str]]
+OWN_HOSTS = [str(ipaddress.ip_address(HOST) + (number << 22)) for number in range(3)]
+"""Loopback addresses for nodes that have the same port, as on machines of their own."""
 
 
-def redraft_command(*flags: str) -> Command:
+def redraft_command(*flags: str, hosts: Sequence[str] = ()) -> Command:
     """Return how a `redraft server` is started, given its number, all client ports and its directory."""
 
     def command(number: int, ports: Sequence[int], directory: Path) -> list[str]:
-        members = ",".join(f"{HOST}:{port}" for port in ports)
-        listen = ("--listen", f"{HOST}:{ports[number]}")
+        addresses = [f"{hosts[at] if hosts else HOST}:{port}" for at, port in enumerate(ports)]
+        members, listen = ",".join(addresses), ("--listen", addresses[number])
         return [
             *(sys.executable, "-m", "redraft", "server"),
             *(*listen, "--cluster", members, "--dir", str(directory), *flags),
@@ -124,7 +127,8 @@ class Node:
 class Cluster:
     """`size` nodes, each a process; a context manager that ends them and keeps their logs until then.
 
-    `launcher` returns words to put before the command line of the node with this number.
+    `launcher` returns words to put before the command line of the node with this number.  With `hosts`, each
+    node has one of these addresses, and all have the same port.
     """
 
     def __init__(
@@ -136,12 +140,13 @@ class Cluster:
         command: Command | None = None,
         settings: Mapping[str, str] | None = None,
         launcher: Callable[[int], Sequence[str]] = lambda _number: (),
+        hosts: Sequence[str] = (),
     ) -> None:
         self.directory = directory
         self._launcher = launcher
         first = free_client_port(size)
-        ports = [first + number for number in range(size)]
-        command = command or redraft_command("--groups", str(groups))
+        ports = [first if hosts else first + number for number in range(size)]
+        command = command or redraft_command("--groups", str(groups), hosts=hosts)
         self.environment = environment = server_environment(settings)
         self.nodes: list[Node] = []
         for number, port in enumerate(ports):
@@ -150,7 +155,7 @@ class Cluster:
             process = Process(
                 f"node {number} (port {port})", line, directory / f"node-{number}.log", environment
             )
-            self.nodes.append(Node(number, port, data, process))
+            self.nodes.append(Node(number, port, data, process, host=hosts[number] if hosts else HOST))
 
     def __enter__(self) -> Cluster:
         with ExitStack() as resources:
@@ -215,7 +220,7 @@ class Cluster:
 
     def _serves(self, node: Node) -> bool:
         node.process.check()
-        with connect(node.port, timeout_s=5.0) as client:
+        with connect(node.port, host=node.host, timeout_s=5.0) as client:
             for probe in PROBES:
                 client.get(probe)
         return True
@@ -280,7 +285,7 @@ class Cluster:
     def admin(self, at: Node, *words: str) -> subprocess.CompletedProcess[str]:
         """Run an admin command, `redraft WORDS... --at NODE`, to its end."""
         return subprocess.run(
-            [sys.executable, "-m", "redraft", *words, "--at", f"{HOST}:{at.port}"],
+            [sys.executable, "-m", "redraft", *words, "--at", f"{at.host}:{at.port}"],
             env=self.environment,
             capture_output=True,
             text=True,
@@ -294,7 +299,7 @@ class Cluster:
     def client(self, node: Node | int, **options: Any) -> redis.Redis:
         if isinstance(node, int):
             node = self.nodes[node]
-        return connect(node.port, **options)
+        return connect(node.port, **{"host": node.host, **options})
 
     def leader_of(self, key: str, at: Node | None = None, timeout_s: float = READY_S) -> Node:
         """Return the node that a living node names as the primary of the key's slot (CLUSTER SLOTS)."""

@@ -1,0 +1,208 @@
+"""Sends the clients of a node that stops or is drained to other machines, with the push message MOVING.
+
+A RESP3 client asks for this with CLIENT MAINT_NOTIFICATIONS.  It then gets `MOVING id seconds host:port`,
+finishes its commands in flight, and reconnects.  The node never closes a connection to make it move.
+
+The rules follow from what the libraries do with the message:
+
+- redis-py ignores the port, so the target has the port number that the client has connected to.
+- node-redis and Lettuce can't parse an IPv6 address, and node-redis throws if the address is null.
+- redis-py ignores a message that it has seen before, so each connection gets an id of its own.
+- redis-py and node-redis verify the target's name, and Lettuce and Jedis the name that they were given.
+- Lettuce reconnects even between MULTI and EXEC, so the message waits for the end of a transaction.
+- node-redis silently loses its subscriptions, its tracked keys and its selected database.
+- Kombu, and so a Celery worker, hangs for good if redis-py reconnects its subscriber.
+
+A node can't tell a proxy's or NAT's connection from a direct one.  So unless `move_clients` says that clients
+reach all nodes, they move only between the loopback addresses of one machine.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from functools import cache, partial
+from math import inf
+from typing import Final
+
+from redraft.base.address import Address, Audience
+from redraft.commands.reply import bulk
+from redraft.commands.table.all_commands import COMMAND_IDS
+from redraft.raft.messages import DISK_FULL, LOADING, SICK, STOPPING
+from redraft.server.ports.known_leaders import endpoints
+from redraft.server.pubsub.channels import ChannelKind
+from redraft.server.sessions.session import Services, Session
+from redraft.topology.machines import by_machine, machine_of
+from redraft.topology.records import NodeRecord
+
+MOVED_S: Final = 30
+"""How long redis-py, Lettuce and Jedis open their new connections to the target instead of this node.
+
+It should outlast a restart.  However, a Python program that has not closed its client can't exit meanwhile.
+"""
+_MOVING: Final = b">4\r\n$6\r\nMOVING\r\n:%d\r\n:%d\r\n%b"
+_UNFIT: Final = DISK_FULL | LOADING | SICK | STOPPING
+
+log = logging.getLogger("redraft.server")
+
+
+def would_lose_state(connection: Session) -> bool:
+    """Return whether a connection has state that its library may not restore at the target."""
+    may_forget = not connection.lib_name or connection.lib_name.startswith(b"node-redis")
+    return may_forget and bool(connection.listens or connection.tracking or connection.database)
+
+
+def may_have_moved(connection: Session) -> bool:
+    """Return whether a client may have been sent here by a node that is stopping, stopped or drained."""
+    if not _can_move(connection):
+        return False
+    front = connection.front
+    return bool(
+        _addresses(front, _other_nodes(front, fit=False), connection.local_address, connection.audience)
+    )
+
+
+def _can_move(connection: Session) -> bool:
+    return (
+        connection.wants_moving
+        and connection.proto == 3
+        and connection.port is connection.front.client_port
+        and not would_lose_state(connection)
+    )
+
+
+def _movable(connections: Collection[Session]) -> list[Session]:
+    """Return the connections that can move, without any that may belong to a consumer of Kombu.
+
+    Kombu subscribes to patterns, and pops with BRPOP.  Both may share a pool, which moves as a whole.
+    """
+    found = list(filter(_can_move, connections))
+    subscribers = [
+        each
+        for each in found
+        if each.lib_name.startswith(b"redis-py")
+        and each.subscriptions is not None
+        and each.subscriptions.names[ChannelKind.PATTERN]
+    ]
+    origins = {each.host_and_library for each in subscribers}
+    neighbors = [each for each in found if origins and each.host_and_library in origins]
+    for each in neighbors:
+        each.leave_fast_path()  # This updates `last_command`.
+    staying = {*subscribers, *(each for each in neighbors if each.last_command == COMMAND_IDS[b"brpop"])}
+    return [each for each in found if each not in staying]
+
+
+def _other_nodes(front: Services, *, fit: bool) -> set[int]:
+    """Return the nodes of the other machines that are fit to take clients, or of those that are not.
+
+    A machine is fit if all its processes are, because any of them may accept a connection.
+    """
+    node = front.node
+
+    def is_fit(record: NodeRecord) -> bool:
+        peer = record.node_id
+        return (
+            node.reachability.is_up(peer)
+            and peer not in node.reachability.impaired
+            and not (record.draining or record.leaving or node.heartbeat.flags_of(peer) & _UNFIT)
+        )
+
+    machines = by_machine(node.topology.nodes)
+    machines.pop(machine_of(node.topology, node.node_id), None)
+    return {each.node_id for nodes in machines.values() if all(map(is_fit, nodes)) == fit for each in nodes}
+
+
+def _addresses(front: Services, nodes: set[int], local_address: str, audience: Audience) -> list[Address]:
+    """Return the addresses of `nodes` that a client can use if it has connected to `local_address`."""
+    config, port = front.config, int(local_address.rpartition(":")[2])
+    shown = {each.node_id: endpoints(each, front.leaders.tls_ports, audience) for each in front.node.members}
+    own = shown.get(front.node.node_id)
+    if config.move_clients == "no" or own is None or not port:  # A Unix socket has port 0.
+        return []
+    # The port may be one that the machine's processes share, and NAT may shift it.
+    shift = own.client_port - (config.tls_port if audience is Audience.TLS else config.port)
+    used = Address(own.host, port + shift)
+    found = [
+        Address(each.host, each.client_port)
+        for node_id, each in shown.items()
+        if node_id in nodes
+        and each.client_port == used.port
+        and each.host != used.host
+        and ":" not in each.host
+    ]
+    if audience is Audience.TLS:
+        # The other node's certificate is unknown, but one that names both nodes is presumably shared.
+        found = [each for each in found if _covers(front.security.contexts.names, each.host)]
+    if config.move_clients == "yes":
+        return found
+    is_local = used.is_loopback and used.client == local_address
+    return [each for each in found if is_local and each.is_loopback]
+
+
+def _covers(names: Collection[tuple[str, str]], host: str) -> bool:
+    """Return whether a certificate's subject alternative names include a host that is not an IPv6 address."""
+    if host.replace(".", "").isdigit():
+        return ("IP Address", host) in names
+    spellings = host.lower(), f"*.{host.lower().partition('.')[2]}"
+    return any(kind == "DNS" and name.lower() in spellings for kind, name in names)
+
+
+class MovingClients:
+    """Chooses a target for each client that can move, and tells the client."""
+
+    def __init__(self, front: Services) -> None:
+        self._front, self._node = front, front.node
+        self._told: dict[Session, Address] = {}
+        self._woken: set[Session] = set()
+        """The connections whose blocking command was ended.  One that stays may wait again in peace."""
+        self._count = 0
+        self._is_stopping = False
+
+    def review(self) -> None:
+        """Send the clients away if this node is being drained or removed."""
+        own = self._node.topology.node(self._node.node_id)
+        if own is not None and (own.draining or own.leaving):
+            self._send_away()
+        elif not self._is_stopping:
+            self._told, self._woken = {}, set()
+
+    def leave_for_stop(self) -> bool:
+        """Send the clients away, and return whether all that can move have left.  Call this repeatedly."""
+        self._is_stopping = True
+        return not self._send_away()
+
+    def _send_away(self) -> bool:
+        """Tell each client that has no valid target yet, and return whether any that can move is left."""
+        front, is_any_left = self._front, False
+        targets_at = cache(partial(_addresses, front, _other_nodes(front, fit=True)))
+        self._told = {each: target for each, target in self._told.items() if not each.closed}
+        self._woken &= self._told.keys()
+        for connection in _movable(front.connections.values()):
+            if targets := targets_at(connection.local_address, connection.audience):
+                is_any_left = True
+                if self._told.get(connection) not in targets:
+                    self._tell(connection, targets[self._count % len(targets)])
+                self._wake(connection)
+        return is_any_left
+
+    def _tell(self, connection: Session, target: Address) -> None:
+        """Send MOVING, unless the client is in a transaction."""
+        connection.leave_fast_path()  # This updates `transaction`.
+        if connection.transaction is not None or connection.watched is not None:
+            return
+        if not self._count:
+            log.info("telling clients to move to other nodes")
+        self._count += 1
+        self._told[connection] = target
+        connection.push(_MOVING % (connection.number, MOVED_S, bulk(target.client.encode())))
+
+    def _wake(self, connection: Session) -> None:
+        """Let a blocking command time out early, because a client moves only between two commands.
+
+        The caller of a command without a timeout expects no null.  It has to wait until the node closes.
+        """
+        blocked = self._front.blocked_clients.of(connection)
+        is_due = connection in self._told and connection not in self._woken
+        if is_due and blocked is not None and blocked.deadline_ms < inf:
+            self._woken.add(connection)
+            blocked.end()
