@@ -167,7 +167,7 @@ class Checks:
 
     def why_cluster_is_not_ready(self) -> str:
         """Return why this node can't serve all keys, or "" if it can."""
-        if self._node.context.stopping:
+        if self._node.context.stop_announced:
             return "the node is stopping"
         for group, _node_id, report in self._node.crash_loops.listing():
             if not self._node.api.has_leader(group):
@@ -198,7 +198,7 @@ class Checks:
 
     def _why_unfit(self, is_full: bool) -> str:
         node = self._node
-        if node.context.stopping:
+        if node.context.stop_announced:
             return "the node is stopping"
         if not any(self._may_serve(group) for group in node.gateways if group != TOPOLOGY_GROUP):
             return "the node is cut off: it reaches neither the leader nor a majority of any group"

@@ -182,9 +182,10 @@ def test_a_full_node_is_unready_only_while_most_nodes_have_room():
         assert "disk full" in cluster.safety(1).reason
 
 
-def test_a_node_that_stops_does_not_count():
+@pytest.mark.parametrize("keeps_serving", [False, True])
+def test_a_node_that_stops_does_not_count(keeps_serving):
     cluster = elected()
-    cluster.nodes[3].hand_over()
+    cluster.nodes[3].hand_over(keeps_serving=keeps_serving)
     cluster.run(200)
     assert cluster.unready() == {3: "the node is stopping"}
     assert "(node 3: stopping)" in cluster.safety(1).reason
