@@ -293,3 +293,53 @@ def test_url_with_more_than_an_address_is_refused(url: str, advice: str) -> None
     with pytest.raises(ConfigError, match=advice) as caught:
         parse_address(url)
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", ""])
+@pytest.mark.parametrize(
+    ("line", "corrected"),
+    [
+        ("maxmemory = 1gb", 'maxmemory = "1gb"'),
+        ("  Ordered-Pipelines=yes  # slower", 'ordered_pipelines = "yes"'),
+        ("maxmemory 1gb", 'maxmemory = "1gb"'),
+        ("port: 7000", "port = 7000"),
+        ("save 900 1", 'save = "900 1"'),
+        ("engine = \u201cbtree\u201d", 'engine = "btree"'),
+        ('engine = "btree', 'engine = "btree"'),
+        ("unixsocketperm = 0770", 'unixsocketperm = "0770"'),
+        ("controller_off = [split, merge]", 'controller_off = "split,merge"'),
+        ('dir = "C:\\data"', 'dir = "C:\\\\data"'),
+    ],
+)
+def test_invalid_toml_line_is_shown_corrected(
+    tmp_path: Path, line: str, corrected: str, line_end: str
+) -> None:
+    """The corrected line loads."""
+    file = tmp_path / "redraft.toml"
+    file.write_text(f"# settings\ntimeout = 1\n{line}{line_end}", newline="")
+    with pytest.raises(ConfigError) as raised:
+        load_config(file=file)
+    assert f"{file} is not valid TOML: in line 3, write {corrected} (" in str(raised.value)
+    file.write_text(corrected)
+    load_config(file=file)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "cure"),
+    [
+        ("a.toml", "requirepass = hunter2", 'line 1, write requirepass = "..."'),
+        ("a.toml", "cluster-secret hunter2", 'line 1, write cluster_secret = "..."'),
+        ("a.toml", "dir = data requirepass = hunter2", 'write dir = "..."'),
+        ("a.toml", "archive_dir = s3://me:hunter2@host/a", 'write archive_dir = "..."'),
+        ("a.toml", "masterauth hunter2", "line 1 has masterauth, which only a redis.conf can set"),
+        ("a.toml", "timeout = 1\nhunter2 hunter2", "at line 2"),
+        ("a.toml", "dir = a\rrequirepass = hunter2\r", "LF or CRLF"),
+        ("a.toml", "requirepass = 'a'\nrequirepass = 'hunter2'", "line 2 sets requirepass a second time"),
+        ("a.conf", "timeout 1\nrequirepass = hunter2", "a.conf:2: .* write `requirepass VALUE`"),
+    ],
+)
+def test_invalid_line_gets_a_cure_without_its_secret(tmp_path: Path, name: str, text: str, cure: str) -> None:
+    (file := tmp_path / name).write_text(text, newline="")
+    with pytest.raises(ConfigError, match=cure) as raised:
+        load_config(file=file)
+    assert "hunter2" not in str(raised.value).replace(str(tmp_path), "")

@@ -22,6 +22,7 @@ from redraft.base.configuration.redis_conf import redis_conf_settings
 from redraft.base.configuration.redis_conf_syntax import Directive, directives_in, is_redis_conf
 from redraft.base.configuration.setting_types import as_text
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
+from redraft.base.configuration.toml_errors import explain_toml_error
 from redraft.base.container import service_variables
 from redraft.base.errors import ConfigError
 
@@ -73,8 +74,8 @@ def read_settings(
         # An empty text is what a failed lookup of the key leaves, whereas TOML's [] is written on purpose.
         if (in_file | values)["archive_recipients"] != []:
             raise ConfigError(
-                "archive_recipients is empty: set it to a public key, or remove it to archive without "
-                "encryption."
+                "archive_recipients is empty: set it to a public key. To archive without encryption, "
+                "remove it, or write archive_recipients = [] in a TOML file."
             )
         notes += ("the archive is not encrypted, because archive_recipients is an empty list",)
     default_listen = DEFAULT_LISTEN._replace(host=ALL_INTERFACES) if read.get("container") else DEFAULT_LISTEN
@@ -209,7 +210,8 @@ def _toml_settings(path: Path, text: str) -> dict[str, object]:
     try:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"The configuration file {path} is not valid TOML: {error}.") from None
+        explanation = explain_toml_error(text, error, {*SETTING_BY_NAME, *LISTEN_PARTS})
+        raise ConfigError(f"The configuration file {path} is not valid TOML: {explanation}") from None
     values: dict[str, object] = {}
     for key, value in table.items():
         name = key.replace("-", "_").lower()

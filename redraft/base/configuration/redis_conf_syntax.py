@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from redraft.base.configuration.setting_types import local_path
+from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
 
 INCLUDE_DEPTH_MAX: Final = 8
@@ -98,6 +99,8 @@ def _directive(line: str, place: str) -> Directive:
         unescaped = _ESCAPE.sub(_unescape, double.encode()).decode(errors="surrogateescape")
         words.append(bare + unescaped + single.replace("\\'", "'"))
         at = found.end()
+    if (name := re.match(r"([\w-]+)\s*=(?:\s|$)", line)) and name[1].replace("-", "_") in SETTING_BY_NAME:
+        raise ConfigError(f"{place}: a line of a redis.conf has no equals sign: write `{name[1]} VALUE`.")
     if (
         not re.fullmatch(r"[\w.-]+", words[0], re.ASCII)
         or words[1:2] == ["="]
