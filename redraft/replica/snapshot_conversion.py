@@ -27,7 +27,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Chunk, Engine, Rows
 from redraft.storage.engine.store_format import CHECKPOINT_KEY, DiskReadView, metadata_in
 from redraft.storage.engine.value_record import collection_id
-from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.keyspace import Keyspace, stored_bytes_of
 from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import (
@@ -301,6 +301,11 @@ def checkpoint_header(checkpoint: bytes) -> Header:
     header = _decode(checkpoint)[0]
     assert isinstance(header, Header)
     return header
+
+
+def checkpoint_stored_bytes(checkpoint: bytes) -> int:
+    """Return the `Keyspace.stored_bytes` of a checkpoint."""
+    return stored_bytes_of(*_COUNTS.unpack_from(_parts(checkpoint)[1]))
 
 
 def checkpoint_has_weights(checkpoint: bytes) -> bool:

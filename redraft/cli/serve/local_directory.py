@@ -29,7 +29,7 @@ from redraft.base.errors import ConfigError, DirectoryError
 from redraft.base.files import replace_file, take_lock
 from redraft.base.limits import MEMORY_BUDGET_BYTES_MIN
 from redraft.base.system_memory import system_memory
-from redraft.node.startup.data_directory import check_readable
+from redraft.node.startup.data_directory import check_readable, is_formed
 
 HOST = "127.0.0.1"
 SHAPE_FILE = "local.json"
@@ -103,6 +103,7 @@ class LocalDirectory:
             self.close()
             raise
         self.new = saved is None
+        self._engine_given = "engine" in given
         self._groups_given = "groups" in given or self.shape.groups != ClusterShape().groups
 
     def close(self) -> None:
@@ -146,6 +147,9 @@ class LocalDirectory:
         groups = (
             {"groups": self.shape.groups} if self._groups_given else {}
         )  # Leaving `groups` unset lets the controller choose the number of groups.
+        # A node that was converted on its own keeps its engine, unless this start names one.
+        is_new = not is_formed(self.data_of(number)) and self.shape.engine != ClusterShape().engine
+        engine = {"engine": self.shape.engine} if self._engine_given or is_new else {}
         budget = max(system_memory().budget(0) // self.shape.nodes, MEMORY_BUDGET_BYTES_MIN)
         return {
             "memory_budget": budget,
@@ -154,7 +158,7 @@ class LocalDirectory:
             "listen": addresses[number - 1].client,
             "cluster": ",".join(each.client for each in addresses),
             "dir": str(self.data_of(number).absolute()),
-            "engine": self.shape.engine,
+            **engine,
             **groups,
         }
 
@@ -248,5 +252,5 @@ def _write(path: Path, text: str, mode: int = 0o644) -> None:
 
 
 def _toml(value: object) -> str:
-    """Return a value as TOML, in which strings and numbers are written as in JSON."""
-    return json.dumps(value if isinstance(value, (int, str)) else str(value))
+    """Return a value as TOML, in which strings, numbers and lists are written as in JSON."""
+    return json.dumps(value if isinstance(value, (int, str, list)) else str(value))

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 import trio
@@ -28,6 +29,7 @@ from redraft.base.limits import PORT_MAX
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.options import SectionedCommand, setting_flags
 from redraft.cli.serve.free_ports import describe_ports, with_free_ports
+from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine
 from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
 from redraft.cli.serve.local_directory import SHAPE_FILE
 from redraft.cli.serve.logs import reopen_log_file, start_logging
@@ -95,7 +97,8 @@ def server(
         raise click.UsageError("Specify only one configuration file: FILE or --config.")
     if process is not None:
         return _run_supervised(Supervision(process))
-    config, flags, serving = _configure(flags, file or config_file, bind, port)
+    named = read_settings(flags, file=file or config_file, environ=os.environ, bind=bind, port=port)
+    config, flags, serving = _configure(named, flags)
     load = partial(load_config, flags, file=file or config_file, environ=os.environ)
     limit_arenas(on_disk=config.engine != "hash")
     start_logging(config)
@@ -108,11 +111,14 @@ def server(
                 f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
             )
         _check_archive(config)
+        check_left_out(config, named)
+        if not config.processes:
+            check_alone(config.dir)
+        check_conversion(config)
         if config.processes:
             Security(config)  # Report invalid certificates once here, rather than from every process.
             with _running():
                 return supervise(config, flags, stop_with_stdin=stop_with_stdin, serving=serving)
-        check_alone(config.dir)
         check_ports([config], "choose another address with --listen")
         with _running():
             trio.run(_run, config, load, _stop_with_stdin if stop_with_stdin else None, None, serving)
@@ -127,18 +133,19 @@ def server(
 
 
 def _configure(
-    flags: dict[str, str | None], file: Path | None, bind: str | None, port: int | None
+    named: dict[str, Any], flags: dict[str, str | None]
 ) -> tuple[Config, dict[str, str | None], _Serving]:
     """Return the configuration, flags that reproduce its ports, and a callback for when they are open.
 
     Automatically chosen ports stay reserved until the command ends.
     """
-    settings = read_settings(flags, file=file, environ=os.environ, bind=bind, port=port)
-    listen = settings["listen"]
+    path, listen, settings = named.get("dir", SETTING_BY_NAME["dir"].default), named["listen"], named.copy()
+    if "engine" not in named:
+        with suppress(DirectoryError):  # Opening the directory reports this, once the log is set up.
+            settings["engine"] = stored_engine(path)
     if listen.port:
         return Config(**settings), flags | {"listen": str(listen)}, lambda: None
-    last = address_of(settings.get("dir", SETTING_BY_NAME["dir"].default))
-    config = click.get_current_context().with_resource(with_free_ports(settings, last))
+    config = click.get_current_context().with_resource(with_free_ports(settings, address_of(path)))
     names = ("listen", "advertise", "previous_address")
     chosen = {name: SETTING_BY_NAME[name].show(getattr(config, name)) for name in names}
     return config, flags | chosen, partial(_print_ports, config)

@@ -62,7 +62,7 @@ RESTART_FIRST_S: Final = 0.1
 RESTART_LAST_S: Final = 30.0
 BACKOFF_RESET_S: Final = 10.0
 """A process's restart backoff is reset once it has served for this many seconds."""
-_PINNED: Final = ("listen", "dir", "processes")
+_PINNED: Final = ("listen", "dir", "processes", "engine")
 """The settings that keep their original values when a restarted process rereads the config file."""
 _READ_BY_EACH: Final = ("file", "requirepass_file", "aclfile")
 

@@ -15,11 +15,12 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager, closing
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
 import trio
 
 from redraft.accel.table import use_malloc
@@ -30,6 +31,7 @@ from redraft.base.container import host_addresses
 from redraft.base.errors import ConfigError, CorruptionError, DirectoryError, LogEndLostError, RemovedError
 from redraft.base.limits import INDEXES_SAVE_S, TICK_MS
 from redraft.base.system_memory import system_memory
+from redraft.cli.serve.kept_settings import kept_settings
 from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
 from redraft.cli.serve.rejoining import Rejoining, RetiredError, lost_state
 from redraft.commands.gates import LOCALITIES
@@ -157,6 +159,8 @@ async def _serve_as_one_node(
                 directory.delete_former_nodes(bootstrap.known_members.topology)
                 await _convert_engines(config, directory, stop)
             if cluster is not None and not stop.is_set():
+                with explaining_errors(directory.path):
+                    directory.update(settings=kept_settings(config), stored_bytes=msgspec.UNSET)
                 store = _open_snapshots(directory, worker)
                 storage = _replica_storage(config, directory.engine_path, worker)
                 after_worker.callback(storage.close)
@@ -194,6 +198,14 @@ async def _serve_as_one_node(
                         await _run(
                             node, driver, reactor, peers, security, stop, node_log, http, supervision, serving
                         )
+                    _record_size(node, directory)
+
+
+def _record_size(node: Node, directory: DataDirectory) -> None:
+    """Tell a start with another engine how much it must convert, which checkpoints don't show in full."""
+    if not node.health.sickness:
+        with suppress(OSError):
+            directory.update(stored_bytes=sum(each.stored_bytes for each in node.replicas.values()))
 
 
 @asynccontextmanager

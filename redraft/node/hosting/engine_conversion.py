@@ -18,7 +18,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.progress import ProgressLog
 from redraft.node.hosting.replica_storage import generations, remove_directory, remove_leftovers
 from redraft.node.hosting.transfer_directories import INCOMING, OUTGOING
-from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header
+from redraft.replica.snapshot_conversion import SnapshotBuilder, checkpoint_header, checkpoint_stored_bytes
 from redraft.storage.engine.count_check import MiscountError
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_format import CHECKPOINT_KEY
@@ -54,6 +54,38 @@ def open_engine_at(path: Path, group: int, checkpoint: bytes) -> DiskEngine:
         for kind, number in _groups(path)
         if number == group and (latest := _latest(path / kind, kind, group)) and latest[1] == checkpoint
     )
+
+
+def engine_with_stores(path: Path) -> str:
+    """Return an engine that has a store below `path`, or "" if none has.  Raises OSError."""
+    return next((kind for kind, group in _groups(path) if generations(path / kind, group)), "")
+
+
+def stored_sizes(path: Path) -> Iterator[int]:
+    """Yield the memory that the keys of each checkpoint below `path` would take with the `hash` engine."""
+    return (checkpoint_stored_bytes(checkpoint) for _, _, checkpoint in _readable_stores(path))
+
+
+def snapshot_bytes(path: Path) -> int:
+    """Return the size of the snapshots that converting the stores below `path` writes.  This reads them."""
+    total = 0
+    for kind, generation, _ in _readable_stores(path):
+        with (
+            suppress(CorruptionError, MiscountError),
+            closing(DiskEngine(opener(kind)(generation))) as engine,
+            closing(SnapshotBuilder.of_checkpoint(engine)) as builder,
+        ):
+            while not builder.finished:
+                total += sum(map(len, builder.step(STEP_KEYS, STEP_BYTES)))
+    return total
+
+
+def _readable_stores(path: Path) -> Iterator[tuple[str, Path, bytes]]:
+    """Yield the engine, store and checkpoint of each group.  The conversion reports those that fail."""
+    for kind, group in _groups(path):
+        with suppress(CorruptionError, OSError):
+            if (latest := _latest(path / kind, kind, group)) is not None:
+                yield kind, *latest
 
 
 def _groups(path: Path) -> Iterator[tuple[str, int]]:

@@ -40,7 +40,7 @@ import shlex
 import shutil
 import threading
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, Self
 
@@ -187,6 +187,8 @@ class Identity(msgspec.Struct, frozen=True):
     - `promise_ms` is how long a leader's lease may rely on this node not voting after it has stopped.
     - `restored` is the label of the backup from which the cluster was founded, if any.
     - `has_first_states` means that the node has begun to load a backup, and has never opened a replica.
+    - `settings` are those of the last start that affect stored data.  Releases before 0.8 forget them.
+    - `stored_bytes` is the size of the node's keys if it has stopped cleanly.  Those releases forget it too.
 
     The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):
 
@@ -226,6 +228,8 @@ class Identity(msgspec.Struct, frozen=True):
     restored: str = ""
     has_first_states: bool = False
     saves: int = 0
+    settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+    stored_bytes: int | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def member_id(self) -> int:
@@ -562,6 +566,23 @@ def address_of(path: Path) -> Address | None:
     except (OSError, CorruptionError, DirectoryError):
         return None
     return parse_address(address) if address else None
+
+
+def last_identity(path: Path) -> Identity:
+    """Return the identity in a data directory, or a new one if it can't be read."""
+    try:
+        return _read(path)
+    except (OSError, CorruptionError, DirectoryError):
+        return new_identity()
+
+
+@contextlib.contextmanager
+def locked(paths: Iterable[Path]) -> Iterator[None]:
+    """Keep nodes out of these data directories, without opening them.  Raises DirectoryError and OSError."""
+    with contextlib.ExitStack() as stack:
+        for path in paths:
+            stack.callback(os.close, _take_lock(path))
+        yield
 
 
 def _boot_id() -> str:

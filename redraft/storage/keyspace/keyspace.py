@@ -96,6 +96,11 @@ class ExpiredKeyError(Exception):
         self.deadline_ms = deadline_ms
 
 
+def stored_bytes_of(keys: int, expiring: int, data_bytes: int) -> int:
+    """Return the estimated memory use of keys, given their counts."""
+    return data_bytes + keys * KEY_OVERHEAD_BYTES + expiring * DEADLINE_OVERHEAD_BYTES
+
+
 class Keyspace:
     """The keys of the slots that one group owns, stored in an engine."""
 
@@ -271,19 +276,13 @@ class Keyspace:
             outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
             slots = [slot for each in outgoing if each.split is not None for slot in each.slots]
             expiring, size = self.weights.of(slots)
-            self._split_off_bytes = (
-                size + self.count(slots) * KEY_OVERHEAD_BYTES + expiring * DEADLINE_OVERHEAD_BYTES
-            )
+            self._split_off_bytes = stored_bytes_of(self.count(slots), expiring, size)
         return self.stored_bytes - self._split_off_bytes
 
     @property
     def stored_bytes(self) -> int:
         """The estimated size of the keys, the same on every engine."""
-        return (
-            self.data_bytes
-            + self.key_count * KEY_OVERHEAD_BYTES
-            + self.expiring_count * DEADLINE_OVERHEAD_BYTES
-        )
+        return stored_bytes_of(self.key_count, self.expiring_count, self.data_bytes)
 
     def change_streams(self) -> dict[bytes, bytes]:
         """Return the keys and records of the rules' streams that count in `kept_bytes`."""

@@ -1,0 +1,174 @@
+"""A start that lacks a setting of the last one, or names an engine that has no room for the data."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import tomllib
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+import redis
+
+from redraft.base.configuration.config_loader import load_config
+from redraft.base.errors import ConfigError, DirectoryError
+from redraft.base.limits import MIB
+from redraft.base.system_memory import SystemMemory
+from redraft.cli.serve import kept_settings
+from redraft.cli.serve.child_process import NODE_COMMAND
+from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine
+from redraft.cli.serve.local_directory import LocalDirectory
+from redraft.node.memory.memory_budget import PROCESS_BYTES
+from redraft.node.startup.data_directory import DataDirectory
+
+KEYS = 40
+
+
+@contextmanager
+def serving(path: Path, *flags: str) -> Iterator[redis.Redis]:
+    command = [*NODE_COMMAND, "--port=0", f"--dir={path}", "--stop-with-stdin", *flags]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process,
+        redis.Redis(port=json.loads(process.stdout.readline())["port"]) as client,
+    ):
+        yield client
+
+
+def record(path: Path, **fields: object) -> None:
+    with closing(DataDirectory.open(path)) as directory:
+        directory.update(stage="formed", **fields)
+
+
+def files_in(path: Path) -> set[Path]:
+    return {each.relative_to(path) for each in path.rglob("*")}
+
+
+def leave_free(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    usage = shutil.disk_usage("/")._replace(free=size)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
+
+
+@pytest.fixture(scope="module")
+def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A stopped node's directory with 4 MB in `btree`, and 30,000 members that take little on disk."""
+    path = tmp_path_factory.mktemp("written") / "node"
+    with serving(path, "--engine=btree") as client:
+        client.mset({f"key:{number}": os.urandom(100_000) for number in range(KEYS)})
+        client.sadd("members", *(f"m{number}" for number in range(30_000)))
+        client.save()
+    yield path
+    shutil.rmtree(path)
+
+
+@pytest.fixture
+def path(written: Path, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(written, tmp_path / "node"))
+
+
+@pytest.mark.slow
+def test_engine_stays_until_another_is_named(path: Path) -> None:
+    for flags, engine in (((), "btree"), (("--engine=hash",), "hash")):
+        with serving(path, *flags) as client:
+            assert (client.config_get("engine")["engine"], client.dbsize()) == (engine, KEYS + 1)
+        assert stored_engine(path) == engine
+
+
+@pytest.mark.slow
+def test_engine_of_an_older_release_is_found_by_its_stores(path: Path) -> None:
+    record(path, settings=msgspec.UNSET)
+    (path / "engine" / "rocksdb" / "1").mkdir(parents=True)
+    assert stored_engine(path) == "btree"
+
+
+def test_engine_is_kept_without_replicas_and_for_new_processes(tmp_path: Path) -> None:
+    assert stored_engine(tmp_path) == "hash"
+    record(tmp_path / "processes" / "1", settings={"engine": "rocksdb"})
+    assert stored_engine(tmp_path) == "rocksdb"
+
+
+def test_rebuilt_node_takes_the_engine_of_the_damaged_one(tmp_path: Path) -> None:
+    record(tmp_path, settings={"engine": "btree"})
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        directory.set_aside()
+    assert stored_engine(tmp_path) == "btree"
+    record(tmp_path)
+    assert stored_engine(tmp_path) == "hash"
+
+
+def test_local_names_the_engine_only_for_new_nodes_or_if_asked(tmp_path: Path) -> None:
+    def named(**flags: str) -> object:
+        with closing(LocalDirectory(tmp_path, flags)) as directory:
+            directory.save({})
+            return tomllib.loads(directory.settings_of(1).read_text()).get("engine")
+
+    assert named(engine="btree") == named() == "btree"
+    record(tmp_path / "node-1", settings={"engine": "rocksdb"})
+    assert (named(), named(engine="btree")) == (None, "btree")
+
+
+@pytest.mark.slow
+def test_conversion_beyond_maxmemory_is_refused_and_changes_nothing(path: Path) -> None:
+    """Most of the keys are not in a checkpoint yet."""
+    with serving(path) as client:
+        client.set("more", os.urandom(8 * MIB))
+    before = files_in(path), (path / "identity").read_bytes()
+    command = [*NODE_COMMAND, "--port=0", f"--dir={path}", "--stop-with-stdin", "--engine=hash"]
+    ended = subprocess.run(
+        [*command, "--maxmemory=12mb"], input="", capture_output=True, text=True, check=False
+    )
+    assert ended.returncode == 1
+    assert "raise that, or start with --engine btree." in ended.stderr
+    assert (files_in(path), (path / "identity").read_bytes()) == before
+
+
+@pytest.mark.slow
+def test_conversion_needs_memory_only_for_hash(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    record(path, stored_bytes=msgspec.UNSET)
+    monkeypatch.setattr(kept_settings, "system_memory", lambda: SystemMemory(1 << 40, PROCESS_BYTES + MIB))
+    with pytest.raises(DirectoryError, match=r"need .* of memory, but .* leave room for 1"):
+        check_conversion(load_config({"dir": path, "engine": "hash"}))
+    check_conversion(load_config({"dir": path, "engine": "rocksdb", "maxmemory": "1mb"}))
+
+
+@pytest.mark.slow
+def test_conversion_needs_the_disk_space_of_the_real_data(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = load_config({"dir": path, "engine": "rocksdb"})
+    leave_free(monkeypatch, 5 * MIB)
+    check_conversion(config)
+    leave_free(monkeypatch, 3 * MIB)
+    with pytest.raises(DirectoryError, match=r"from btree to rocksdb.* needs 4.* of disk, but .* has 3"):
+        check_conversion(config)
+    check_conversion(load_config({"dir": path, "engine": "btree"}))
+
+
+def test_conversion_from_hash_needs_room_for_its_snapshots(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record(tmp_path)
+    (tmp_path / "snapshots").mkdir()
+    (tmp_path / "snapshots" / "1-9.snap").write_bytes(os.urandom(2 * MIB))
+    leave_free(monkeypatch, MIB)
+    with pytest.raises(DirectoryError, match="free space, or start with --engine hash"):
+        check_conversion(load_config({"dir": tmp_path, "engine": "btree"}))
+
+
+def test_archive_stays_encrypted_unless_told_otherwise(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    named = {"dir": tmp_path, "archive_dir": "archive"}
+    record(tmp_path, settings=kept_settings.kept_settings(load_config(named | {"archive_recipients": "a,b"})))
+    with pytest.raises(ConfigError, match="start with --archive-recipients a,b"):
+        check_left_out(load_config(named), named)
+    check_left_out(load_config(named), named | {"archive_recipients": ()})
+    assert not caplog.messages
+    check_left_out(load_config({"dir": tmp_path}), {})
+    assert caplog.messages == [
+        "archive_dir was archive, and is not set now: this node no longer archives its log"
+    ]
