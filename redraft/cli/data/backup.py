@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import os
 import re
 import time
 from collections.abc import Iterator, Sequence
@@ -18,7 +19,7 @@ from redraft.base.configuration.setting_types import TIME
 from redraft.base.errors import RedraftError
 from redraft.base.plurals import counted
 from redraft.base.units import LATEST, format_size, parse_unix_ms
-from redraft.cli.client.local_path import LocalPath
+from redraft.cli.client.local_path import LocalPath, check_not_a_question
 from redraft.cli.client.node_client import node_endpoint
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
@@ -73,22 +74,29 @@ class _WithDefault(click.Group):
     """`redraft backup DIR` is short for `redraft backup save DIR`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        if args and self._saves_to_list(ctx, args):
-            click.echo("Saving a backup to ./list. To list backups, name their directory.", err=True)
-            args = ["save", *args]
-        elif args and args[0] not in (*self.commands, *ctx.help_option_names) and not _has_command(args):
+        if args[:1] == ["help"] and not os.path.lexists("help"):
+            args = [*args[1:2], "--help"]
+        elif args and self._is_short_form(ctx, args):
+            for word in _arguments_of_save(args)[:1]:
+                check_not_a_question(word, ctx)
+            if args[0] == "list":
+                click.echo("Saving a backup to ./list. To list backups, name their directory.", err=True)
             args = ["save", *args]
         return super().parse_args(ctx, args)
 
-    def _saves_to_list(self, ctx: click.Context, args: list[str]) -> bool:
-        """Return whether "list" names a new backup, as in release 0.4: only options of `save` follow it."""
-        if args[0] != "list" or {*args} & {*ctx.help_option_names}:
-            return False
-        try:
-            _options, others, _order = save.make_parser(click.Context(save)).parse_args(args.copy())
-        except click.UsageError:
-            return False
-        return not others
+    def _is_short_form(self, ctx: click.Context, args: list[str]) -> bool:
+        if args[0] == "list" and os.path.isdir("list"):  # Release 0.4 had no such command.
+            return _arguments_of_save(args) == ["list"] and not {*args} & {*ctx.help_option_names}
+        return args[0] not in (*self.commands, *ctx.help_option_names) and not _has_command(args)
+
+
+def _arguments_of_save(args: list[str]) -> list[str]:
+    """Return the words that `save` would take as arguments, or none if it lacks one of the options."""
+    try:
+        values, others, _order = save.make_parser(click.Context(save)).parse_args(args.copy())
+    except click.UsageError:
+        return []
+    return [each for each in (values["directory"], *others) if isinstance(each, str)]
 
 
 def _has_command(args: list[str]) -> bool:

@@ -108,6 +108,37 @@ def test_a_backup_of_a_standby_has_the_time_of_its_data(site):
         ("list --help", "list"),
     ],
 )
-def test_list_without_a_place_names_a_new_backup(line, command):
+def test_list_without_a_place_names_a_folder_that_exists(line, command, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("list").mkdir()
     context = backup.make_context("backup", line.split())
     assert (context.args == line.split()) == (command == "save")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("backup status", "backup list", "backup INFO", "backup lsit", "backup verfy", "backup restore"),
+        *("backup --timeout 1 status", "backup --timeout 1 list", "export help", "debug status"),
+    ],
+)
+def test_question_is_not_taken_for_a_path_to_write(line, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("REDRAFT_AT", "127.0.0.1:1")
+    assert run(line.split()) == 2
+    word = line.split()[-1]
+    assert ("Missing argument" if line == "backup list" else f"say ./{word}.") in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("word", ["some-folder", "./status", "info", "saved", "latest", "s3://a/status"])
+def test_short_form_takes_other_names_and_those_that_exist(word, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("info").mkdir()
+    assert backup.make_context("backup", [word]).args == [word]
+
+
+def test_backup_help_shows_the_help(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert run(["backup", "help"]) == 0
+    assert "redraft backup list DIR" in capsys.readouterr().out
