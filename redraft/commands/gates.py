@@ -356,5 +356,7 @@ ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8
 """Transactions stamp their messages with log positions, whose era a split passes on to its new group."""
 RELAYED_HOSTS: Final[Peers] = RELEASE_0_8
 """A node sends PeerHosts to a peer that asks it to probe others.  Only that peer needs the version."""
+VALKEY_9_2_PAYLOADS: Final[Replay] = RELEASE_0_8
+"""RESTORE accepts the RDB versions of Valkey 9.2 and 10, and names their types that redraft lacks."""
 ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
 """A change stream records only changes, causes no evictions, and marks every loss and its end."""

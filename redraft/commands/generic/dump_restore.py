@@ -24,12 +24,20 @@ from redraft.commands.collections.long_read import Slices, long_read, reply_of
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART, SlicedDump, StoreValue
 from redraft.commands.errors import SYNTAX, invalid_expire_time
-from redraft.commands.gates import LARGE_PAYLOADS, NEWER_RDB_TYPES, RESTORE_EVENTS, RESTORE_IN_PARTS
+from redraft.commands.gates import (
+    LARGE_PAYLOADS,
+    NEWER_RDB_TYPES,
+    RESTORE_EVENTS,
+    RESTORE_IN_PARTS,
+    VALKEY_9_2_PAYLOADS,
+)
 from redraft.commands.generic.data_types import BY_RDB_TYPE, CLASS_OF, data_type_of
 from redraft.commands.rdb.payload import (
+    LACKED_TYPES,
     VERSION_7_2,
     VERSION_MAX,
     VERSION_VALKEY_9,
+    VERSION_VALKEY_10,
     FormatError,
     LimitError,
     PayloadReader,
@@ -54,7 +62,9 @@ WRONG_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
 def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreValue:
     """Parse a payload; raises CommandError if it is invalid or its type is not supported."""
     takes_newer = ctx.semantics >= NEWER_RDB_TYPES
-    contents = verify_footer(data, VERSION_MAX if takes_newer else VERSION_7_2)
+    takes_valkey_9_2 = ctx.semantics >= VALKEY_9_2_PAYLOADS
+    newest = VERSION_VALKEY_10 if takes_valkey_9_2 else VERSION_MAX if takes_newer else VERSION_7_2
+    contents = verify_footer(data, newest)
     if contents is None:
         raise CommandError(WRONG_FOOTER)
     reader = PayloadReader(contents, takes_newer=takes_newer)
@@ -64,6 +74,8 @@ def read_payload(ctx: Context, data: bytes, *, is_part: bool = False) -> StoreVa
     reader.is_of_valkey = version_in(data) >= VERSION_VALKEY_9
     try:
         type_ = reader.value_type(reader.byte())
+        if takes_valkey_9_2 and type_ in LACKED_TYPES and version_in(data) > VERSION_VALKEY_9:
+            raise LimitError(f"The value is {LACKED_TYPES[type_]}, which redraft does not support")
         known = BY_RDB_TYPE.get(type_)
         if (
             not known

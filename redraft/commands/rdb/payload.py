@@ -2,7 +2,7 @@
 
     payload  = type value version crc
     type     = 1 byte that selects the value's format, which each data type's module documents
-    version  = 2 bytes, little endian; versions above VERSION_MAX are rejected
+    version  = 2 bytes, little endian; versions above VERSION_VALKEY_10 are rejected
     crc      = 8 bytes, little endian: CRC-64/Jones of everything before it
 
     string   = length bytes | integer | compressed
@@ -43,13 +43,23 @@ VERSION_VALKEY_9: Final[Format] = 80
 """The first RDB version in which types newer than Redis 7.2 use Valkey's numbers instead of Redis's."""
 
 VERSION_MAX: Final[Format] = VERSION_VALKEY_9
-"""The newest accepted RDB version.
+"""The newest RDB version that RESTORE accepts before the gate `VALKEY_9_2_PAYLOADS`.
 
 Redis 8.8 uses 14, but later versions only add types, and an unknown type is rejected anyway.
 """
 
+VERSION_VALKEY_10: Final[Format] = 82
+"""The newest accepted RDB version.  Valkey's 81 and 82 each add only a type (its src/rdb.h)."""
+
 OF_VALKEY: Final[Format] = 1 << 8
 """A flag that distinguishes Valkey's RDB types from Redis's types with the same number."""
+_PATH_HASH: Final[Format] = 23
+_TIMED_SET: Final[Format] = 24
+LACKED_TYPES: Final = {
+    OF_VALKEY | _PATH_HASH: "a path hash of Valkey 9.2",
+    OF_VALKEY | _TIMED_SET: "a set with expiring members of Valkey 10",
+}
+"""Maps the RDB types of Valkey that redraft doesn't have to their descriptions."""
 _FIRST_TYPE_AFTER_7_2: Final[Format] = 22
 _VERSION_OF_TYPE: Final = {22: VERSION_VALKEY_9, 24: 12, 26: 13, 27: 14}
 """Maps each newer RDB type that redraft writes to the RDB version that it requires."""
@@ -292,7 +302,7 @@ def footer(checksum: int, version: int = VERSION) -> bytes:
     return _FOOTER.pack(version, crc64(version.to_bytes(2, "little"), checksum))
 
 
-def verify_footer(payload: bytes, version_max: int = VERSION_MAX) -> bytes | None:
+def verify_footer(payload: bytes, version_max: int = VERSION_VALKEY_10) -> bytes | None:
     """Return a payload without its footer, or None if its version or checksum is wrong."""
     if len(payload) < _FOOTER.size:
         return None

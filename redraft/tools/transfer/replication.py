@@ -31,7 +31,7 @@ Beyond this, reading pauses and the source's output buffer limit applies.
 """
 LINE_BYTES_MAX: Final = 4 * KIB
 ACK_SECONDS: Final = 0.1
-VALKEY_VERSION: Final = "9.1.0"
+VALKEY_VERSION: Final = "9.2.0"
 """The version that we announce as a replica.
 
 Valkey disconnects replicas that may be too old for its data, without saying why.

@@ -26,6 +26,7 @@ from redraft.commands.hashes.table import HASHES
 from redraft.commands.lists import list_payload
 from redraft.commands.rdb.module_value import is_of_module, name_of, version_of
 from redraft.commands.rdb.payload import (
+    LACKED_TYPES,
     VERSION_7_2,
     VERSION_VALKEY_9,
     FormatError,
@@ -49,7 +50,7 @@ STRING_PART_BYTES: Final = REQUEST_MEMORY_BYTES_MIN // 2
 STRING: Final = 0
 _ZIPMAP: Final = 9
 _ZIPMAP_LONG, _ZIPMAP_END = 254, 255
-_OTHER_TYPES: Final = {6: "a value of a module", 28: "an array"}
+_OTHER_TYPES: Final = {6: "a value of a module", 28: "an array", **LACKED_TYPES}
 TYPES: Final = frozenset({*BY_RDB_TYPE, _ZIPMAP, *hash_templates.TYPES})
 
 T = TypeVar("T", bound=tuple[object, ...])

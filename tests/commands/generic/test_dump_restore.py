@@ -12,11 +12,13 @@ from hypothesis import strategies as st
 from redraft.accel.payload import encode_length, encode_string
 from redraft.base.apply_format import UNPACKED_BYTES_MAX
 from redraft.commands import semantics
+from redraft.commands.gates import VALKEY_9_2_PAYLOADS
 from redraft.commands.rdb import compact_encodings
 from redraft.commands.rdb.payload import FormatError, PayloadReader, SparseString, add_footer
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import MIN_ID
 from redraft.commands.strings.string_payload import TYPES
+from redraft.transactions.scripting.programs import dumped_libraries
 from tests.support.campaign import runs
 from tests.support.commands.oracle import Oracle, context, execute_one, run
 from tests.support.commands.redis_changes import as_in_7_0
@@ -70,10 +72,21 @@ def test_restore_rejects_or_accepts_any_contents(contents: bytes) -> None:
         assert restored(add_footer(bytes((type_,)) + contents)) in (b"+OK\r\n", BAD)
 
 
-@pytest.mark.parametrize("data", [b"", b"short", dumped(b"v")[:-1] + b"x", add_footer(b"\0\1v", version=81)])
+@pytest.mark.parametrize("data", [b"", b"short", dumped(b"v")[:-1] + b"x", add_footer(b"\0\1v", version=83)])
 def test_restore_refuses_wrong_versions_and_checksums(data: bytes) -> None:
-    """Versions above Valkey 9's, and damaged payloads."""
+    """Versions above Valkey 10's, and damaged payloads."""
     assert restored(data) == WRONG
+
+
+@pytest.mark.parametrize("version", [81, 82])
+def test_restore_reads_payloads_of_valkey_9_2_after_the_switch(version: int) -> None:
+    timed_hash = b"\x16\1\1f\1v" + struct.pack("<q", -1)
+    assert restored(add_footer(b"\0\1v", version)) == restored(add_footer(timed_hash, version)) == b"+OK\r\n"
+    assert b"is a path hash of Valkey 9.2, which" in restored(add_footer(b"\x17\0", version))
+    ctx = context()
+    ctx.semantics = VALKEY_9_2_PAYLOADS - 1
+    assert execute_one(ctx, [b"RESTORE", b"k", b"0", add_footer(b"\0\1v", version)]) == WRONG
+    assert dumped_libraries(add_footer(b"\xf5\4code", version)) == [b"code"]
 
 
 def test_restore_reads_payloads_of_redis_7_2() -> None:

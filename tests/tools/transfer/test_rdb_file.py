@@ -71,6 +71,12 @@ def test_opcodes_and_versions_are_read() -> None:
         assert (file.keys, file.libraries, file.stream_database) == (2, [b"code"], 3)
 
 
+def test_files_of_valkey_9_2_are_read_and_its_new_type_is_named() -> None:
+    assert [each.key for each in opened(sealed(b"\0\1k\1v", b"VALKEY081")).records()] == [b"k"]
+    with pytest.raises(TransferError, match=r"is a path hash of Valkey 9\.2"):
+        opened(sealed(b"\x17\1k\0", b"VALKEY081"))
+
+
 def test_hints_of_redis_enterprise_are_skipped() -> None:
     """An expiry time still applies to the key after them."""
     file = opened(sealed(b"\x79\5\xfd\7\0\0\0\x6b\x41\x2c\0\1a\1x\x6b\2\0\1b\1y"))
@@ -164,7 +170,7 @@ def test_a_written_file_is_read_and_any_damage_is_noticed() -> None:
         ("REDIS0011".encode("utf-16"), "saved as text"),
         (sealed(b"") * 2, "several files"),
         (sealed(b"\7\2\x1bk\x81" + base64.b64decode("TSDB+TYPEAY=")), r"'\\x1bk' .* \(TSDB-TYPE, encoding 6"),
-        (sealed(b"\x17\1k...", b"VALKEY081"), "of RDB type 23"),
+        (sealed(b"\x19\1k...", b"VALKEY081"), "of RDB type 25"),
         (sealed(b"\x1c\1k..."), "an array"),
         (sealed(b"\xf3..."), "opcode 243"),
         (sealed(b"\xf3...") + b"0123456789" * 4, "opcode 243"),
