@@ -85,7 +85,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} rejects writes: its disk is full."
+          summary: "{{ $labels.instance }} rejects writes: it lacks disk space, open files or memory."
           runbook_url: docs/operating/runbooks.md#disk-full
 
       - alert: RedraftDiskFillingUp

@@ -31,3 +31,14 @@ def listed(noun: str, items: Collection[object]) -> str:
     words = [str(each) for each in islice(items, LISTED_MAX)]
     last = f"{len(items) - LISTED_MAX:,} more" if len(items) > LISTED_MAX else words.pop()
     return f"{plural(len(items), noun)} {', '.join(words)}{' and ' if words else ''}{last}"
+
+
+def format_numbers(numbers: list[int]) -> str:
+    """Format numbers as ranges: 1, 2, 3 and 7 become `1-3, 7`."""
+    runs: list[list[int]] = []
+    for number in sorted(numbers):
+        if runs and number == runs[-1][-1] + 1:
+            runs[-1].append(number)
+        else:
+            runs.append([number])
+    return ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)

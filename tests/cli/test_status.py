@@ -11,12 +11,13 @@ import trio
 from rich.console import Console
 
 from redraft.base.address import Address
+from redraft.base.plurals import format_numbers
 from redraft.base.progress import Operation
 from redraft.base.units import format_duration
 from redraft.cli.client import status_lags
 from redraft.cli.client.status_lags import lags_of
 from redraft.cli.client.status_report import NoAnswerError, fetch_report, merge_reports, read_report
-from redraft.cli.client.status_view import format_numbers, print_report, stdout_console
+from redraft.cli.client.status_view import print_report, stdout_console
 from redraft.tools.status import GroupRow, NodeRow, ReplicaRow, Report
 
 HERE = Address("127.0.0.1", 6379)

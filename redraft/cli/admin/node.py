@@ -9,11 +9,11 @@ import click
 import trio
 
 from redraft.base.address import Address, parse_address
-from redraft.base.plurals import counted, plural
+from redraft.base.plurals import counted, format_numbers, plural
 from redraft.cli.admin.controller import fetch_controller_report, why_not_drained
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.client.status_report import fetch_report
-from redraft.cli.client.status_view import format_numbers, nodes_table, stdout_console
+from redraft.cli.client.status_view import nodes_table, stdout_console
 from redraft.cli.client.topology_change import ChangeRefusedError, submit, wait_for_change
 from redraft.tools.status import GroupRow, Report
 

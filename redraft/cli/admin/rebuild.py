@@ -10,12 +10,12 @@ import trio
 
 from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
+from redraft.base.plurals import format_numbers
 from redraft.cli.admin.node import pending_removal
 from redraft.cli.admin.stopped_processes import open_processes
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.options import at_option, stall_option, timeout_option
 from redraft.cli.client.status_report import fetch_report
-from redraft.cli.client.status_view import format_numbers
 from redraft.cli.client.topology_change import submit, wait_for_change
 
 

@@ -9,10 +9,10 @@ import click
 import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError, LogEndLostError
+from redraft.base.plurals import format_numbers
 from redraft.cli.admin.stopped_processes import open_processes
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.program import runnable
-from redraft.cli.client.status_view import format_numbers
 from redraft.node.hosting.engine_conversion import find_checkpoints
 from redraft.node.hosting.quorum_recovery import (
     Survivor,

@@ -56,7 +56,9 @@ def top(address: Address, interval_s: float, once: bool, as_json: bool, timeout_
         else:
             console = console if console.is_terminal else Console(width=PIPE_WIDTH)
             with console.capture() as capture:
-                console.print(TopView(console.options).draw(screen_of(first)))
+                console.print(
+                    TopView(console.options, is_piped=not console.is_terminal).draw(screen_of(first))
+                )
             click.echo("\n".join(line.rstrip() for line in capture.get().splitlines()))
 
 

@@ -11,6 +11,7 @@ from rich.console import ConsoleOptions, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from redraft.cli.client.fitted_table import HOST_COLUMNS, shared_domain, without_domain
 from redraft.server.monitoring.screen import Cell, Chart, Screen, Section
 
 GAP: Final = 2
@@ -32,7 +33,8 @@ def printable(text: str, style: str = "") -> Text:
 class TopView:
     """Renders the cluster overview for a console's size and character encoding."""
 
-    def __init__(self, options: ConsoleOptions) -> None:
+    def __init__(self, options: ConsoleOptions, *, is_piped: bool = False) -> None:
+        self._is_piped = is_piped
         self._width = options.max_width
         half = (self._width - HALVES_GAP) // 2
         self._half = half if half >= HALF_WIDTH_MIN else self._width
@@ -48,11 +50,13 @@ class TopView:
         tone = _STYLES[screen.health.tone]
         health = printable(f" {screen.health.text} ", f"bold reverse {tone}")
         yield Text("  ").join([Text("redraft", "bold"), health, printable(screen.source, "dim")])
-        yield Text("  ").join(
+        totals = Text("  ").join(
             Text.assemble((f"{title} ", "dim"), (cell.text, f"bold {_STYLES[cell.tone]}"))
             for title, cell in screen.totals.items()
         )
-        yield from (printable(f"! {problem}", tone) for problem in screen.problems)
+        problems = [printable(f"! {problem}", tone) for problem in screen.problems]
+        # Programs find the totals in the second line.
+        yield from (totals, *problems) if self._is_piped else (*problems, totals)
         yield from (printable(note, "dim") for note in screen.notes)
         yield from self._halves(
             [self._chart(*each) for each in zip(screen.charts, ("cyan", "magenta"), strict=True)]
@@ -96,13 +100,19 @@ class TopView:
             return Group("", title)
         rows = [[self._cell(cell) for cell in row] for row in section.rows]
         shown = _fitting(section, rows, width)
+        for at, column in enumerate(section.columns if len(shown) < len(section.columns) else ()):
+            if column.title in HOST_COLUMNS and (domain := shared_domain(row[at].plain for row in rows)):
+                for row in rows:
+                    row[at] = without_domain(row[at], domain)
+                title.append_text(printable(f"{'; ' * bool(section.note)}hosts end in {domain}", "dim"))
+                shown = _fitting(section, rows, width)
         table = Table(box=None, padding=(0, GAP // 2), pad_edge=False, header_style="dim")
         for column in (section.columns[at] for at in shown):
             table.add_column(
                 column.title,
                 justify="right" if column.kind == "number" else "left",
-                no_wrap=column.kind != "prose",
-                overflow="crop" if self._is_ascii else "ellipsis",
+                no_wrap=column.kind != "prose" and column.title not in HOST_COLUMNS,
+                overflow="fold" if column.title in HOST_COLUMNS else "crop" if self._is_ascii else "ellipsis",
             )
         for row in rows:
             table.add_row(*(row[at] for at in shown))

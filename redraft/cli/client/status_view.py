@@ -2,34 +2,29 @@
 
 from __future__ import annotations
 
-import copy
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Iterator
 from typing import TypeVar
 
 from msgspec.structs import replace
-from rich.box import SIMPLE_HEAD
-from rich.console import Console, ConsoleOptions, RenderResult
+from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from redraft.base.address import Address
-from redraft.base.plurals import counted, plural
+from redraft.base.plurals import counted, format_numbers, plural
 from redraft.base.progress import format_amount, most_telling
 from redraft.base.units import format_duration, format_size
+from redraft.cli.client.fitted_table import PIPE_COLUMNS, fitted_table
 from redraft.cli.client.program import program, runnable
-from redraft.server.monitoring.vitals import describe_broken_links
+from redraft.cli.client.status_headlines import headlines, is_whole
 from redraft.tools.status import GroupRow, NodeRow, Report
 from redraft.topology.risks import describe_risks
 
-PIPE_COLUMNS = 10_000  # In a pipe, rich would truncate tables to 80 columns.
 LARGE_LAG = 1000  # A follower's lag is shown in red from this many entries.
 GROUPS_SHOWN_MAX = 32  # With more groups than this, only groups that need attention are listed.
 NODES_SHOWN_MAX = 64  # With more nodes or machines than this, only those that need attention are listed.
 LEADS_CHARACTERS_MAX = 24  # A list of IDs longer than this is replaced by a count.
-# These trailing columns are dropped if the terminal is too narrow.
-DISPENSABLE_COLUMNS = ("id", "round trip", "other ports")
 
 T = TypeVar("T")
 
@@ -41,47 +36,14 @@ def stdout_console() -> Console:
 
 def print_report(report: Report, source: Address, console: Console, *, in_full: bool = False) -> None:
     """Print the status report of the node at `source`.  Long tables are summarized unless `in_full`."""
-    alive = sum(row.alive and not row.sick for row in report.nodes)
-    led = sum(bool(group.leader) for group in report.groups)
-    head = Text.assemble(
-        ("cluster ", "dim"),
-        (report.cluster_id[:12] or "?", "bold"),
-        ("  nodes ", "dim"),
-        (f"{alive}/{len(report.nodes)} up", _health(alive == len(report.nodes))),
-        ("  groups ", "dim"),
-        (f"{led}/{len(report.groups)} with a leader", _health(led == len(report.groups))),
-        ("  reported by ", "dim"),
-        f"node {report.node} at {source.client}",
-        ("  uptime ", "dim"),
-        format_duration(report.uptime_s),
-    )
-    if report.read_mode in {"lease", "local"} and report.reads:
-        head.append("  local reads ", "dim").append(f"{min(1, report.local_reads / report.reads):.0%}")
-    if (role := report.replication).get("cluster_role") == "standby":
-        state = "loading" if role["standby_loading"] else f"{role['standby_lag_seconds']:.1f} s behind"
-        head.append(f"\nstandby of {role['standby_source']}, {state}", "yellow")
-    if loading := [row.id for row in report.nodes if row.loading]:
-        nodes_text = f"{plural(len(loading), 'node')} {format_numbers(loading)}"
-        head.append(f"\nSome groups can't serve until their logs are applied on {nodes_text}.", "bold red")
-    if report.broken_links:
-        head.append(f"\n{describe_broken_links(report.broken_links)}", "bold red")
-    if report.upgrade:
-        head.append(f"\n{runnable(report.upgrade)}", "yellow")
-    refusing = defaultdict(list)
-    for each in report.refusals:
-        refusing[each.text].append(each.node)
-    for text, nodes in refusing.items():
-        head.append(f"\n{plural(len(nodes), 'Node')} {format_numbers(nodes)}: {text}.", "bold red")
-    for sentence in _change_stream_warnings(report):
-        head.append(f"\n{sentence}", "bold red")
-    console.print(head, Text(), sep="\n")
+    console.print(*headlines(report, source, console.width), Text(), sep="\n")
     _print_members(report, console, len(report.nodes) if in_full else NODES_SHOWN_MAX)
     if in_full or len(report.groups) <= GROUPS_SHOWN_MAX:
         console.print(groups_table(report))
     else:
         _print_many_groups(report, console)
     _print_risks(report, console)
-    if report.why_together and alive == len(report.nodes) and led == len(report.groups):
+    if report.why_together and is_whole(report):
         console.print(Text(), Text(runnable(report.why_together)), sep="\n")
     if report.set_aside:
         console.print(Text(), set_aside_table(report), sep="\n")
@@ -91,19 +53,6 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
         console.print(Text(), migrations_table(report), sep="\n")
     if (operations := operations_table(report)).rows:
         console.print(Text(), operations, sep="\n")
-
-
-def _change_stream_warnings(report: Report) -> Iterator[str]:
-    streams = defaultdict(list)
-    for row in (row for group in report.groups for row in group.change_streams):
-        streams[f"stream '{row.stream}' of database {row.database}"].append(row)
-    for name, rows in streams.items():
-        if size := sum(row.waiting_bytes for row in rows):
-            wait = format_duration(max(row.wait_s for row in rows))
-            reason = max(row.error for row in rows) or "it is locked or moving, or a group is slow or down"
-            yield f"{format_size(size)} of changes have waited {wait} for the {name}: {reason.rstrip('.')}."
-        if ages := [row.overflow_age_s for row in rows if row.overflow_age_s is not None]:
-            yield f"Changes for the {name} overflowed {format_duration(min(ages))} ago, which leaves a gap."
 
 
 def _print_risks(report: Report, console: Console) -> None:
@@ -180,7 +129,9 @@ def machines_table(report: Report, machines: list[list[NodeRow]]) -> Table:
     has_localities = any(row.locality for row in report.nodes)
     leads = Counter(group.leader for group in report.groups)
     replicas = Counter(voter for group in report.groups for voter in group.voters)
-    table = _table("machine", *["locality"] * has_localities, "state", "nodes", "leaders", "replicas", "id")
+    table = fitted_table(
+        "machine", *["locality"] * has_localities, "state", "nodes", "leaders", "replicas", "id"
+    )
     for rows in machines:
         table.add_row(
             Text(rows[0].address, style="bold" if any(row.alive for row in rows) else "dim"),
@@ -216,7 +167,7 @@ def nodes_table(report: Report, rows: list[NodeRow] | None = None) -> Table:
     has_machines = any(row.machine for row in report.nodes)
     has_releases = bool(report.upgrade) or len({row.release for row in report.nodes} - {""}) > 1
     where = ("machine", "process") if has_machines else ("address",)
-    table = _table(
+    table = fitted_table(
         "node",
         *where,
         *["locality"] * has_localities,
@@ -255,7 +206,7 @@ def nodes_table(report: Report, rows: list[NodeRow] | None = None) -> Table:
 
 def groups_table(report: Report) -> Table:
     """Return a table with a row for each group: its leader, its indexes and its followers' lag."""
-    table = _table("group", "slots", "leader", "term", "commit", "applied", "keys", "followers")
+    table = fitted_table("group", "slots", "leader", "term", "commit", "applied", "keys", "followers")
     for group in report.groups:
         leader = Text(f"node {group.leader}") if group.leader else Text("none", style="bold red")
         applied = Text(
@@ -276,7 +227,7 @@ def groups_table(report: Report) -> Table:
 
 def set_aside_table(report: Report) -> Table:
     """Return a table of the replicas that have stopped before an entry which crashes their nodes."""
-    table = _table("set aside", "on node", "at entry", "command", "way out")
+    table = fitted_table("set aside", "on node", "at entry", "command", "way out")
     for row in report.set_aside:
         way_out = f"{program()} group retry|skip {row.group} {row.entry}"
         table.add_row(
@@ -294,7 +245,7 @@ def locks_table(report: Report) -> Table:
 
     Other locks last only milliseconds, and are omitted.
     """
-    table = _table("transaction", "in group", "locked keys", "waits for")
+    table = fitted_table("transaction", "in group", "locked keys", "waits for")
     for group in report.groups:
         for lock in (each for each in group.locks if each.waits_for):
             more = (lock.keys or 0) - len(lock.first_keys)
@@ -312,7 +263,7 @@ def locks_table(report: Report) -> Table:
 
 def migrations_table(report: Report) -> Table:
     """Return a table with a row for each migration of slots and its progress."""
-    table = _table("migration", "slots", "from", "to", "state", "keys", "MB/s", "remaining")
+    table = fitted_table("migration", "slots", "from", "to", "state", "keys", "MB/s", "remaining")
     for migration in report.migrations:
         state = "cancelled" if migration.cancelled else migration.phase or "waiting for a leader"
         table.add_row(
@@ -330,7 +281,7 @@ def migrations_table(report: Report) -> Table:
 
 def operations_table(report: Report) -> Table:
     """Return a table of the long operations, except migrations."""
-    table = _table("operation", "of", "on node", "done", "amount", "remaining")
+    table = fitted_table("operation", "of", "on node", "done", "amount", "remaining")
     shown, more = most_telling(report.operations)
     for each in shown:
         table.add_row(
@@ -344,17 +295,6 @@ def operations_table(report: Report) -> Table:
     if more:
         table.add_row(Text(f"and {more} more", style="dim"))
     return table
-
-
-def format_numbers(numbers: list[int]) -> str:
-    """Format numbers as ranges: 1, 2, 3 and 7 become `1-3, 7`."""
-    runs: list[list[int]] = []
-    for number in sorted(numbers):
-        if runs and number == runs[-1][-1] + 1:
-            runs[-1].append(number)
-        else:
-            runs.append([number])
-    return ", ".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in runs)
 
 
 def _followers(group: GroupRow, report: Report) -> Text:
@@ -400,28 +340,3 @@ def _state(row: NodeRow) -> Text:
     if row.draining:
         return Text("drained" if row.alive else "down, drained", style="yellow")
     return Text("up", style="green") if row.alive else Text("down", style="bold red")
-
-
-def _health(good: bool) -> str:
-    return "green" if good else "bold red"
-
-
-class _FittedTable(Table):
-    """A table that drops optional columns in a narrow terminal, where rich would truncate every cell."""
-
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        table, unlimited = copy.copy(self), options.update_width(PIPE_COLUMNS)
-        while (
-            table.columns[-1].header in DISPENSABLE_COLUMNS
-            and console.measure(table, options=unlimited).maximum > options.max_width
-        ):
-            table.columns = table.columns[:-1]
-        return Table.__rich_console__(table, console, options)
-
-
-def _table(*columns: str) -> Table:
-    table = _FittedTable(box=SIMPLE_HEAD, pad_edge=False, header_style="dim", show_edge=False)
-    for column in columns:
-        right = column in ("term", "commit", "applied", "keys", "round trip", "leaders", "replicas")
-        table.add_column(column, justify="right" if right else "left", no_wrap=column != "followers")
-    return table

@@ -19,9 +19,8 @@ from rich.text import Text
 
 from redraft import __version__
 from redraft.accel.native import PURE_REASON
-from redraft.base.plurals import counted, plural
+from redraft.base.plurals import counted, format_numbers, plural
 from redraft.cli.client.program import program, runnable
-from redraft.cli.client.status_view import format_numbers
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.cli.serve.local_node import LocalNode
 

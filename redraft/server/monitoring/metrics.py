@@ -244,7 +244,7 @@ def _storage(observer: Observer) -> Iterator[Family]:
     yield single("redraft_disk_free_bytes", "Its free space.", free)
     yield single(
         "redraft_disk_full",
-        "Whether the node rejects writes because its disk is full.",
+        "Whether the node rejects writes for lack of disk space, open files or memory.",
         observer.node.health.is_full,
     )
     is_sick = bool(observer.node.health.sickness)

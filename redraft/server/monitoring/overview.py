@@ -36,6 +36,7 @@ from redraft.server.monitoring.vitals import (
     Vitals,
     describe_broken_links,
 )
+from redraft.server.sessions.refusals import FULL_DISK
 from redraft.topology.machines import by_machine
 from redraft.topology.records import GroupRecord, NodeRecord
 from redraft.topology.slots import format_ranges
@@ -49,6 +50,7 @@ ROWS_MAX: Final = 8
 """The most commands, hot slots and controller decisions that an overview lists, of each."""
 HOT_SHARE_MIN: Final = 0.01
 PROBLEMS_MAX: Final = 12
+_FAILING: Final = DISK_FULL | OVER_MEMORY | SICK
 
 
 class _Ranked(NamedTuple):
@@ -145,7 +147,8 @@ def _problems(node: Node, leaderless: int, down: set[int], current: Mapping[int,
         if len(silent_s) == len(processes) > 1:
             silent_s = {f"Machine {processes[0].address}": min(silent_s.values())}
         yield from (f"{who} has not answered for {format_duration(each)}." for who, each in silent_s.items())
-    for peer in sorted(current):
+    # Nodes that can't serve come before those that only have warnings.
+    for peer in sorted(current, key=lambda peer: (not node.heartbeat.flags_of(peer) & _FAILING, peer)):
         yield from (f"Node {peer}: {problem}." for problem in current[peer].node.problems)
 
 
@@ -169,7 +172,7 @@ def _nodes(
             tls_port=tls_ports[peer].port if peer in tls_ports else 0,
             locality=record.locality,
             release=release_of(node, peer),
-            state="down" if peer in down else _state(node, record),
+            state="down" if peer in down else _state(node, record, current.get(peer)),
             leads=leads[peer],
             replicas=replicas[peer],
             figures=current[peer].node if peer in current else None,
@@ -178,13 +181,15 @@ def _nodes(
         )
 
 
-def _state(node: Node, record: NodeRecord) -> str:
+def _state(node: Node, record: NodeRecord, vitals: Vitals | None) -> str:
     flags = node.heartbeat.flags_of(record.node_id)
     if flags & SICK:
         return "sick"
     if record.leaving or record.draining:
         return "leaving" if record.leaving else "drained"
-    return "disk full" if flags & DISK_FULL else "over maxmemory" if flags & OVER_MEMORY else "up"
+    if flags & DISK_FULL:  # The flag also stands for a lack of open files or memory.
+        return "disk full" if vitals is not None and FULL_DISK in vitals.node.problems else "can't write"
+    return "over maxmemory" if flags & OVER_MEMORY else "up"
 
 
 def _ranked(

@@ -33,6 +33,7 @@ _TONES: Final[dict[str, Tone]] = {
     "down": "bad",
     "sick": "bad",
     "disk full": "bad",
+    "can't write": "bad",
     "over maxmemory": "bad",
 }
 

@@ -130,7 +130,7 @@ class NodeView(Struct):
     tls_port: int
     locality: str
     state: str
-    """The node's state: up, down, sick, leaving, drained, disk full or over maxmemory."""
+    """The node's state: up, down, sick, leaving, drained, disk full, can't write or over maxmemory."""
     leads: int
     replicas: int
     figures: NodeFigures | None

@@ -14,8 +14,9 @@ from redraft.base.limits import REFUSING_MS
 from redraft.server.sessions.session import Services
 from redraft.topology.role import FENCED, RETIRED
 
+FULL_DISK: Final = "its disk is full"
 _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
-    "disk_full": ("its disk is full", lambda front: front.node.health.is_full),
+    "disk_full": (FULL_DISK, lambda front: front.node.health.is_full),
     "miscounted": (
         "a copy of its data has failed in the last minute, because keys or members are missing: see its log",
         lambda front: front.node.health.has_miscounts,

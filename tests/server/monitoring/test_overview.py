@@ -126,6 +126,26 @@ def test_a_full_node_is_not_shown_as_up(site):
     assert "disk full" in drawn(view, width=80)
 
 
+@pytest.mark.parametrize("has_machines", [False, True])
+def test_top_puts_problems_first_and_fits_long_host_names(site, has_machines):
+    site.cluster.disks[3].full = True
+    site.client(3).call("SET", "a", 1)
+    site.run(2000)
+    view = site.overview()
+    for each in view.nodes:
+        each.address = f"redraft-{each.id}.redraft-headless.production.svc.cluster.local:6379"
+        each.locality = "region=eu-central-1,zone=eu-central-1a"
+        if has_machines:
+            each.machine, each.process = each.address, 0
+    text = drawn(view, width=80)
+    assert "degraded" in text.splitlines()[0]
+    assert text.splitlines()[1] == "! Node 3: its disk is full."
+    assert "…" not in text
+    assert all(
+        words in text for words in ("redraft-3:6379", "leads", "in sync", "hosts end in .redraft-head")
+    )
+
+
 def test_overview_does_not_ask_an_older_release(site):
     site.cluster.nodes[1].links.by_peer[2].semantics = 2
     view = site.overview()

@@ -128,6 +128,10 @@ def test_a_lack_of_open_files_is_named(site):
     context = site.cluster.nodes[2].context
     context.checkpoints_fail, context.checkpoint_errno = True, errno.EMFILE
     assert "2: it can't write: Too many open files." in status_text(site)
+    site.run(2000)
+    view = site.overview()
+    assert [each.state for each in view.nodes] == ["up", "can't write", "up"]
+    assert view.problems[0] == "Node 2: it can't write: Too many open files."
 
 
 def test_live_view_says_that_a_healthy_standby_refuses_writes(site):
