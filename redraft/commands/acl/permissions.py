@@ -93,6 +93,16 @@ class User:
     def _selectors(self) -> list[_Selector]:
         return [_Selector(each) for each in self.record.selectors]
 
+    @cached_property
+    def visible_databases(self) -> frozenset[int] | None:
+        """The databases whose key names the user may learn, or None for all.
+
+        A selector without keys doesn't count, unless all are like that.
+        """
+        selectors = [each for each in self.record.selectors if each.all_keys or each.keys]
+        limits = [each.databases for each in selectors or self.record.selectors]
+        return None if None in limits else frozenset(number for each in limits for number in each or ())
+
     def permits(self, database: int, /) -> tuple[Permit, ...]:
         """Return the permissions that the fast path checks in a database, indexed by command ID.
 

@@ -100,6 +100,7 @@ class Connection:
         "address", "audience", "backlog_slot", "blocked_on", "calls", "clients", "delayed_login", "fd",
         "has_missed", "local_address", "may_wait", "memory", "number", "output", "port", "proto", "pushed",
         "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "visible_databases",
     )  # fmt: skip
 
     def __init__(
@@ -123,6 +124,7 @@ class Connection:
         self.local_address = format_address(sock.getsockname())
         self.audience = Audience.TLS if self.tls else Audience.ANNOUNCED
         self.proto = 2
+        self.visible_databases: frozenset[int] | None = None  # With None, pushes may name keys of any.
         self.subscriber_mode = False  # A RESP2 client with subscriptions may send only a few commands.
         self.state = OPEN
         self.blocked_on: BlockedOn | None = None

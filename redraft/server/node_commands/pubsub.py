@@ -19,7 +19,7 @@ from redraft.commands.errors import subcommand_syntax
 from redraft.node.transport.node_messages import Published
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import Value
-from redraft.server.pubsub.channels import ChannelKind
+from redraft.server.pubsub.channels import ChannelKind, may_see
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, Reply
 from redraft.server.sessions.session import Session
@@ -128,7 +128,8 @@ def _channels(kind: ChannelKind) -> Handler:
         """PUBSUB (SHARD)CHANNELS [pattern]."""
         if len(args) > 3:
             raise CommandError(subcommand_syntax(args[0], args[1]))
-        return matching_texts(args[2] if len(args) > 2 else b"*", _names(connection, kind))
+        names = matching_texts(args[2] if len(args) > 2 else b"*", _names(connection, kind))
+        return [name for name in names if may_see(connection, name)]
 
     return channels
 

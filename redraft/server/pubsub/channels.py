@@ -47,12 +47,15 @@ _FOR_KEY_EVENTS = {
 
 These are names that start with `__key`, and patterns that have a wildcard within that prefix.
 """
+_DATABASE = re.compile(rb"__key(?:space|event)@(\d{1,9})__:")
 
 
 class Subscriber(Protocol):
     """A receiver of pub/sub messages.  `proto` is its RESP version."""
 
     proto: int
+    visible_databases: frozenset[int] | None
+    """The databases whose keyspace notifications the subscriber may receive, or None for all."""
 
     def push(self, data: bytes) -> None:
         """Deliver an encoded message.  The implementation must not subscribe or unsubscribe."""
@@ -150,7 +153,11 @@ class Channels:
                 for subscriber in subscribers:
                     heads[subscriber].append((b"4\r\n" + bulk(b"pmessage") + bulk(pattern), matching))
         for subscriber, own in heads.items():
-            subscriber.push(_encode_many(messages, own, subscriber.proto))
+            visible = messages
+            if subscriber.visible_databases is not None:
+                visible = [each for each in messages if may_see(subscriber, each[0])]
+            if data := _encode_many(visible, own, subscriber.proto):
+                subscriber.push(data)
 
     def count_receivers(self, channel: bytes, *, shard: bool) -> int:
         """Return how many local subscriptions would receive a message on this channel."""
@@ -176,11 +183,19 @@ class Channels:
         return _send(subscribers, (b"smessage", channel, message))
 
 
+def may_see(subscriber: Subscriber, channel: bytes) -> bool:
+    """Return False for a channel with the notifications of a database that the subscriber may not use."""
+    databases = subscriber.visible_databases
+    return databases is None or not (found := _DATABASE.match(channel)) or int(found[1]) in databases
+
+
 def _send(subscribers: Subscribers | None, words: tuple[bytes, ...]) -> int:
     if not subscribers:
         return 0
     encoded: dict[int, bytes] = {}
     for subscriber in subscribers:
+        if subscriber.visible_databases is not None and not may_see(subscriber, words[-2]):
+            continue
         proto = subscriber.proto
         if proto not in encoded:
             encoded[proto] = (b">" if proto == 3 else b"*") + encode_request(words)[1:]

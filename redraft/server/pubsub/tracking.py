@@ -5,7 +5,8 @@ therefore enters the table only when its reply is sent, after it has been checke
 the command began.
 
 Invariant: if a key changes after a client has read it, an invalidation follows the reply to that read.  As in
-Redis, keys are tracked by name, whatever their database.
+Redis, keys are tracked by name, whatever their database, but a client hears nothing of databases that its
+user may not use.
 
 This module knows nothing about sockets, so the simulator can use it with its own clients.
 """
@@ -15,10 +16,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
-from itertools import islice
+from itertools import compress, islice
 from typing import Final, Protocol
 
-from redraft.base.databases import MARK, name_of
+from redraft.base.databases import MARK, database_of, name_of
 from redraft.base.limits import TRACKED_BYTES_MAX
 
 RECENT_BYTES_MAX: Final = 16 << 20
@@ -59,11 +60,16 @@ class TrackingClient:
         self.prefixes: tuple[bytes, ...] = ()
         """The sorted key prefixes that the client tracks in BCAST mode.  In other modes this is empty."""
         self.noloop = False
+        self.databases: frozenset[int] | None = None
+        """The databases whose changes the client may learn of, or None for all."""
         self.unsent: list[Invalidation] = []
         self.reads: dict[bytes, bool] = {}
         """Maps each key read by the commands in flight to whether a later command among them may write it."""
         self.since: int | None = None
         """The table's `change_count` when the commands in flight began, or None if there are none."""
+
+    def may_see(self, stored_key: bytes) -> bool:
+        return self.databases is None or database_of(stored_key) in self.databases
 
     def begin(self) -> None:
         """Note that a command is starting, so that later changes can be checked against its reads."""
@@ -160,11 +166,14 @@ class TrackingTable:
         joined = b"".join(stored_keys)
         names = list(map(name_of, stored_keys)) if MARK in joined else stored_keys
         self._remember(frozenset(names), author, len(joined) + ITEM_BYTES * len(names))
-        for name in filter(self.keys.__contains__, names):
-            self._invalidate(name, author)
+        for stored_key in compress(stored_keys, map(self.keys.__contains__, names)):
+            self._invalidate(name_of(stored_key), author, stored_key)
         for client in self.broadcasts.values():
             if not (client.noloop and client.number == author):
-                self._broadcast(client, names)
+                is_limited = client.databases is not None
+                self._broadcast(
+                    client, map(name_of, filter(client.may_see, stored_keys)) if is_limited else names
+                )
         if self._due:
             self._send()
 
@@ -175,17 +184,21 @@ class TrackingTable:
         while self._recent_bytes > RECENT_BYTES_MAX or len(self._recent) > RECENT_CHANGES_MAX:
             self._recent_bytes -= self._recent.popleft()[2]
 
-    def _invalidate(self, key: bytes, author: int = 0) -> None:
+    def _invalidate(self, key: bytes, author: int = 0, stored_key: bytes | None = None) -> None:
         known = self.keys.pop(key)
         self._key_bytes -= len(key)
         for number in (known,) if isinstance(known, int) else known:
             self.items -= 1
             client = self.clients.get(number)
-            if client is not None and not client.prefixes and not (client.noloop and number == author):
+            if client is None or client.prefixes:
+                continue
+            if stored_key is not None and not client.may_see(stored_key):
+                self._track(key, number)
+            elif not (client.noloop and number == author):
                 client.unsent.append([key])
                 self._due[client] = None
 
-    def _broadcast(self, client: TrackingClient, names: list[bytes]) -> None:
+    def _broadcast(self, client: TrackingClient, names: Iterable[bytes]) -> None:
         """Queue one invalidation for each of a BCAST client's prefixes that matches a changed key.
 
         The prefixes are sorted and don't overlap, so a key's prefix is the last one that sorts at or before
@@ -205,9 +218,13 @@ class TrackingTable:
         self.items = self._key_bytes = self._recent_bytes = 0
         self.change_count += 1
         for client in self.clients.values():
-            client.unsent = [None]
-            self._due[client] = None
+            self.invalidate_client(client)
         self._send()
+
+    def invalidate_client(self, client: TrackingClient) -> None:
+        """Tell one client to drop its whole cache, with the next invalidations that are sent."""
+        client.unsent = [None]
+        self._due[client] = None
 
     def _send(self, *, even_if_busy: bool = False) -> None:
         due, self._due = self._due, {}

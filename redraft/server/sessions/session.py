@@ -203,6 +203,10 @@ class Session(Connection):
             self.leave_fast_path()
         self.user, self.is_checked = user, user is None or is_checked
         self.is_restricted = user is None or not user.may_do_everything or is_checked
+        if user is not None and user.visible_databases != self.visible_databases:
+            self.visible_databases = user.visible_databases
+            if self.tracking is not None:
+                self.tracking.follow_user()
 
     def set_readonly(self, *, on: bool) -> None:
         """Let replicas answer reads from now on (READONLY), or not (READWRITE)."""

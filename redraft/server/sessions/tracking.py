@@ -21,6 +21,7 @@ class Tracking:
         self._connection = connection
         self._table, self._peer_clients = table, peer_clients
         self.client = table.clients[connection.number] = TrackingClient(table, connection.number, self)
+        self.client.databases = connection.visible_databases
         self.modes: set[bytes] = set()
         self.redirect = 0
         self.is_remote = False
@@ -29,6 +30,11 @@ class Tracking:
         self.caching_override = False
         """Whether CLIENT CACHING has inverted the OPTIN or OPTOUT default for the next command."""
         self._tracks_scripts = False
+
+    def follow_user(self) -> None:
+        """Adopt the user's new databases.  The client's copies from the others would go stale unnoticed."""
+        self.client.databases = self._connection.visible_databases
+        self._table.invalidate_client(self.client)
 
     def on_command(self, words: list[bytes], *, in_multi: bool = False, in_script: bool = False) -> None:
         """Record the keys of a command that is about to run, or that a script has already run."""

@@ -4,6 +4,7 @@ import pytest
 
 from redraft.server.clients.connection import FAST_PATH
 from tests.support.server.harness import Site, request
+from tests.support.server.key_events import invalidated
 from tests.support.server.served_cluster import ServedCluster
 
 OK, NIL, QUEUED = b"+OK\r\n", b"$-1\r\n", b"+QUEUED\r\n"
@@ -128,3 +129,52 @@ def test_invalid_rules_get_the_errors_of_valkey(site):
     ):
         for rule in rules.split():
             assert site.client().ask("ACL", "SETUSER", "u", rule).endswith(cause + b"\r\n")
+
+
+def tenant(served, rules="~* &* +@all db=1"):
+    served.client(1).call("ACL", "SETUSER", "u", "on", "nopass", *rules.split(" ", 3))
+    client = served.client(2, proto=3)
+    assert [client.call("AUTH", "u", "any"), client.call("SELECT", 1)] == ["OK", "OK"]
+    return client
+
+
+def write_in(served, database, *keys):
+    writer = served.client(1)
+    writer.call("SELECT", database)
+    writer.call("MSET", *(word for key in keys for word in (key, 1)))
+    served.run(100)
+
+
+@pytest.mark.parametrize("mode", [(), ("BCAST",)])
+def test_invalidations_tell_nothing_of_other_databases(mode):
+    with ServedCluster() as served:
+        client = tenant(served)
+        client.call("CLIENT", "TRACKING", "ON", *mode)
+        client.call("GET", "a")
+        for database in (0, 2):
+            write_in(served, database, "a", "secret")
+        assert not invalidated(client)
+        write_in(served, 1, "a")
+        assert invalidated(client) == [["a"]]
+        served.client(1).call("ACL", "SETUSER", "u", "db=2")
+        served.run(200)
+        assert invalidated(client) == [None]
+
+
+@pytest.mark.parametrize("rules", ["~* &* +@all db=1", "&* +@pubsub +select (~* +@all db=1)"])
+def test_notifications_tell_nothing_of_other_databases(rules):
+    with ServedCluster() as served:
+        client, admin = tenant(served, rules), served.client(1)
+        admin.call("CONFIG", "SET", "notify-keyspace-events", "KEAm")
+        served.client(2).call("SUBSCRIBE", "__keyspace@0__:secret")
+        assert client.call("PUBSUB", "CHANNELS") == []
+        client.send(request("PSUBSCRIBE", "*") + request("SUBSCRIBE", "__keyevent@0__:set"))
+        served.run(200)
+        admin.call("GET", "secret")
+        for database, key in ((0, "secret"), (11, "secret"), (1, "own")):
+            write_in(served, database, key)
+        admin.call("PUBLISH", "news", "shared")
+        served.run(100)
+        received = client.read()
+        assert b"secret" not in received
+        assert all(word in received for word in (b"__keyspace@1__:own", b"__keyevent@1__:set", b"shared"))
