@@ -107,6 +107,7 @@ class FrontEnd(Services):
         reactor.add_filter(self.fast_path.receive)
         reactor.add_flush(self._flush)
         node.questions.answer = self._answer
+        node.questions.answer_later[ClientCommand] = self._execute_for_peer
         node.clients = self
         node.read_executor.search = self._answer_search
         node.index_health.prefixes, node.index_health.state_of = (
@@ -330,14 +331,18 @@ class FrontEnd(Services):
         self.migrations.refresh()
         self.moving_clients.review()
 
+    def _execute_for_peer(self, command: ClientCommand, send: Callable[[Result], None]) -> None:
+        if [word.lower() for word in command.words[:2]] == [b"client", b"unblock"]:  # It may wait.
+            self.node.scheduler.spawn(lambda: send(execute_for_peer(self, command.words)))
+        else:
+            send(execute_for_peer(self, command.words))
+
     def _answer(self, peer: int, subject: Subject) -> Result:
         """Answer a peer's question about this node's clients."""
         match subject:
             case Subscribed():
                 self.peer_subscriptions.received(peer, subject)
                 return 0
-            case ClientCommand(words):
-                return execute_for_peer(self, words)
             case CatchUp() | OrderedCatchUp():
                 for message in self.peer_subscriptions.owed(peer, subject):
                     self.published(message)
@@ -348,8 +353,8 @@ class FrontEnd(Services):
                 return (
                     self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""
                 )
-            # Metrics and health checks are answered later, by the HTTP port (if any) and by `siblings`.
-            case Metrics() | Readiness() | AwaitPublications():
+            # These have handlers in `answer_later`, except for metrics on a node without an HTTP port.
+            case Metrics() | Readiness() | AwaitPublications() | ClientCommand():
                 return None
             case Invalidate(number, invalidations):
                 target = self.connections.get(number)

@@ -42,6 +42,7 @@ from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.light_task import LightTask, Pausing
 from redraft.node.runtime.questions import Answer, Question
+from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.replica import direct_reads
 from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.stored_reads import Finding
@@ -98,7 +99,7 @@ class BlockedClient(LightTask):
         "_by_group", "_client", "_coordinator", "_final_reply", "_found_nothing", "_groups",
         "_is_probed", "_is_suspended", "_node", "_picks", "_probe", "_probes", "_refusals", "_refused_ms",
         "_registered", "_request", "_slot_map", "_unchecked", "_waker", "_was_empty", "command",
-        "deadline_ms", "is_trying", "since_ms",
+        "deadline_ms", "has_result", "is_trying", "since_ms",
     )  # fmt: skip
 
     def __init__(
@@ -119,6 +120,7 @@ class BlockedClient(LightTask):
         self._registered: dict[int, BlockedRequest] = {}
         self._waker: BlockedRequest | None = None  # The registration whose wake-up caused this try.
         self.is_trying = False
+        self.has_result = False  # Whether a try has ended the command, rather than a timeout or UNBLOCK.
         self._request: Request | None = None  # The try in flight, if it goes to a single group.
         self._was_empty = False  # Whether a probe or a try of the whole command has found nothing.
         self._found_nothing = False  # Whether a null is in order, for which XREADGROUP must also have run.
@@ -150,7 +152,7 @@ class BlockedClient(LightTask):
             if 0 in self._shares():
                 reply = error(SLOT_UNSERVED)
             elif self._is_final(result := (yield from self._try())):
-                reply = result
+                reply, self.has_result = result, True
             elif client.closed or client.hung_up:
                 client.close()
             elif self._final_reply is not None and not self._owes_try():
@@ -629,9 +631,28 @@ class BlockedClients:
         for blocked in list(self._by_number.values()):
             blocked.map_changed()
 
-    def unblock(self, number: int, *, with_error: bool) -> bool:
-        """End a client's blocking command, for CLIENT UNBLOCK.  Return False if the client isn't blocked."""
-        blocked = self._by_number.get(number)
-        if blocked is not None:
-            blocked.end(error(UNBLOCKED) if with_error else None)
-        return blocked is not None
+    def unblock(self, connection: Connection, *, with_error: bool, may_wait: bool) -> bool:
+        """End a client's blocking command, for CLIENT UNBLOCK.  Return False if the client isn't blocked.
+
+        A pop in flight can't be taken back.  With `may_wait`, the calling task waits for it, and a client
+        that gets an element counts as not blocked.
+        """
+        number, timeout_ms = connection.number, self.coordinator.node.config.capped_request_timeout_ms
+        connection.leave_fast_path()
+        read_ms = connection.active_ms
+
+        def is_executing() -> bool:
+            """Return whether commands that arrived before the UNBLOCK are in flight, and may yet block."""
+            is_held = connection.blocked_on in {BlockedOn.GROUPS, BlockedOn.WAKEUP}
+            return is_held and connection.active_ms == read_ms and not connection.closed
+
+        if may_wait and is_executing():
+            wait_until(lambda: not is_executing(), timeout_ms=timeout_ms)
+            # A pop that the fast path hands back begins again in the next flush cycle.
+            sleep(TICK_MS)
+        if (blocked := self._by_number.get(number)) is None:
+            return False
+        blocked.end(error(UNBLOCKED) if with_error else None)
+        if may_wait:
+            wait_until(lambda: self._by_number.get(number) is not blocked, timeout_ms=timeout_ms)
+        return not blocked.has_result

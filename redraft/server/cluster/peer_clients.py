@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from typing import Final
 
-from redraft.node.peers.peer_questions import PeerQuestions, Results
+from redraft.node.peers.peer_questions import ANSWER_MS_MAX, PeerQuestions, Results
 from redraft.node.transport.client_messages import Invalidate, Subject
 from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
@@ -61,13 +61,19 @@ class PeerClients:
         wanted = {number % ID_STEP for number in ids}
         return [peer for peer in sorted(self._questions.link_ids()) if peer % ID_STEP in wanted]
 
-    def ask(self, peers: list[int], subject: Subject, then: Callable[[list[int | bytes]], None]) -> None:
+    def ask(
+        self,
+        peers: list[int],
+        subject: Subject,
+        then: Callable[[list[int | bytes]], None],
+        within_ms: float = ANSWER_MS_MAX,
+    ) -> None:
         """Send a question to the peers, and call `then` with the results of those that answer."""
 
         def received(results: Results) -> None:
             then([results[peer] for peer in peers if peer in results])
 
-        self._questions.ask(dict.fromkeys(peers, subject), received)
+        self._questions.ask(dict.fromkeys(peers, subject), received, within_ms)
         self._reactor.wake()
 
     def invalidate(self, number: int, invalidations: list[Invalidation], if_gone: Callable[[], None]) -> None:

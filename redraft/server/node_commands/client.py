@@ -89,14 +89,17 @@ def _info(connection: Session, _args: list[bytes]) -> Value:
 
 
 def execute_for_peer(front: Services, args: list[bytes]) -> int | bytes:
-    """Run CLIENT LIST, KILL or UNBLOCK on this node's clients for a peer.  May raise CommandError."""
+    """Run CLIENT LIST, KILL or UNBLOCK on this node's clients for a peer.  May raise CommandError.
+
+    UNBLOCK must be called from a task.
+    """
     match args[1].lower():
         case b"list":
             return _lines(parse_filters(front, args[2:], kills=False).choose(front, None))
         case b"kill":
             return _end(None, parse_filters(front, args[2:], kills=True).choose(front, None))
         case b"unblock":
-            return _unblock_here(front, args)
+            return _unblock_here(front, args, may_wait=True)
     raise CommandError(SYNTAX)
 
 
@@ -144,17 +147,20 @@ def _end(me: Session | None, found: list[Session]) -> int:
 def _unblock(connection: Session, args: list[bytes]) -> Value:
     """CLIENT UNBLOCK client-id [TIMEOUT|ERROR]."""
     front = connection.front
-    return _unblock_here(front, args) or sum(
-        ask_peers(connection, front.peer_clients.peers(connection, [int(args[2])]), args)
-    )
+    if _unblock_here(front, args, may_wait=connection.may_wait):
+        return 1
+    peers = front.peer_clients.peers(connection, [int(args[2])])
+    # The peer may have to wait for a pop in flight.
+    return sum(ask_peers(connection, peers, args, within_ms=front.config.capped_request_timeout_ms))
 
 
-def _unblock_here(front: Services, args: list[bytes]) -> int:
+def _unblock_here(front: Services, args: list[bytes], *, may_wait: bool) -> int:
     reason = args[3].lower() if len(args) > 3 else b"timeout"
     if reason not in (b"timeout", b"error"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    number = arguments.integer(args[2])
-    return int(front.blocked_clients.unblock(number, with_error=reason == b"error"))
+    if (target := front.connections.get(arguments.integer(args[2]))) is None:
+        return 0
+    return int(front.blocked_clients.unblock(target, with_error=reason == b"error", may_wait=may_wait))
 
 
 def _pause(front: Services, args: list[bytes]) -> None:

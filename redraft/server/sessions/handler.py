@@ -25,6 +25,7 @@ from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.hosting.jobs import run_job
+from redraft.node.peers.peer_questions import ANSWER_MS_MAX
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
@@ -152,12 +153,14 @@ def call_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, w
     return replies
 
 
-def ask_peers(connection: Session, peers: list[int], args: list[bytes]) -> list[Any]:
+def ask_peers(
+    connection: Session, peers: list[int], args: list[bytes], *, within_ms: float = ANSWER_MS_MAX
+) -> list[Any]:
     """Forward a command to peers, and wait for their partial results.
 
     A transaction or a script can't wait, so it gets no results.
     """
-    ask = partial(connection.front.peer_clients.ask, peers, ClientCommand(args))
+    ask = partial(connection.front.peer_clients.ask, peers, ClientCommand(args), within_ms=within_ms)
     if peers and connection.may_wait:
         return wait_for(connection, BlockedOn.PEERS, ask)
     if peers:

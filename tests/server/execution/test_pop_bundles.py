@@ -88,6 +88,31 @@ def test_nothing_is_popped_for_a_worker_that_left_while_there_was_no_leader(site
     assert (staying.next(), staying.call("LLEN", "q")) == (["q", "1"], 1)
 
 
+@pytest.mark.parametrize(("is_remote", "reason"), [(False, "TIMEOUT"), (False, "ERROR"), (True, "ERROR")])
+@pytest.mark.parametrize("is_fast", [True, False])
+@pytest.mark.parametrize("line", ["BLPOP q 0", "LPOP q|BLPOP q 0"])
+def test_unblock_waits_for_a_pop_in_flight_and_says_what_happened(site, is_remote, reason, is_fast, line):
+    """The client's first entry can't commit for a while, and takes the only element."""
+    leader = site.cluster.leader(1)
+    worker, admin = site.client(leader), site.client(4 if is_remote else leader)
+    number = worker.call("CLIENT", "ID")
+    if not is_fast:
+        worker.call("CLIENT", "NO-TOUCH", "ON")
+    worker.call("RPUSH", "q", "job")
+    site.cluster.paused = {1, 2, 3} - {leader}
+    send(worker, line)
+    site.run(40)
+    assert (number in site.fronts[leader].fast_path._pops) == is_fast
+    send(admin, f"CLIENT UNBLOCK {number} {reason}")
+    site.run(100)
+    site.cluster.paused = set()
+    if line.startswith("BLPOP"):
+        assert (worker.next(), admin.next()) == (["q", "job"], 0)
+    else:
+        assert (worker.next(), admin.next()) == ("job", 1)
+        assert str(worker.next()).startswith("UNBLOCKED" if reason == "ERROR" else "None")
+
+
 def test_pops_stay_off_the_fast_path_while_a_node_is_older(site, monkeypatch):
     monkeypatch.setattr("redraft.server.clients.blocked_clients.POP_RUNS", semantics.NEWEST + 1)
     monkeypatch.setattr(PopBundle, "__init__", None)
