@@ -97,6 +97,11 @@ def test_compose_has_no_empty_default() -> None:
     assert not re.search(r"\$\{\w+:?[-?]\}", (ROOT / "compose.yaml").read_text(encoding="utf-8"))
 
 
+def test_unit_outlives_a_child_that_runs_out_of_memory() -> None:
+    """By default, systemd stops all processes of the unit."""
+    assert "OOMPolicy=continue" in (ROOT / "deploy/redraft.service").read_text(encoding="utf-8").splitlines()
+
+
 def test_pyproject_and_package_agree() -> None:
     """One version, one command, one licence."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]

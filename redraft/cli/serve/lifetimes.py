@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import sys
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from functools import cache
+from queue import SimpleQueue
 
 import trio
+
+log = logging.getLogger("redraft.server")
 
 
 @asynccontextmanager
@@ -42,8 +48,23 @@ async def until_stdin_closes() -> None:
 
 
 def notify_systemd(state: str) -> None:
-    """Send a state notification to systemd, if the unit has `Type=notify`."""
+    """Send a state notification to systemd, if the unit has `Type=notify`.  This never blocks."""
     if address := os.environ.get("NOTIFY_SOCKET"):
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-            sock.setblocking(False)
-            sock.sendto(state.encode(), "\0" + address[1:] if address.startswith("@") else address)
+        _notifications(address).put(state)
+
+
+@cache
+def _notifications(address: str) -> SimpleQueue[str]:
+    """Return a queue whose states a thread sends in order.  It waits while systemd's socket is full."""
+    states: SimpleQueue[str] = SimpleQueue()
+
+    def send() -> None:
+        for state in iter(states.get, None):
+            try:
+                with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+                    sock.sendto(state.encode(), "\0" + address[1:] if address.startswith("@") else address)
+            except OSError as error:
+                log.warning("can't report %s to systemd at %s: %s", state, address, error)
+
+    threading.Thread(target=send, name="systemd", daemon=True).start()
+    return states
