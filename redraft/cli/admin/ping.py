@@ -13,6 +13,7 @@ from redraft.base.checks import Check, Verdict
 from redraft.base.errors import RedraftError
 from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
+from redraft.cli.client.own_node import own_node
 from redraft.cli.client.status_report import fetch_report
 from redraft.commands.errors import NOT_CURRENT
 
@@ -80,13 +81,15 @@ async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: fl
 
 async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:
     """Run a health check on the node or machine at an address.  Raises NoAnswerError."""
-    if check is Check.CLUSTER:  # Releases before 0.3 support only the cluster check.
+    own = own_node()
+    via = own.unixsocket if own is not None and not (own.plain_ports or own.tls_port) else None
+    if check is Check.CLUSTER and via is None:  # Releases before 0.3 support only the cluster check.
         report = await fetch_report(address, timeout_s)
         if not (report.nodes and report.nodes[0].machine):
             is_loading = any(row.loading for row in report.nodes)
             reason = "a leader is applying its log" if is_loading else "it knows no leader for some groups"
             return Answer("" if report.ready else reason, node=report.node)
-    reply = await send_command(address, timeout_s, "REDRAFT", "STATUS", "CHECK", check)
+    reply = await send_command(address, timeout_s, "REDRAFT", "STATUS", "CHECK", check, via=via)
     try:
         return msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=Answer)
     except msgspec.MsgspecError:

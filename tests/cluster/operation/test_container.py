@@ -88,6 +88,26 @@ def test_commands_find_the_node_of_their_container(
         node.discard()
 
 
+@pytest.mark.slow
+def test_health_check_works_with_only_a_unix_socket(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = directory / "data"
+    image = {"REDRAFT_CONTAINER": "yes", "REDRAFT_DIR": str(data)}
+    for name, value in image.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.chdir(directory)  # A socket needs a short path.
+    flags = [f"--listen={HOST}:{free_client_port(1)}", "--plain-ports=no", "--unixsocket=socket"]
+    environment = server_environment(image | {"REDRAFT_REQUIREPASS": "sesame"})
+    node = Process("node", [sys.executable, "-m", "redraft", *flags], directory / "node.log", environment)
+    check = ["ping", "--node-dir", str(data)]
+    node.start()
+    try:
+        wait_until(lambda: (data / "flags").exists() and run(check) == 0, timeout_s=READY_S, what="health")
+        assert node.stop() == 0
+        assert run(check) != 0
+    finally:
+        node.discard()
+
+
 def test_a_command_that_waits_for_a_node_uses_its_new_password(tmp_path: Path) -> None:
     """The file still has that of the last start when `docker exec ... redraft ping --wait` begins."""
     found = []
