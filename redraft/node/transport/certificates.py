@@ -7,7 +7,8 @@ expired, or that other nodes would reject, therefore never replaces a working on
 from __future__ import annotations
 
 import ssl
-from collections.abc import Collection, Iterable, Mapping
+import time
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, cast
@@ -18,6 +19,11 @@ from redraft.node.transport.channel_binding import binding_of, note_bindings
 
 _VERIFY_MODES: Final = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
 _VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
+_IGNORE_DATES: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which Python has no name."""
+
+_Chain = list[Mapping[str, object]]
+"""The fields of some certificates, from the leaf towards the root."""
 
 _EXPIRED: Final = "has expired: renew it"
 _FOREIGN: Final = "is not signed by a trusted CA: it belongs to another cluster, or the CA file lacks its CA"
@@ -44,7 +50,7 @@ class TlsContexts(NamedTuple):
     """The TLS context for incoming connections from other nodes."""
     dialer: ssl.SSLContext | None = None
     expiry: Mapping[str, int] = {}
-    """The Unix expiry times of the `server` and `client` certificates and the earliest-expiring `ca`."""
+    """The Unix expiry times of the `server` and `client` chains, and of the first `ca` that may be in use."""
     names: Collection[tuple[str, str]] = ()
     """The subject alternative names of the server certificate, as (kind, name)."""
 
@@ -53,29 +59,64 @@ def load_contexts(config: Config) -> TlsContexts:
     """Build TLS contexts from the configured certificate files.  Raises ConfigError."""
     if config.tls_cert_file is None:
         return TlsContexts()
-    own = _check_dates(config, config.tls_cert_file)
-    names = cast("Collection[tuple[str, str]]", (own or {}).get("subjectAltName", ()))
-    expiry = _expiry("server", [own])
+    presented = _check_dates(config, config.tls_cert_file)
+    names = cast("Collection[tuple[str, str]]", presented[0].get("subjectAltName", ()) if presented else ())
     clients = _clients_context(config) if config.tls_port else None
     if not config.has_tls_ca:
-        return TlsContexts(clients, expiry=expiry, names=names)
+        return TlsContexts(clients, expiry=_expiry(config, presented, []), names=names)
     acceptor, dialer = _context(config, server_side=True), _context(config, server_side=False)
     if not _has_tls_unique(config):
         note_bindings(acceptor)
         note_bindings(dialer)
-    expiry |= _expiry("ca", acceptor.get_ca_certs())
     if config.tls_cluster == "no":
-        return TlsContexts(clients, acceptor, expiry=expiry, names=names)
+        return TlsContexts(clients, acceptor, expiry=_expiry(config, presented, []), names=names)
     try:
-        expiry |= _expiry("client", [_handshake_in_memory(dialer, acceptor)[1].getpeercert()])
+        client_chain = _verified_chain(_handshake_in_memory(dialer, acceptor)[1])
     except ssl.SSLError as error:
         raise ConfigError(explain(error, own="this node", other="this node")) from None
-    return TlsContexts(clients, acceptor, dialer, expiry, names)
+    return TlsContexts(clients, acceptor, dialer, _expiry(config, presented, client_chain), names)
 
 
-def _expiry(kind: str, certificates: Iterable[Mapping[str, object] | None]) -> dict[str, int]:
-    ends = [ssl.cert_time_to_seconds(str(each["notAfter"])) for each in certificates if each]
-    return {kind: min(ends)} if ends else {}
+def _expiry(config: Config, presented: _Chain, client_chain: _Chain) -> dict[str, int]:
+    """Return the time at which each kind of certificate stops working.
+
+    A certificate counts if one of the node's own chains uses it.  Clients may rely on any other one that the
+    node presents, or on any CA if they have certificates.  Those count unless they have already expired.
+    """
+    server_chain, authorities = _server_chain(config) if config.has_tls_ca else ([], [])
+    used = [each for each in authorities if each in server_chain + client_chain]
+    checks_clients = config.tls_port and config.tls_auth_clients != "no"
+    others = (_unexpired(authorities) or authorities) if checks_clients else []
+    kinds = {
+        "server": server_chain[:-1] + _unexpired(presented) if server_chain else presented,
+        "client": client_chain[:-1] or client_chain,
+        "ca": server_chain[-1:] + client_chain[-1:] + used + others,
+    }
+    return {kind: min(map(_end_of, chain)) for kind, chain in kinds.items() if chain}
+
+
+def _server_chain(config: Config) -> tuple[_Chain, _Chain]:
+    """Return the chain from the server's certificate to one of the node's CAs, if any, and those CAs."""
+    client, server = _context(config, server_side=False), _context(config, server_side=True)
+    server.verify_mode = ssl.CERT_NONE
+    for flags in (0, _IGNORE_DATES):  # A CA that was renewed takes precedence over its expired copy.
+        client.verify_flags |= flags
+        with suppress(ssl.SSLError):
+            return _verified_chain(_handshake_in_memory(client, server)[0]), list(client.get_ca_certs())
+    return [], list(client.get_ca_certs())
+
+
+def _verified_chain(end: ssl.SSLObject) -> _Chain:
+    """Use a private method, because the public one of Python 3.13 doesn't decode the certificates."""
+    return [each.get_info() for each in end._sslobj.get_verified_chain()]  # type: ignore[attr-defined]
+
+
+def _unexpired(certificates: _Chain) -> _Chain:
+    return [each for each in certificates if _end_of(each) > time.time()]
+
+
+def _end_of(certificate: Mapping[str, object]) -> int:
+    return ssl.cert_time_to_seconds(str(certificate["notAfter"]))
 
 
 def load_certificate(context: ssl.SSLContext, certificate: Path, key: Path | None, passphrase: str) -> None:
@@ -156,10 +197,10 @@ def _clients_context(config: Config) -> ssl.SSLContext:
     return context
 
 
-def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | None:
+def _check_dates(config: Config, certificate: Path) -> _Chain:
     """Raise ConfigError if a certificate is expired or not yet valid, regardless of its issuer.
 
-    Return the certificate's fields, or None if it fails verification for another reason.
+    Return the certificates in its file, or none if it fails verification for another reason.
     """
     server = _context(config, server_side=True)
     server.verify_mode = ssl.CERT_NONE
@@ -168,11 +209,11 @@ def _check_dates(config: Config, certificate: Path) -> Mapping[str, object] | No
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     load_authorities(client, certificate)
     try:
-        return _handshake_in_memory(client, server)[0].getpeercert()
+        return [_verified_chain(_handshake_in_memory(client, server)[0])[0], *client.get_ca_certs()]
     except ssl.SSLError as error:  # Leave any other problem for clients to judge.
         if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _OUT_OF_DATE:
             raise ConfigError(f"The certificate {certificate} {_OUT_OF_DATE[error.verify_code]}.") from None
-        return None
+        return []
 
 
 def _has_tls_unique(config: Config) -> bool:

@@ -138,7 +138,7 @@ def _node(observer: Observer) -> Iterator[Family]:
     yield single("redraft_clock_offset_seconds", "This node's clock minus the cluster's time.", ahead_s)
     yield labelled(
         "redraft_certificate_expiry_timestamp_seconds",
-        "When a certificate in use expires: server, client, or the first ca.",
+        "When a certificate in use expires: the server chain, the client chain, or the first ca.",
         "certificate",
         expiry,
     )
