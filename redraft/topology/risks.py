@@ -1,7 +1,8 @@
 """Finds the single failures that would leave a group without a majority.
 
 `redraft status`, `redraft controller` and the metrics all report these.  A failure of the whole cluster is
-left out, so a lone machine is not at risk, and neither is a cluster for being in one region.
+left out, so a lone machine is not at risk, and neither is a cluster for being in one region.  Several
+machines in one zone are, since whoever labels zones expects to survive the loss of one.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ def risks_of(voters: Sequence[int], domains: FailureDomains, down: Collection[in
     up = [voter for voter in voters if voter in nodes and voter not in down]
     absent, spare = sorted(set(voters) - set(up)), len(up) - len(voters) // 2 - 1
     outage = f"{listed('node', absent)} {'is' if len(absent) == 1 else 'are'} down" if absent else ""
-    if spare < 1 and len(next(iter(nodes.values()))) < len(nodes):
+    has_machines = len(next(iter(nodes.values()))) < len(nodes)
+    if spare < 1 and has_machines:
         loss = "machine" if domains.has_shared_machines else "node"
         found.append(
             Risk(
@@ -41,14 +43,16 @@ def risks_of(voters: Sequence[int], domains: FailureDomains, down: Collection[in
             )
         )
     for domain, count in domains.count(up).items():
+        tier = domain.rpartition(",")[2].partition("=")[0]
+        is_reported = len(domains.members[domain]) < len(nodes) or (tier == "zone" and has_machines)
         # A domain with one voter adds nothing to the loss of that node.
-        if count > max(1, spare) and len(domains.members[domain]) < len(nodes):
+        if count > max(1, spare) and is_reported:
             text = f"{domain}, which has {count} of {len(voters)} voters"
             if absent:
                 text += f", while {outage}"
             elif domains.is_cheapest(voters):
                 text += ", because there are too few nodes in other failure domains"
-            found.append(Risk(domain.rpartition(",")[2].partition("=")[0], text))
+            found.append(Risk(tier, text))
     return found
 
 
