@@ -44,6 +44,10 @@ spec:
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
+          {{- if include "redraft.requiresThreeZones" . }}
+          # The skew counts only zones that have a suitable node, so it alone would allow a single zone.
+          minDomains: 3
+          {{- end }}
           whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
           labelSelector:
             matchLabels: {{ toJson $selector }}
