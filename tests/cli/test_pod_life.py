@@ -14,7 +14,7 @@ from redraft.base.address import Address
 from redraft.cli.client.node_client import NoAnswerError
 from redraft.cli.client.topology_change import ChangeRefusedError
 from redraft.cli.pod.api import GONE, ApiError, DeniedError, Scale
-from redraft.cli.pod.life import DENIED_S, MEMBERS_INTERVAL_S, Options, Pod
+from redraft.cli.pod.life import DENIED_S, EXIT_S, MEMBERS_INTERVAL_S, TURN_S, Options, Pod
 from redraft.cli.pod.names import Addresses
 from redraft.tools.status import NodeRow
 
@@ -53,6 +53,7 @@ class World:
         self.formed = formed
         self.rows = [member(each) for each in range(5)]
         self.answers = True
+        self.ready = self.hangs = False
         self.refusal = self.danger = self.saved_locality = ""
         self.on_members: Callable[[], None] = lambda: None
         self.starts: list[tuple[int, str]] = []
@@ -96,6 +97,11 @@ class World:
         return self.code
 
     def stop(self) -> None:
+        if not self.hangs:
+            self.ended.set()
+
+    def kill(self) -> None:
+        self.code = 137
         self.ended.set()
 
     def reload_changed_files(self) -> None:
@@ -116,6 +122,9 @@ class World:
 
     async def reason_not_to_stop(self) -> str:
         return self.danger
+
+    async def is_ready(self) -> bool:
+        return self.ready
 
     async def ends_within(self, seconds: float) -> bool:
         await trio.sleep(seconds)
@@ -289,6 +298,7 @@ async def test_uninstall_and_scaling_to_zero_neither_remove_nor_hang(
 ) -> None:
     async with running(World(4, sized(5))) as world:
         world.answer, world.danger, world.rows[4].leaving = answer, "the others have stopped", is_leaving
+        world.ready = True
         world.pod.terminate()
         assert await world.ends_within(limit_s)
         assert not world.removals
@@ -327,7 +337,7 @@ async def test_scale_down_is_not_missed_in_a_short_failure_of_the_api(
 
 @on_mock_clock
 async def test_restart_waits_until_the_node_is_safe_to_stop() -> None:
-    async with running(World(4, sized(5))) as world:
+    async with running(World(0, sized(5))) as world:
         world.danger = "node 2 is behind"
         world.pod.terminate()
         assert not await world.ends_within(TIMEOUT_S / 2)
@@ -338,12 +348,59 @@ async def test_restart_waits_until_the_node_is_safe_to_stop() -> None:
 
 @pytest.mark.parametrize(("answer", "danger"), [(sized(5), "node 2 is behind"), (DOWN, "")])
 @on_mock_clock
-async def test_restart_waits_no_longer_than_its_timeout(answer: Scale | ApiError, danger: str) -> None:
+async def test_pod_that_no_quorum_needs_waits_no_longer_than_its_timeout(
+    answer: Scale | ApiError, danger: str
+) -> None:
     async with running(World(4, sized(5))) as world:
-        world.answer, world.danger = answer, danger
+        world.answer, world.danger, world.ready = answer, danger, not danger
         world.pod.terminate()
         assert not await world.ends_within(TIMEOUT_S - 1)
         assert await world.ends_within(2)
+
+
+@pytest.mark.parametrize("answer", [sized(5), DOWN])
+@on_mock_clock
+async def test_pod_that_a_quorum_needs_serves_until_that_quorum_is_gone(
+    answer: Scale | ApiError, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An outage that is shorter than the timeout does not end the wait."""
+    async with running(World(4, sized(5))) as world:
+        world.answer, world.danger, world.ready = answer, "node 2: no answer", True
+        world.pod.terminate()
+        assert not await world.ends_within(3 * TIMEOUT_S)
+        assert caplog.text.count("node 2: no answer. This pod serves until") == 1
+        for world.ready in (False, True, False):
+            assert not await world.ends_within(TIMEOUT_S - 2)
+        assert await world.ends_within(4)
+
+
+@pytest.mark.parametrize("lag_s", [0.0, 0.4, 0.9])
+@on_mock_clock
+async def test_pods_that_wait_for_the_same_peer_stop_in_turn(lag_s: float) -> None:
+    async with running(World(2, sized(5))) as higher, running(World(1, sized(5))) as lower:
+        for world in (higher, lower):
+            world.danger, world.ready = "node 1: no answer", True
+            world.pod.terminate()
+            await trio.sleep(lag_s)
+        await trio.sleep(TIMEOUT_S)
+        higher.danger = lower.danger = ""
+        with trio.fail_after(2 * TURN_S):
+            await lower.ended.wait()
+        assert not await higher.ends_within(1)
+        higher.danger = "node 2: stopping"
+        assert not await higher.ends_within(2 * TIMEOUT_S)
+        higher.danger = ""
+        assert await higher.ends_within(3 * TURN_S)
+
+
+@on_mock_clock
+async def test_server_that_hangs_is_killed_long_before_the_grace_period_ends() -> None:
+    async with running(World(4, sized(5))) as world:
+        world.hangs = True
+        world.pod.terminate()
+        assert not await world.ends_within(EXIT_S)
+        assert await world.ends_within(AT_ONCE_S)
+        assert world.result == 137
 
 
 @on_mock_clock

@@ -64,6 +64,7 @@ networkPolicy:
   from: []
 
 # Spread pods across hosts and zones. With `preferred` they may share one; with `required` they stay pending.
+# Three pods or more then need three zones.
 spread:
   hosts: preferred
   zones: preferred
@@ -77,8 +78,9 @@ locality:
 disruptionBudget:
   enabled: true
 
-# How long a pod may take to hand its replicas over when the cluster shrinks. A restart takes seconds.
-terminationGracePeriodSeconds: 3600
+# How long a pod may take to hand its replicas over when the cluster shrinks, or keep serving in an update while
+# a quorum needs it. Kubernetes then kills it. The default is a week, but an ordinary restart takes seconds.
+terminationGracePeriodSeconds: 604800
 # How long a node may take to load its data before it is restarted.
 startupSeconds: 3600
 

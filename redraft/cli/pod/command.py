@@ -74,7 +74,8 @@ def _parse_tiers(_context: click.Context, _option: click.Parameter, texts: tuple
     "stop_timeout_s",
     type=click.FloatRange(min=0),
     default=60.0,
-    help="How long a restart may wait until the node is safe to stop. It does not limit a scale-down.",
+    help="How long a restart may wait until the node is safe to stop. It limits neither a scale-down, nor "
+    "the wait of a ready node that a quorum needs.",
     **_SECONDS,
 )
 @click.option(
@@ -118,7 +119,8 @@ def pod(
 
     The server takes its settings from REDRAFT_* variables and REDRAFT_CONFIG. Its address, the list of nodes
     and its locality come from Kubernetes. At SIGTERM, a pod that has been scaled away hands its replicas
-    over and leaves the cluster. Any other pod remains a member. Ctrl-C stops the server without waiting.
+    over and leaves the cluster. Any other pod remains a member, and serves for as long as a quorum needs it.
+    Ctrl-C stops the server without waiting.
     """
     stateful_set, ordinal = parse_pod_name(name)
     addresses = Addresses(address)

@@ -26,8 +26,17 @@ Stopping, `stop_delay_s` after SIGTERM
    instead be an expired token, so a leaving pod keeps running as long as any wanted pod is alive.
 7. A pod that is unwanted, or whose removal has begun, serves until it is removed, and the server then exits
    by itself.  A removal can't be cancelled.  If the pod is wanted again, its successor joins as a new node.
-8. Otherwise the pod is being restarted, and remains a member.  It waits up to `stop_timeout_s` until the node
-   is safe to stop and the API has confirmed that the pod is wanted.
+8. Otherwise the pod is being restarted, and remains a member.  It waits until the node is safe to stop and
+   the API has confirmed that the pod is wanted.
+9. A node that is ready but not safe to stop is *needed*, and its pod waits without a limit of its own.  The
+   StatefulSet's controller deletes pods from the highest ordinal down, even if a lower one is broken, so only
+   this wait keeps the quorum.  The pod has left the clients' Service, but its peers still find it.
+10. A pod stops anyway once it has not been needed for `stop_timeout_s`.  A node without a quorum is not
+    ready, and neither is a sick or hung one, so such pods can always be replaced.
+11. Several pods may wait for the same peer, and become safe to stop together.  So a pod that was not safe
+    must stay safe for `TURN_S` times its ordinal, by when it sees that a lower one has begun to stop.
+12. A server that has not exited `EXIT_S` after it was told to is killed.  The kubelet would do that only
+    after the grace period, which is long because of rule 9.
 """
 
 from __future__ import annotations
@@ -55,9 +64,15 @@ DENIED_S: Final = 5.0
 An API server that has just started may deny requests briefly.
 """
 STOPPING_INTERVAL_S: Final = 1.0
+TURN_S: Final = 3 * STOPPING_INTERVAL_S
+"""Covers one interval each for the lower pod to find that it is safe, to stop, and to be seen stopping."""
+EXIT_S: Final = 60.0
 MEMBERS_INTERVAL_S: Final = 60.0
 """How often a pod checks the cluster's members while the StatefulSet is stable and no removal is due."""
-
+_ADVICE: Final = (
+    "This pod serves until the others can do without it. If one of them stays unready, repair it, or "
+    "delete it so that it gets the update first. To stop this pod anyway, run `kill -INT 1` in it."
+)
 
 log = logging.getLogger("redraft.pod")
 
@@ -115,6 +130,10 @@ class Pod:
                 if not is_outdated:
                     await self._until_may_stop()
                 self._server.stop()
+                await self._terminated.wait()
+                await trio.sleep(EXIT_S)
+                log.error("the server has not exited within %g s: killing it", EXIT_S)
+                self._server.kill()
             code = await self._server.wait()
             if not is_outdated:
                 return code
@@ -259,9 +278,9 @@ class Pod:
     # ---- stopping ----
 
     async def _until_may_stop(self) -> None:
-        """Wait until the server of a terminating pod may stop (rules 6 to 8)."""
+        """Wait until the server of a terminating pod may stop (rules 6 to 11)."""
         options = self._options
-        deadline_s = trio.current_time() + options.stop_timeout_s
+        needed_s, turn_s = trio.current_time(), -math.inf
         await trio.sleep(options.stop_delay_s)
         while self._server.is_member():
             await self._remove_unwanted()
@@ -276,17 +295,30 @@ class Pod:
                 self._say(
                     "stop", "this pod is leaving: it will exit when its replicas have moved to other pods"
                 )
-            elif not (reason := self._api_error or await self._server.reason_not_to_stop()):
+            elif reason := await self._server.reason_not_to_stop():
+                turn_s = math.inf
+                if await self._server.is_ready():
+                    needed_s = trio.current_time()
+                    self._say("stop", f"waiting to stop: {reason}. {_ADVICE}", logging.WARNING)
+                elif self._gives_up(needed_s, reason):
+                    return
+            elif trio.current_time() < turn_s:
+                turn_s = min(turn_s, trio.current_time() + TURN_S * options.ordinal)
+            elif not self._api_error:
                 log.info("this pod is being restarted: the node remains a member")
                 return
-            elif trio.current_time() >= deadline_s:
-                log.warning(
-                    "stopping after %g s, although it may not be safe: %s", options.stop_timeout_s, reason
-                )
+            elif self._gives_up(needed_s, self._api_error):
                 return
-            else:
-                self._say("stop", f"waiting to stop: {reason}")
             await trio.sleep(min(options.interval_s, STOPPING_INTERVAL_S))
+
+    def _gives_up(self, needed_s: float, reason: str) -> bool:
+        """Return whether a pod that was last needed at `needed_s` stops despite a reason to wait."""
+        timeout_s = self._options.stop_timeout_s
+        if trio.current_time() - needed_s < timeout_s:
+            self._say("stop", f"waiting up to {timeout_s:g} s to stop: {reason}")
+            return False
+        log.warning("stopping after %g s, although it may not be safe: %s", timeout_s, reason)
+        return True
 
     def _is_leaving(self) -> bool:
         """Return whether this pod is being removed from the cluster, or has been scaled away."""

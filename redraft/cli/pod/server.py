@@ -79,6 +79,10 @@ class Server:
         """Signal the server to transfer the leadership of its groups and exit."""
         self._process.signal(signal.SIGTERM)
 
+    def kill(self) -> None:
+        """End a server that hangs."""
+        self._process.signal(signal.SIGKILL)
+
     def reload(self) -> None:
         """Signal the server to reload its certificates and secrets."""
         self._process.signal(signal.SIGHUP)
@@ -106,13 +110,22 @@ class Server:
     async def reason_not_to_stop(self) -> str:
         """Return why the server isn't safe to stop yet, or "" if it is safe or waiting wouldn't help."""
         try:
-            reply = await self._fetch("STATUS", "CHECK", Check.SAFE_TO_STOP.value)
+            verdict = await self._check(Check.SAFE_TO_STOP)
         except NotRunningError:  # The server is still starting, so no quorum depends on it.
             return ""
         except NoAnswerError as error:
             return str(error)
-        verdict = msgspec.json.decode(reply, type=Verdict)
         return "" if verdict.is_final else verdict.reason
+
+    async def is_ready(self) -> bool:
+        """Return whether the server passes the check of the pod's readiness probe."""
+        try:
+            return not (await self._check(Check.NODE)).reason
+        except NoAnswerError:
+            return False
+
+    async def _check(self, check: Check) -> Verdict:
+        return msgspec.json.decode(await self._fetch("STATUS", "CHECK", check.value), type=Verdict)
 
     async def _fetch(self, *words: str) -> bytes:
         reply = await self._send(*words)
