@@ -3,9 +3,10 @@
 Two clients run in pods, from the installation until the backup.  `redraft verify` checks that their history
 is linearizable.  The ledger counts its acknowledged writes, all of which must be there after each step and
 after the restore.  A step ends when every pod is ready and the members are exactly the pods.  It fails if
-a container has restarted, or if the cluster is no longer the one that was installed.
+a container has restarted, or if the cluster is no longer the one that was installed.  The campaign also
+fails, at its end, if a write has taken more than `PAUSE_S_MAX` in a step that doesn't stop all pods.
 
-The steps are installation, scaling up and down, a rolling upgrade, deleted pods, an emptied volume,
+The steps are installation, five updates, scaling up and down, deleted pods, an emptied volume,
 reinstallation, backups and a restore.  The ledger writes up to 20 keys per second through the Service.
 
 Add `--tls` to use TLS.  The campaign needs `kubectl`, `helm`, a default storage class and room for five pods.
@@ -36,6 +37,9 @@ LEDGER = ("python", "-c", Path(__file__).with_name("ledger.py").read_text(encodi
 VERIFY = ("redraft", "verify", "--duration=0", "--rate=30", "--no-report")
 WAIT_SECONDS_MAX = 300
 WRITES_AFTER_STEP = 20
+WRITES_WHILE_UPDATE_WAITS = 1400
+"""These take more than 70 seconds, which is longer than the `--stop-timeout` of a pod."""
+PAUSE_S_MAX = 2.0
 NEVER = "0 0 29 2 *"
 """A schedule: only on leap days."""
 
@@ -51,35 +55,45 @@ class Campaign:
         self.namespace, self.kubectl = namespace, namespace.kubectl
         self._values, self._value_files = values, value_files
         self._size, self._cluster_id = 3, ""
-        self._written = self._backed_up = 0
+        self._written = self._backed_up = self._updates = 0
+        self._long_pauses: list[str] = []
 
-    def run(self) -> None:
-        """Take all steps; raises if one fails."""
+    def run(self, *, only_updates: bool) -> None:
+        """Take the steps; raises if one fails."""
         click.echo(f"{'step':<48}{'seconds':>8}{'longest pause':>15}{'writes':>8}")
         self._step("install", self.install, under_load=False)
         self._check_localities()
         self._step("helm test", partial(self.namespace.helm, "test", NAME), under_load=False)
         self._start_load()
+        self._step("update 1: helm upgrade", partial(self.update, self.change_setting))
+        self._step("update 2: helm upgrade", partial(self.update, self.change_setting))
+        self._step("update 3: helm rollback", partial(self.update, self.roll_back))
+        self._step("update 4: kubectl rollout restart", partial(self.update, self.restart))
+        self._step("update 5: helm upgrade while pod 0 is down", partial(self.update, self.cure_first_pod))
+        if not only_updates:
+            self._scale_damage_and_back_up()
+        verdict = self._stop_load()
+        if not only_updates:
+            self._step("delete all volumes, install, and restore", self.restore, under_load=False)
+            verdict += f"The restore lost none of the backup's {self._backed_up:,} writes.\n"
+        click.echo(f"\n{verdict}The ledger lost none of {self._written:,} writes.")
+        assert not self._long_pauses, f"Writes paused for over {PAUSE_S_MAX:g} s in {self._long_pauses}."
+
+    def _scale_damage_and_back_up(self) -> None:
+        outage = partial(self._step, stops_all_pods=True)
         self._step("scale from 3 to 5", partial(self.scale, 5))
         self._step("move all groups to the last three pods", self.move_groups_to_last_pods)
         self._step("scale from 5 to 3", partial(self.scale, 3))
         self._step("scale from 3 to 5, on the old volumes", partial(self.scale, 5))
         self._step("helm upgrade, which keeps the 5 pods", self.upgrade_without_restart)
         self._step("scale from 5 to 3 again", partial(self.scale, 3))
-        self._step("rolling upgrade", self.rolling_upgrade)
         self._step("evict a pod, but not a second one", self.evict)
-        self._step("delete all pods", partial(self.kubectl, "delete", "pods", NODES))
-        self._step("delete all pods within a second", partial(self.kubectl, "delete", "pods", NODES, "--now"))
+        outage("delete all pods", partial(self.kubectl, "delete", "pods", NODES))
+        outage("delete all pods within a second", partial(self.kubectl, "delete", "pods", NODES, "--now"))
         self._step("empty the volume of pod 0", self.empty_first_volume)
-        self._step("scale to 0, empty that volume, scale to 1 and 3", self.start_with_an_empty_pod)
-        self._step("uninstall, and install on the old volumes", self.reinstall)
+        outage("scale to 0, empty that volume, scale to 1 and 3", self.start_with_an_empty_pod)
+        outage("uninstall, and install on the old volumes", self.reinstall)
         self._step("back up by the CronJob", self.back_up)
-        verdict = self._stop_load()
-        self._step("delete all volumes, install, and restore", self.restore, under_load=False)
-        click.echo(f"\n{verdict}")
-        click.echo(
-            f"The ledger lost none of {self._written:,} writes, nor of the backup's {self._backed_up:,}."
-        )
 
     def install(self) -> None:
         self._helm("install")
@@ -104,12 +118,40 @@ class Campaign:
         self._helm("upgrade")
         assert self._pod_ids() == before, "The upgrade has changed the pods."
 
-    def rolling_upgrade(self) -> None:
+    def update(self, begin: Callable[[], None]) -> None:
         before = self._pod_ids()
-        self._values["settings"] = {"slowlog_max_len": 256}
-        self._helm("upgrade")
-        self.kubectl("rollout", "status", f"statefulset/{NAME}")
-        assert not self._pod_ids() & before, "The upgrade has not replaced all pods."
+        begin()
+        self.kubectl("rollout", "status", f"statefulset/{NAME}", f"--timeout={WAIT_SECONDS_MAX}s")
+        assert not self._pod_ids() & before, "The update has not replaced all pods."
+
+    def change_setting(self) -> None:
+        self._updates += 1
+        self._values["settings"] = {"slowlog_max_len": 256 + self._updates}
+        self._helm("upgrade", waits=False)
+
+    def roll_back(self) -> None:
+        self._values["settings"]["slowlog_max_len"] -= 1
+        self.namespace.helm("rollback", NAME)
+
+    def restart(self) -> None:
+        self.kubectl("rollout", "restart", f"statefulset/{NAME}")
+
+    def cure_first_pod(self) -> None:
+        """Kubernetes begins with pod 2, which must serve until pod 0 is deleted and comes back updated."""
+
+        def first_is_down() -> bool:
+            return "running" not in self.namespace.get(first)["status"]["containerStatuses"][0]["state"]
+
+        first, last = f"pod/{NAME}-0", f"pod/{NAME}-2"
+        self.kubectl("set", "image", first, f"redraft={self._values['image']['repository']}:no-such-tag")
+        wait(first_is_down, "pod 0 is down")
+        before = self._pod_ids()
+        self.change_setting()
+        wait(lambda: "This pod serves until" in self.kubectl("logs", last), "pod 2 says why it waits")
+        enough = len(self._pauses()) + WRITES_WHILE_UPDATE_WAITS
+        wait(lambda: len(self._pauses()) > enough, "writes go on while the update waits")
+        assert self._pod_ids() == before, "A pod has stopped although the quorum needed it."
+        self.kubectl("delete", first)
 
     def evict(self) -> None:
         """As `kubectl drain` does."""
@@ -184,10 +226,12 @@ class Campaign:
             f"The restored cluster lacks {len(missing)} writes, the first of them {missing[0]}."
         )
 
-    def _step(self, title: str, action: Callable[[], object], *, under_load: bool = True) -> None:
+    def _step(
+        self, title: str, act: Callable[[], object], *, under_load: bool = True, stops_all_pods: bool = False
+    ) -> None:
         click.echo(f"{title:<48}", nl=False)
         started = time.monotonic()
-        action()
+        act()
         cluster_id = wait(self._settled_cluster, f"{self._size} ready pods are the members")
         assert self._cluster_id in ("", cluster_id), "The pods are another cluster now."
         self._cluster_id = cluster_id
@@ -196,6 +240,8 @@ class Campaign:
             before = self._written
             pauses = self._check_ledger()[before:]
             click.echo(f"{max(pauses):>13.2f} s{len(pauses):>8}")
+            if max(pauses) > PAUSE_S_MAX and not stops_all_pods:
+                self._long_pauses.append(title)
 
     def _settled_cluster(self) -> str | None:
         """Return the id of the cluster once nothing is left to happen."""
@@ -267,10 +313,10 @@ class Campaign:
         log = self.kubectl("logs", "verify")
         return log[log.index("PASSED") :]
 
-    def _helm(self, verb: str) -> None:
+    def _helm(self, verb: str, *, waits: bool = True) -> None:
         files = [f"--values={each}" for each in (*self._value_files, "-")]
-        timeout = f"--timeout={WAIT_SECONDS_MAX}s"
-        self.namespace.helm(verb, NAME, CHART, "--wait", timeout, *files, text=json.dumps(self._values))
+        waiting = ["--wait", f"--timeout={WAIT_SECONDS_MAX}s"] if waits else []
+        self.namespace.helm(verb, NAME, CHART, *waiting, *files, text=json.dumps(self._values))
 
     def _uninstall(self) -> None:
         self.namespace.helm("uninstall", NAME)
@@ -302,8 +348,16 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     "--values", "value_files", type=_FILE, multiple=True, help="More values, such as a storage class."
 )
 @click.option("--keep", is_flag=True, help="Keep the namespace after a failure.")
+@click.option("--only-updates", is_flag=True, help="End after the five updates.")
 def main(
-    kubeconfig: Path, context: str, image: str, tls: bool, value_files: tuple[Path, ...], keep: bool
+    *,
+    kubeconfig: Path,
+    context: str,
+    image: str,
+    tls: bool,
+    value_files: tuple[Path, ...],
+    keep: bool,
+    only_updates: bool,
 ) -> None:
     """Install, scale, upgrade, damage and restore a cluster in a new namespace, and lose no write."""
     repository, _, tag = image.rpartition(":")
@@ -321,7 +375,7 @@ def main(
     click.echo(f"The namespace is {namespace.name}.")
     has_passed = False
     try:
-        Campaign(namespace, values, value_files).run()
+        Campaign(namespace, values, value_files).run(only_updates=only_updates)
         has_passed = True
     except Exception:
         click.echo(f"\n{namespace.describe()}", err=True)

@@ -1,7 +1,8 @@
 """A client that runs in a pod of the Kubernetes campaign, where only redraft's own packages are installed.
 
-`write` sets key 1, 2, 3, ..., each until that is acknowledged, and then prints its number and the seconds
-since the one before.  `missing N` prints which of the first N keys are not there.
+`write` sets key 1, 2, 3, ..., each until that is acknowledged, and then prints its number, the seconds since
+the one before, and the last error, if any.  Writes alternate between a lasting connection and a new one,
+which the Service may send to any pod.  `missing N` prints which of the first N keys are not there.
 """
 
 from __future__ import annotations
@@ -31,17 +32,20 @@ def connect(timeout_s: float) -> Client:
 
 
 def write() -> None:
-    client, previous = connect(WRITE_TIMEOUT_S), time.monotonic()
-    for number in itertools.count(1):
+    lasting, passing, previous = connect(WRITE_TIMEOUT_S), connect(WRITE_TIMEOUT_S), time.monotonic()
+    for number, client in enumerate(itertools.cycle((lasting, passing)), start=1):
+        passing.close()
+        failure = ""
         while True:
             time.sleep(INTERVAL_S)
             try:
                 client.call("SET", f"ledger:{number}", number)
                 break
-            except TransferError:
+            except TransferError as error:
+                failure = str(error).replace("\n", " ")
                 client.close()
         now = time.monotonic()
-        print(number, f"{now - previous - INTERVAL_S:.3f}", flush=True)
+        print(number, f"{now - previous - INTERVAL_S:.3f}", failure, flush=True)
         previous = now
 
 
