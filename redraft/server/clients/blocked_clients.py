@@ -643,7 +643,7 @@ class BlockedClients:
 
         def is_executing() -> bool:
             """Return whether commands that arrived before the UNBLOCK are in flight, and may yet block."""
-            is_held = connection.blocked_on in {BlockedOn.GROUPS, BlockedOn.WAKEUP}
+            is_held = connection.blocked_on in {BlockedOn.GROUPS, BlockedOn.SCRIPT, BlockedOn.WAKEUP}
             return is_held and connection.active_ms == read_ms and not connection.closed
 
         if may_wait and is_executing():

@@ -11,6 +11,7 @@ from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import SYNTAX, subcommand_syntax
 from redraft.commands.gates import SIBLING_PROCESSES
+from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
@@ -147,6 +148,8 @@ def _end(me: Session | None, found: list[Session]) -> int:
 def _unblock(connection: Session, args: list[bytes]) -> Value:
     """CLIENT UNBLOCK client-id [TIMEOUT|ERROR]."""
     front = connection.front
+    if connection.may_wait:  # With the usual reason, two clients that name each other would both wait.
+        connection.block(BlockedOn.PEERS)
     if _unblock_here(front, args, may_wait=connection.may_wait):
         return 1
     peers = front.peer_clients.peers(connection, [int(args[2])])

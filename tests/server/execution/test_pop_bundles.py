@@ -113,6 +113,30 @@ def test_unblock_waits_for_a_pop_in_flight_and_says_what_happened(site, is_remot
         assert str(worker.next()).startswith("UNBLOCKED" if reason == "ERROR" else "None")
 
 
+def test_unblock_waits_for_a_script_that_is_ahead_of_a_pop(site):
+    leader = site.cluster.leader(1)
+    worker, admin = site.client(leader), site.client(leader)
+    number = worker.call("CLIENT", "ID")
+    site.cluster.paused = {1, 2, 3} - {leader}
+    send(worker, "EVAL return(redis.call('incr',KEYS[1])) 1 done|BLPOP q 0")
+    site.run(40)
+    send(admin, f"CLIENT UNBLOCK {number}")
+    site.run(40)
+    site.cluster.paused = set()
+    assert admin.next() == 1
+    assert [worker.next(), worker.next()] == [1, None]
+
+
+def test_clients_that_unblock_each_other_do_not_wait_for_each_other(site):
+    one, other = site.client(1), site.client(1)
+    numbers = one.call("CLIENT", "ID"), other.call("CLIENT", "ID")
+    began_ms = site.cluster.now
+    send(other, f"SET a 1|CLIENT UNBLOCK {numbers[0]}")
+    send(one, f"CLIENT UNBLOCK {numbers[1]}")
+    assert [one.next(), other.next(), other.next()] == [0, "OK", 0]
+    assert site.cluster.now - began_ms < 500
+
+
 def test_pops_stay_off_the_fast_path_while_a_node_is_older(site, monkeypatch):
     monkeypatch.setattr("redraft.server.clients.blocked_clients.POP_RUNS", semantics.NEWEST + 1)
     monkeypatch.setattr(PopBundle, "__init__", None)
