@@ -46,12 +46,13 @@ def check_not_a_question(text: str, ctx: click.Context | None) -> None:
     A name that exists is accepted, because a scheduled job may have been using it.
     """
     word = text.lower()
-    # A participle, such as `saved`, is a likely name.
-    is_typo = word.isalpha() and not word.endswith("ed") and _resembles_command(word)
+    is_typo = word.isalpha() and _resembles_command(word)
     if (word in _QUESTIONS or word in _COMMANDS or is_typo) and not os.path.lexists(text):
         raise click.UsageError(f"There is no subcommand {text}. To write to that path, say ./{text}.", ctx)
 
 
 def _resembles_command(word: str) -> bool:
     is_shuffled = any(sorted(word) == sorted(each) for each in _COMMANDS)
-    return is_shuffled or bool(difflib.get_close_matches(word, _COMMANDS, cutoff=0.8))
+    # A longer word or one with another initial, such as `saves` or `store`, is more likely a name.
+    possible = [each for each in _COMMANDS if each[0] == word[0] and len(each) >= len(word)]
+    return is_shuffled or bool(difflib.get_close_matches(word, possible, cutoff=0.8))

@@ -131,7 +131,9 @@ def test_question_is_not_taken_for_a_path_to_write(line, tmp_path, monkeypatch, 
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("word", ["some-folder", "./status", "info", "saved", "latest", "s3://a/status"])
+@pytest.mark.parametrize(
+    "word", ["some-folder", "./status", "info", "saved", "saves", "slave", "store", "latest", "s3://a/status"]
+)
 def test_short_form_takes_other_names_and_those_that_exist(word, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("info").mkdir()
