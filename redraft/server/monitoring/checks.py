@@ -317,8 +317,8 @@ class Checks:
             is_old = node.links.link_id(voter) and not node.progress.can_ask(voter)
             return "the cluster still works as release 0.1" if is_old else "no answer"
         flags = node.liveness.peer(voter).flags
-        if flags & (STOPPING | DISK_FULL):
-            return "stopping" if flags & STOPPING else "disk full"
+        if flags & (STOPPING | DISK_FULL):  # The latter also stands for a lack of open files or memory.
+            return "stopping" if flags & STOPPING else "can't write"
         if flags & SICK:
             return "sick"
         # A voter that is behind in the topology group may not know yet that it has indexes to build.

@@ -179,7 +179,7 @@ def test_a_full_node_is_unready_only_while_most_nodes_have_room():
         cluster.disks[number].full = True
         cluster.run(LINKING_MS)
         assert cluster.unready() == unready
-        assert "disk full" in cluster.safety(1).reason
+        assert "can't write" in cluster.safety(1).reason
 
 
 @pytest.mark.parametrize("keeps_serving", [False, True])
