@@ -91,6 +91,22 @@ async def test_claims_of_the_stateful_set(mock: MockApi) -> None:
     assert await client(mock).claimed() == {0, 12}
 
 
+@pytest.mark.parametrize(
+    ("answer", "is_deleted"),
+    [
+        ({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}, True),
+        ({"metadata": {}}, False),
+        (HTTPStatus.FORBIDDEN, False),
+        (HTTPStatus.TOO_MANY_REQUESTS, False),
+    ],
+)
+async def test_namespace_is_deleted_only_if_the_api_says_so(
+    mock: MockApi, answer: object, is_deleted: bool
+) -> None:
+    mock.objects["/api/v1/namespaces/shop"] = answer
+    assert await client(mock).is_namespace_deleted() == is_deleted
+
+
 async def test_labels_of_a_node(mock: MockApi) -> None:
     mock.objects["/api/v1/nodes/n1"] = {"metadata": {"labels": {"zone": "a"}}}
     assert await client(mock).node_labels("n1") == {"zone": "a"}

@@ -53,7 +53,7 @@ class World:
         self.formed = formed
         self.rows = [member(each) for each in range(5)]
         self.answers = True
-        self.ready = self.hangs = False
+        self.ready = self.hangs = self.namespace_ends = False
         self.refusal = self.danger = self.saved_locality = ""
         self.on_members: Callable[[], None] = lambda: None
         self.starts: list[tuple[int, str]] = []
@@ -71,6 +71,9 @@ class World:
         if isinstance(self.answer, ApiError):
             raise self.answer
         return self.answer
+
+    async def is_namespace_deleted(self) -> bool:
+        return self.namespace_ends
 
     async def claimed(self) -> set[int]:
         if isinstance(self.claims, ApiError):
@@ -302,6 +305,18 @@ async def test_uninstall_and_scaling_to_zero_neither_remove_nor_hang(
         world.pod.terminate()
         assert await world.ends_within(limit_s)
         assert not world.removals
+
+
+@pytest.mark.parametrize("answer", [sized(5), sized(3)])
+@on_mock_clock
+async def test_pod_does_not_hold_up_the_deletion_of_its_namespace(answer: Scale) -> None:
+    """The StatefulSet and the service account outlast the pods, and a pod that has stopped never returns."""
+    async with running(World(4, sized(5))) as world:
+        world.answer, world.danger, world.ready = answer, "node 1: no answer", True
+        world.pod.terminate()
+        assert not await world.ends_within(2 * TIMEOUT_S)
+        world.namespace_ends = True
+        assert await world.ends_within(AT_ONCE_S)
 
 
 @pytest.mark.parametrize("refusal", ["", "There is no majority."])

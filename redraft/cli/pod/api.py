@@ -1,4 +1,4 @@
-"""Reads a pod's StatefulSet, volume claims and Node from the Kubernetes API.
+"""Reads a pod's StatefulSet, namespace, volume claims and Node from the Kubernetes API.
 
 Nothing is ever written, so the service account needs only `get` and `list`.  Requests specify no resource
 version, so the API server returns the newest state.  The token is sent only to the API server: no proxy is
@@ -96,7 +96,8 @@ class Api:
         self._address = address
         self._account = account
         self._stateful_set = f"/apis/apps/v1/namespaces/{quote(namespace)}/statefulsets/{quote(stateful_set)}"
-        self._claims = f"/api/v1/namespaces/{quote(namespace)}/persistentvolumeclaims"
+        self._namespace = f"/api/v1/namespaces/{quote(namespace)}"
+        self._claims = f"{self._namespace}/persistentvolumeclaims"
         self._claim_name = re.compile(rf".+-{re.escape(stateful_set)}-([0-9]+)")
 
     async def scale(self) -> Scale:
@@ -107,6 +108,14 @@ class Api:
         first, wanted = found.spec.ordinals.start, found.spec.replicas
         existing = min(max(wanted, found.status.replicas), NODES_MAX)
         return Scale(range(first, first + wanted), range(first, first + existing))
+
+    async def is_namespace_deleted(self) -> bool:
+        """Return whether the deletion of the namespace is known to have begun."""
+        try:
+            found = await self._get(self._namespace, _Object)
+        except ApiError:  # Charts before 0.8 don't allow this request.
+            return False
+        return found is not None and found.metadata.deletion_timestamp is not None
 
     async def claimed(self) -> set[int]:
         """Return the ordinals that have a volume claim, with or without a pod; raises ApiError."""

@@ -24,6 +24,8 @@ Stopping, `stop_delay_s` after SIGTERM
 6. If the StatefulSet is gone or scaled to zero, the server stops at once.  It also stops if the API has
    denied access for `DENIED_S`, because `helm uninstall` deletes the service account too.  The cause may
    instead be an expired token, so a leaving pod keeps running as long as any wanted pod is alive.
+   The deletion of the namespace stops the server too.  Since Kubernetes 1.33, it removes nothing else until
+   all pods are gone, and no pod comes back.
 7. A pod that is unwanted, or whose removal has begun, serves until it is removed, and the server then exits
    by itself.  A removal can't be cancelled.  If the pod is wanted again, its successor joins as a new node.
 8. Otherwise the pod is being restarted, and remains a member.  It waits until the node is safe to stop and
@@ -287,6 +289,9 @@ class Pod:
             scale = self._scale
             if scale is not None and not scale.wanted and not self._api_error:
                 log.info("the StatefulSet was deleted or scaled to zero: the node remains a member")
+                return
+            if not self._api_error and await self._api.is_namespace_deleted():
+                log.info("the namespace is being deleted: stopping")
                 return
             if trio.current_time() - self._denied_since_s >= DENIED_S and not self._can_hand_over():
                 log.info("the service account has lost its access, as after an uninstall: stopping")

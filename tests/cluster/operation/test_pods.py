@@ -118,6 +118,15 @@ def test_no_write_is_lost_in_the_life_of_the_pods(tmp_path: Path) -> None:
         assert load.judge(pods.nodes[:1]) == []
 
 
+@pytest.mark.slow
+def test_pods_that_need_each_other_end_with_their_namespace(tmp_path: Path) -> None:
+    pods, _options, _authority = install(tmp_path)
+    with pods:
+        pods.scale(3)
+        pods.kill(0)
+        pods.delete_namespace()
+
+
 @pytest.mark.campaign
 def test_scale_down_that_is_interrupted_ends_well(tmp_path: Path) -> None:
     pods, options, _authority = install(tmp_path, replicas=1)

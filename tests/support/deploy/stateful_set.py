@@ -189,6 +189,15 @@ class StatefulSet:
             self.terminating.add(ordinal)
             os.kill(process.pid, signal.SIGTERM)
 
+    def delete_namespace(self) -> None:
+        """Delete all pods, keep all other objects as Kubernetes 1.33 does, and wait until the pods end."""
+        self._publish("/api/v1", "namespaces", NAMESPACE, {"metadata": {"deletionTimestamp": "now"}})
+        running = [node.process for node in self.nodes if node.process.running]
+        for node in self.nodes:
+            self.delete(node.number)
+        wait_until(lambda: all(_has_ended(each.pid) for each in running), timeout_s=READY_S, what="the end")
+        assert all(each.wait() == 0 for each in running)
+
     def kill(self, ordinal: int) -> None:
         """Kill all processes of a pod, as at the end of its grace period."""
         process = self.nodes[ordinal].process

@@ -8,6 +8,7 @@ metadata:
 ---
 # A pod reads the number of replicas, to tell a restart from a cluster that shrinks.
 # A new pod lists the volume claims, so that it never bootstraps a cluster while old data exists.
+# A pod reads its namespace, so that it doesn't hold up its deletion. A Role grants access to no other one.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -15,6 +16,7 @@ metadata:
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list]}
+  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
