@@ -231,6 +231,21 @@ def test_graceful_stop_hands_over_in_milliseconds() -> None:
     assert cluster.leader() != leader
 
 
+@pytest.mark.parametrize("offset", [0, 1])
+def test_graceful_stop_passes_over_a_voter_that_stops_too(offset: int) -> None:
+    """That voter may serve its clients for seconds yet, during which the two would trade the group."""
+    cluster = Cluster()
+    cluster.elect()
+    cluster.run(2000)
+    leader = cluster.leader()
+    followers = [each for each in cluster.nodes if each != leader]
+    cluster.nodes[followers.pop(offset)].hand_over(keeps_serving=True)
+    cluster.run(100)
+    assert cluster.run(400, until=lambda: cluster.nodes[leader].hand_over())
+    cluster.run(100)
+    assert [cluster.leader()] == followers
+
+
 @checks(request_rules.LEADER_DECIDES_MEMORY_LIMIT)
 def test_node_over_its_memory_limit_refuses_growth_on_every_replica() -> None:
     """-OOM is part of the entry: no replica applies what another one refused; deletions work."""

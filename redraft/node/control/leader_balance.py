@@ -184,7 +184,8 @@ class LeaderBalance:
             for voter, progress in raft.progress.items()
             if voter in raft.configuration.voters and self._heartbeat.in_touch(voter)
         }
-        ready = self._ready(raft, heirs) or heirs
+        staying = [voter for voter in heirs if not self._liveness.peer(voter).flags & STOPPING] or heirs
+        ready = self._ready(raft, staying) or staying
         return choose_successor(self._context.node_id, ready, heirs.__getitem__, heirs.__contains__)
 
     def _ready(self, raft: Raft, voters: Iterable[int]) -> list[int]:
