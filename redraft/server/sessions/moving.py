@@ -20,7 +20,7 @@ reach all nodes, they move only between the loopback addresses of one machine.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import cache, partial
 from math import inf
 from typing import Final
@@ -41,7 +41,7 @@ MOVED_S: Final = 30
 It should outlast a restart.  However, a Python program that has not closed its client can't exit meanwhile.
 """
 _MOVING: Final = b">4\r\n$6\r\nMOVING\r\n:%d\r\n:%d\r\n%b"
-_UNFIT: Final = DISK_FULL | LOADING | SICK | STOPPING
+_UNFIT: Final = DISK_FULL | LOADING | SICK
 
 log = logging.getLogger("redraft.server")
 
@@ -57,9 +57,8 @@ def may_have_moved(connection: Session) -> bool:
     if not _can_move(connection):
         return False
     front = connection.front
-    return bool(
-        _addresses(front, _other_nodes(front, fit=False), connection.local_address, connection.audience)
-    )
+    senders = _other_nodes(front, lambda machine: not all(_keeps_clients(front, each) for each in machine))
+    return bool(_addresses(front, senders, connection.local_address, connection.audience))
 
 
 def _can_move(connection: Session) -> bool:
@@ -92,24 +91,30 @@ def _movable(connections: Collection[Session]) -> list[Session]:
     return [each for each in found if each not in staying]
 
 
-def _other_nodes(front: Services, *, fit: bool) -> set[int]:
-    """Return the nodes of the other machines that are fit to take clients, or of those that are not.
+def _keeps_clients(front: Services, record: NodeRecord) -> bool:
+    """Return whether a node runs, and has no reason to send its clients away."""
+    node, peer = front.node, record.node_id
+    is_going = record.draining or record.leaving or node.heartbeat.flags_of(peer) & STOPPING
+    return node.reachability.is_up(peer) and not is_going
 
-    A machine is fit if all its processes are, because any of them may accept a connection.
-    """
+
+def _is_fit(front: Services, machine: Collection[NodeRecord]) -> bool:
+    """Return whether all processes of a machine can take clients, because any may accept a connection."""
     node = front.node
+    return all(
+        _keeps_clients(front, each)
+        and each.node_id not in node.reachability.impaired
+        and not node.heartbeat.flags_of(each.node_id) & _UNFIT
+        for each in machine
+    )
 
-    def is_fit(record: NodeRecord) -> bool:
-        peer = record.node_id
-        return (
-            node.reachability.is_up(peer)
-            and peer not in node.reachability.impaired
-            and not (record.draining or record.leaving or node.heartbeat.flags_of(peer) & _UNFIT)
-        )
 
+def _other_nodes(front: Services, counts: Callable[[Collection[NodeRecord]], bool]) -> set[int]:
+    """Return the nodes of each other machine that `counts`."""
+    node = front.node
     machines = by_machine(node.topology.nodes)
     machines.pop(machine_of(node.topology, node.node_id), None)
-    return {each.node_id for nodes in machines.values() if all(map(is_fit, nodes)) == fit for each in nodes}
+    return {each.node_id for machine in filter(counts, machines.values()) for each in machine}
 
 
 def _addresses(front: Services, nodes: set[int], local_address: str, audience: Audience) -> list[Address]:
@@ -174,7 +179,7 @@ class MovingClients:
     def _send_away(self) -> bool:
         """Tell each client that has no valid target yet, and return whether any that can move is left."""
         front, is_any_left = self._front, False
-        targets_at = cache(partial(_addresses, front, _other_nodes(front, fit=True)))
+        targets_at = cache(partial(_addresses, front, _other_nodes(front, partial(_is_fit, front))))
         self._told = {each: target for each, target in self._told.items() if not each.closed}
         self._woken &= self._told.keys()
         for connection in _movable(front.connections.values()):

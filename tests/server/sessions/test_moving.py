@@ -9,6 +9,8 @@ import pytest
 
 from redraft.base.address import AnnouncedAddress, Audience, TlsPorts
 from redraft.base.limits import CLIENTS_CRON_MS
+from redraft.node.runtime.health import Health
+from redraft.raft.messages import DISK_FULL, LOADING, SICK
 from redraft.topology.state import Drain
 from tests.support.certificates import Authority
 from tests.support.node import cluster_in_memory
@@ -253,3 +255,30 @@ def test_shutdown_does_not_follow_a_client_to_the_next_node(new_site):
     assert (stopped, targets(sender)) == ([1], [])
     moved.post("SHUTDOWN", "FORCE")
     assert stopped == [1, 2]
+
+
+@pytest.mark.parametrize("flag", [DISK_FULL, LOADING, SICK])
+def test_shutdown_needs_no_force_beside_an_unfit_node_that_keeps_its_clients(new_site, monkeypatch, flag):
+    site, stopped = new_site(), []
+    site.fronts[1].stop_node = lambda: stopped.append(1)
+    unfit, flags = site.cluster.nodes[2].health, Health.flags.fget
+    monkeypatch.setattr(Health, "flags", property(lambda health: flags(health) | flag * (health is unfit)))
+    site.run(500)
+    assert site.cluster.nodes[1].heartbeat.flags_of(2) & flag
+    site.asking().post("SHUTDOWN")
+    assert stopped == [1]
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda site: site.cluster.crash(2),
+        lambda site: site.cluster.change(1, Drain(2, draining=True)),
+    ],
+    ids=["stopped", "drained"],
+)
+def test_shutdown_needs_force_beside_a_node_that_may_have_sent_the_client(new_site, spoil):
+    site = new_site()
+    spoil(site)
+    site.run(500)
+    assert "SHUTDOWN FORCE" in str(site.asking().call("SHUTDOWN"))
