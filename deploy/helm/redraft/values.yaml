@@ -64,7 +64,7 @@ networkPolicy:
   from: []
 
 # Spread pods across hosts and zones. With `preferred` they may share one; with `required` they stay pending.
-# Three pods or more then need three zones.
+# Two pods then need two zones, and more pods need three.
 spread:
   hosts: preferred
   zones: preferred
