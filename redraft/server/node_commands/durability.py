@@ -168,12 +168,11 @@ def shutdown(connection: Session, args: list[bytes]) -> Reply:
         raise CommandError(SYNTAX)
     if b"safe" in options and b"force" not in options and (group := _group_at_risk(connection)) is not None:
         raise CommandError(f"ERR Errors trying to SHUTDOWN. Group {group} would have no quorum")
-    # redis-py repeats SHUTDOWN when the connection closes, so it would stop each node that it is moved to.
     if b"force" not in options and may_have_moved(connection):
         raise CommandError(
             "ERR This client may have been moved here from another node. Use SHUTDOWN FORCE to stop this one"
         )
-    connection.wants_moving = False
+    connection.front.moving_clients.note_shutdown(connection)
     logging.getLogger("redraft.server").warning("SHUTDOWN from %s: stopping", connection.address)
     connection.clients.audit.finish(connection, b"+OK")
     connection.block(BlockedOn.CLOSE)

@@ -15,6 +15,10 @@ The rules follow from what the libraries do with the message:
 
 A node can't tell a proxy's or NAT's connection from a direct one.  So unless `move_clients` says that clients
 reach all nodes, they move only between the loopback addresses of one machine.
+
+redis-py repeats SHUTDOWN when its connection closes, and would stop each node that it is moved to.  With
+`move_clients = yes`, those nodes refuse it.  Otherwise SHUTDOWN moves nobody, so that a script can still use
+it on one node after another.
 """
 
 from __future__ import annotations
@@ -57,8 +61,15 @@ def may_have_moved(connection: Session) -> bool:
     if not _can_move(connection):
         return False
     front = connection.front
-    senders = _other_nodes(front, lambda machine: not all(_keeps_clients(front, each) for each in machine))
+    senders = _other_nodes(front, partial(_may_have_sent_clients, front))
     return bool(_addresses(front, senders, connection.local_address, connection.audience))
+
+
+def _may_have_sent_clients(front: Services, machine: Collection[NodeRecord]) -> bool:
+    """Of several processes, only one sees a SHUTDOWN.  The others move their clients as for a signal."""
+    if front.config.move_clients == "yes" or len(machine) > 1:
+        return not all(_keeps_clients(front, each) for each in machine)
+    return any(each.draining or each.leaving for each in machine)
 
 
 def _can_move(connection: Session) -> bool:
@@ -161,7 +172,7 @@ class MovingClients:
         self._woken: set[Session] = set()
         """The connections whose blocking command was ended.  One that stays may wait again in peace."""
         self._count = 0
-        self._is_stopping = False
+        self._is_stopping = self._stops_in_silence = False
 
     def review(self) -> None:
         """Send the clients away if this node is being drained or removed."""
@@ -174,7 +185,12 @@ class MovingClients:
     def leave_for_stop(self) -> bool:
         """Send the clients away, and return whether all that can move have left.  Call this repeatedly."""
         self._is_stopping = True
-        return not self._send_away()
+        return self._stops_in_silence or not self._send_away()
+
+    def note_shutdown(self, sender: Session) -> None:
+        """Prepare for a stop that a client has asked for."""
+        sender.wants_moving = False
+        self._stops_in_silence = self._front.config.move_clients != "yes"
 
     def _send_away(self) -> bool:
         """Tell each client that has no valid target yet, and return whether any that can move is left."""

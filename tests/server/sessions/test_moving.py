@@ -243,7 +243,7 @@ def test_a_drained_node_sends_clients_away_until_it_is_undrained(new_site):
 
 def test_shutdown_does_not_follow_a_client_to_the_next_node(new_site):
     """redis-py repeats SHUTDOWN when its connection closes."""
-    site, stopped = new_site(), []
+    site, stopped = new_site(move_clients="yes"), []
     for node, front in site.fronts.items():
         front.stop_node = lambda node=node: stopped.append(node)
     sender = site.asking()
@@ -257,9 +257,24 @@ def test_shutdown_does_not_follow_a_client_to_the_next_node(new_site):
     assert stopped == [1, 2]
 
 
+def test_by_default_shutdown_moves_nobody_and_stops_one_node_after_another(new_site):
+    site, stopped = new_site(), []
+    for node, front in site.fronts.items():
+        front.stop_node = lambda node=node: stopped.append(node)
+    neighbor = site.asking()
+    site.asking().post("SHUTDOWN")
+    assert site.leave()
+    site.announce_stop(1)
+    site.asking(node=2).post("SHUTDOWN")
+    site.cluster.crash(1)
+    site.run(500)
+    site.asking(node=3).post("SHUTDOWN")
+    assert (stopped, targets(neighbor)) == ([1, 2, 3], [])
+
+
 @pytest.mark.parametrize("flag", [DISK_FULL, LOADING, SICK])
 def test_shutdown_needs_no_force_beside_an_unfit_node_that_keeps_its_clients(new_site, monkeypatch, flag):
-    site, stopped = new_site(), []
+    site, stopped = new_site(move_clients="yes"), []
     site.fronts[1].stop_node = lambda: stopped.append(1)
     unfit, flags = site.cluster.nodes[2].health, Health.flags.fget
     monkeypatch.setattr(Health, "flags", property(lambda health: flags(health) | flag * (health is unfit)))
@@ -270,15 +285,15 @@ def test_shutdown_needs_no_force_beside_an_unfit_node_that_keeps_its_clients(new
 
 
 @pytest.mark.parametrize(
-    "spoil",
+    ("setting", "spoil"),
     [
-        lambda site: site.cluster.crash(2),
-        lambda site: site.cluster.change(1, Drain(2, draining=True)),
+        ("yes", lambda site: site.cluster.crash(2)),
+        ("auto", lambda site: site.cluster.change(1, Drain(2, draining=True))),
     ],
     ids=["stopped", "drained"],
 )
-def test_shutdown_needs_force_beside_a_node_that_may_have_sent_the_client(new_site, spoil):
-    site = new_site()
+def test_shutdown_needs_force_beside_a_node_that_may_have_sent_the_client(new_site, setting, spoil):
+    site = new_site(move_clients=setting)
     spoil(site)
     site.run(500)
     assert "SHUTDOWN FORCE" in str(site.asking().call("SHUTDOWN"))
