@@ -602,6 +602,15 @@ def test_upgrade_with_the_same_values_adds_no_minimum_of_zones(render_beside, li
     assert zone_constraint(upgraded).get("minDomains") == minimum
 
 
+@pytest.mark.parametrize(("named", "engine"), [({}, "rocksdb"), ({"engine": "hash"}, "hash")])
+def test_upgrade_that_leaves_out_the_engine_keeps_it(render_beside, named, engine):
+    """The default `maxmemory` of `hash` would otherwise evict the keys on disk."""
+    *secrets, stateful_set = scaled("default", 3)
+    stateful_set["spec"]["template"] = node_template(render({"settings": {"engine": "rocksdb"}}))
+    settings = tomllib.loads(settings_file(render_beside([*secrets, stateful_set], {"settings": named})))
+    assert (settings["engine"], "maxmemory" in settings) == (engine, engine == "hash")
+
+
 def test_tls_changes_only_without_pods(render_beside):
     with pytest.raises(RefusedError, match="can't change while pods run"):
         render_beside(scaled("all", 3), {})

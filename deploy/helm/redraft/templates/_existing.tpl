@@ -95,6 +95,13 @@ such minimum. A release from that time stays without it, since its volumes may t
 {{- if $requires }}yes{{ end }}
 {{- end }}
 
+{{/* The engine in the pods' settings, if any. Nodes keep it when it is left out, so the chart must too. */}}
+{{- define "redraft.liveEngine" -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redraft.name" .) }}
+{{- $settings := dig "spec" "template" "metadata" "annotations" "redraft/settings" "" $live }}
+{{- regexFind `(?m)^engine = "\w+"` $settings | trimPrefix "engine = " | trimAll `"` }}
+{{- end }}
+
 {{/* Nodes with and without TLS can't reach each other, so a rolling update could never finish. */}}
 {{- define "redraft.checkTlsIsUnchanged" -}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redraft.name" .) }}

@@ -15,10 +15,14 @@
 
 {{- define "redraft.settings" -}}
 {{- $settings := dict }}
+{{- $engine := .Values.settings.engine | default (include "redraft.liveEngine" .) }}
+{{- with $engine }}
+{{- $_ := set $settings "engine" . }}
+{{- end }}
 {{- /* All replicas grow alike, so the kernel would kill them together. A full node refuses writes instead. */}}
 {{- with include "redraft.memoryLimit" . | atoi }}
 {{- $_ := set $settings "maxmemory_clients" (printf "%dmb" (min 2048 (div . 5))) }}
-{{- if eq ($.Values.settings.engine | default "hash" | toString | lower) "hash" }}
+{{- if eq ($engine | default "hash" | toString | lower) "hash" }}
 {{- $_ := set $settings "maxmemory" (printf "%dmb" (div (mul . 2) 5)) }}
 {{- end }}
 {{- end }}
