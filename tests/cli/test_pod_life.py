@@ -389,6 +389,18 @@ async def test_pod_that_a_quorum_needs_serves_until_that_quorum_is_gone(
         assert await world.ends_within(4)
 
 
+@pytest.mark.parametrize(("full", "stops"), [(range(5), True), (range(4), False)])
+@on_mock_clock
+async def test_pod_with_a_full_disk_does_not_wait_for_the_other_full_ones(full: range, stops: bool) -> None:
+    """The restart may be what gives it a larger volume."""
+    async with running(World(4, sized(5))) as world:
+        world.danger, world.ready = "nodes 1 and 2: can't write", True
+        for ordinal in full:
+            world.rows[ordinal].disk_full = True
+        world.pod.terminate()
+        assert await world.ends_within(2 * TIMEOUT_S) == stops
+
+
 @pytest.mark.parametrize("lag_s", [0.0, 0.4, 0.9])
 @on_mock_clock
 async def test_pods_that_wait_for_the_same_peer_stop_in_turn(lag_s: float) -> None:

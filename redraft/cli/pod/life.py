@@ -34,7 +34,8 @@ Stopping, `stop_delay_s` after SIGTERM
    StatefulSet's controller deletes pods from the highest ordinal down, even if a lower one is broken, so only
    this wait keeps the quorum.  The pod has left the clients' Service, but its peers still find it.
 10. A pod stops anyway once it has not been needed for `stop_timeout_s`.  A node without a quorum is not
-    ready, and neither is a sick or hung one, so such pods can always be replaced.
+    ready, and neither is a sick or hung one, so such pods can always be replaced.  A node that can't write
+    is not needed either, although it is ready if the others can't write too.
 11. Several pods may wait for the same peer, and become safe to stop together.  So a pod that was not safe
     must stay safe for `TURN_S` times its ordinal, by when it sees that a lower one has begun to stop.
 12. A server that has not exited `EXIT_S` after it was told to is killed.  The kubelet would do that only
@@ -302,7 +303,7 @@ class Pod:
                 )
             elif reason := await self._server.reason_not_to_stop():
                 turn_s = math.inf
-                if await self._server.is_ready():
+                if await self._is_needed():
                     needed_s = trio.current_time()
                     self._say("stop", f"waiting to stop: {reason}. {_ADVICE}", logging.WARNING)
                 elif self._gives_up(needed_s, reason):
@@ -315,6 +316,11 @@ class Pod:
             elif self._gives_up(needed_s, self._api_error):
                 return
             await trio.sleep(min(options.interval_s, STOPPING_INTERVAL_S))
+
+    async def _is_needed(self) -> bool:
+        """Return whether a node that is not safe to stop can take part in a quorum (rules 9 and 10)."""
+        own = (await self._read_members() or {}).get(self._options.ordinal, ())
+        return not any(row.disk_full for row in own) and await self._server.is_ready()
 
     def _gives_up(self, needed_s: float, reason: str) -> bool:
         """Return whether a pod that was last needed at `needed_s` stops despite a reason to wait."""
