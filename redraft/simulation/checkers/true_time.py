@@ -94,8 +94,11 @@ class TrueTime:
                 self.is_true, self._guess_error_ms = False, min(self._guess_error_ms, error_ms)
                 self.protects_locks &= error_ms < 0
                 self.counts["wrong_guess_of_time"] = 1
-        self.protects_locks &= error_ms <= self._guess_error_ms + NEAR_MS
-        off_ms = max(abs(error_ms), abs(error_ms + node.context.cluster_time.gap_ms))
+        time = node.context.cluster_time
+        # If a guess precedes a new cluster's first switch, its groups follow the gap to the later time.
+        latest_ms = error_ms + max(0, time.followed_ms - time.steady_ms)
+        self.protects_locks &= latest_ms <= self._guess_error_ms + NEAR_MS
+        off_ms = max(abs(error_ms), abs(error_ms + time.gap_ms))
         Checker.CLUSTER_TIME.require(
             not self.is_true or (error_ms if cluster.clock_jumps else off_ms) <= self.error_ms_max,
             f"the time of node {process.number} is off by {off_ms:.0f} ms",
