@@ -35,8 +35,8 @@ NO_QUORUM, DENIED = (AccessDeniedError(AT, Exception(text)) for text in (NOT_CUR
 def test_ping_waits_only_for_what_may_pass(monkeypatch, capsys, *, arguments, replies, code, text):
     left = list(replies)
 
-    async def send_command(_address, _timeout_s, *words):
-        assert words == ("REDRAFT", "STATUS", "CHECK", arguments.split()[0])
+    async def send_command(_address, _timeout_s, *words, via):
+        assert (words, via) == (("REDRAFT", "STATUS", "CHECK", arguments.split()[0]), None)
         if isinstance(reply := left.pop(0), ping.NoAnswerError):
             raise reply
         return reply

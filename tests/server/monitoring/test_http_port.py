@@ -30,7 +30,7 @@ async def test_http_serves_its_paths_on_one_connection(site):
             assert await web.get(path, None, stream) == 200
         assert samples_of(web.text)["redraft_ready"] == 1
         assert await web.get("/", method="POST") == 405
-        site.cluster.nodes[1].context.stopping = True
+        site.cluster.nodes[1].hand_over(keeps_serving=True)
         assert (await web.get("/readyz"), web.text) == (503, "not ready: the node is stopping\n")
         web.port._observer = None
         assert [await web.get(path) for path in ("/healthz", "/readyz", "/metrics")] == [200, 503, 503]
