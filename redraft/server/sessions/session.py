@@ -413,6 +413,7 @@ class Services:
 
     startup_bytes: int
     stop_node: Callable[[], None]
+    note_shutdown: Callable[[Session], None]
 
     def __init__(
         self,
