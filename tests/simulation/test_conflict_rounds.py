@@ -11,7 +11,11 @@ from random import Random
 
 import pytest
 
-from tests.simulation.steady_load import Load, measure
+from redraft.accel.scan import key_slot
+from redraft.base.apply_format import KEPT_FREE_MS
+from redraft.base.limits import TICK_MS
+from redraft.simulation.workloads.single_commands import tags_of_group
+from tests.simulation.steady_load import Load, measure, on_stage
 
 MIXES = {
     "blocks": "MULTI; INCR $; INCR $; EXEC",
@@ -24,6 +28,8 @@ LAYOUTS = {"three leaders": Load((), (1, 2, 3)), "five nodes": Load((), (1, 2, 3
 CLIENTS = 10
 ROUNDS_MAX = 8
 """Beside plain writes, a batch needs three entries.  Each takes two rounds if the disks are busy."""
+WARM_UP_ROUNDS = 80
+"""Until the sequencer has taken over, a plain write may wait for 100 ms, and then bar locks for 50 more."""
 FACTORS = {"MSET and MGET": 3}
 """A read of free keys needs no entry, but one of contended keys shares the batch of the writes."""
 
@@ -37,7 +43,7 @@ def _load(layout, mix, keys):
 
     nodes = [client % layout.size + 1 for client in range(CLIENTS)]
     clients = tuple(" | ".join(each for _ in range(50) for each in operations(node)) for node in nodes)
-    return layout._replace(clients=clients, nodes=(1,), warm_up_rounds=60, measured_rounds=40)
+    return layout._replace(clients=clients, nodes=(1,), warm_up_rounds=WARM_UP_ROUNDS, measured_rounds=40)
 
 
 @pytest.mark.slow
@@ -50,3 +56,22 @@ def test_neighbors_differ_at_most_twofold_and_no_client_starves(layout, mix):
     assert max(rounds) <= ROUNDS_MAX
     assert all(max(pair) <= FACTORS.get(mix, 2) * min(pair) for pair in pairwise(rounds))
     assert max(each.slowest_rounds for each in costs) <= 2 * ROUNDS_MAX
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_transaction_goes_on_soon_after_an_idle_group_has_stopped_barring_locks(node):
+    def waited_ms(stage, _load):
+        events, replies = stage.cluster.events, []
+        keys = [b"k" + tags_of_group(stage.cluster, group)[0] for group in (1, 2)]
+        stage.transfer(1, 1)
+        stage.wait(100)
+        server = stage.process(node).server
+        server.front.coordinator.lock_waits.keep_free(1, [key_slot(keys[0])])
+        stage.until(lambda: stage.replica(1, 1).transactions.claims, "locks are barred")
+        began_us = events.now_us
+        server.session().send([[b"MULTI"], *([b"INCR", key] for key in keys), [b"EXEC"]], replies.extend)
+        stage.until(lambda: replies, "the transaction has ended")
+        assert replies[-1] == b"*2\r\n:1\r\n:1\r\n"
+        return (events.now_us - began_us) / 1000
+
+    assert KEPT_FREE_MS / 2 < on_stage(Load((), (1, 2)), waited_ms) < KEPT_FREE_MS + 3 * TICK_MS

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
+from math import inf
 from typing import Final
 
 from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
@@ -172,6 +173,8 @@ class LockWaits:
             and (node.now_ms() < until_ms or (needs_answer and node.has_leader(group)))
             and self.owns(group, slots)
         ):
+            # An idle group's log doesn't show that KEEPFREE has ended, but the next CLAIM's reply does.
+            until_ms = min(until_ms, node.now_ms() + self._kept_free_ms(group))
             wait(released, 0)
             is_granted |= transaction_id.number in self._granted.get(group, ())
             if (
@@ -181,6 +184,14 @@ class LockWaits:
             ):
                 return True
         return is_granted
+
+    def _kept_free_ms(self, group: int) -> float:
+        """Return the most time until a group's first KEEPFREE ends, or infinity if none is known."""
+        if (replica := self._node.replicas.get(group)) is None:
+            return inf
+        clock_ms, claims = replica.applier.clock_ms, replica.transactions.claims
+        ends_ms = (claim.until_ms for name, claim in claims.items() if name.origin == NOBODY)
+        return min((each - clock_ms for each in ends_ms if each > clock_ms), default=inf)
 
     def applied(self, replica: Replica) -> Sequence[int]:
         """Wake waiting transactions after a replica has applied entries.
