@@ -16,7 +16,7 @@ from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBa
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions import session as server_session
-from redraft.simulation.runs.run import Shape
+from redraft.simulation.runs.run import BUSY_SETTINGS, Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
 from redraft.simulation.scenarios.splits import begin_split
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -31,6 +31,8 @@ from redraft.transactions.jobs import batch
 ONE_GROUP = Shape(front_ends=True, settings={"request_timeout_ms": 5000, "leader_wait_ms": 3000})
 TWO_GROUPS = replace(ONE_GROUP, groups=2)
 IN_SCRIPT = replace(ONE_GROUP, busy_max_s=SCRIPT_BUSY_MAX_S)
+KEEPS_LEAD = replace(ONE_GROUP, settings={**ONE_GROUP.settings, **BUSY_SETTINGS})
+"""A busy leader's first keepalive comes within this election timeout, so it isn't replaced."""
 HANG_MS = 5000
 DELEGATE, ORIGIN = 1, 3
 STEP_MS = 5
@@ -240,7 +242,7 @@ def hung_delegate_is_killed(stage: Stage) -> None:
     client.expect(b"", error=b"-TRYAGAIN")
 
 
-@scenario(ONE_GROUP)
+@scenario(KEEPS_LEAD)
 def busy_delegate_is_killed(stage: Stage) -> None:
     """A leader is killed in a long command while a script waits there, so the origin runs that script."""
     client = _hang_delegate(stage)
