@@ -360,3 +360,5 @@ VALKEY_9_2_PAYLOADS: Final[Replay] = RELEASE_0_8
 """RESTORE accepts the RDB versions of Valkey 9.2 and 10, and names their types that redraft lacks."""
 ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
 """A change stream records only changes, causes no evictions, and marks every loss and its end."""
+FILE_BACKUPS: Final[Peers] = RELEASE_0_8
+"""Nodes supply the files of their stores to a backup."""

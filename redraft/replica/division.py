@@ -47,19 +47,24 @@ def divide_copy(engine: DiskEngine, migration: int, group: int, configuration: b
     """
     parent, _header = open_checkpoint(engine, [], None)
     child = Applier(Keyspace(engine, (), (0, 0, 0)), None)
-    slots = frozenset(_inherit(parent, migration, child))
-    _inherit_counts(parent.keyspace, child.keyspace)
-    others = [slot for slot in parent.keyspace.slots if slot not in slots]
-    importing = sorted(parent.keyspace.importing)
-    child.keyspace.expiry_queue.drop_slots([*others, *importing])
-    engine.delete_slots(others)
-    engine.delete_slots(importing, even_if_empty=True)
+    _inherit(parent, migration, child)
+    take_over(engine, parent.keyspace, child.keyspace)
     point = split_point(parent, migration)
     assert point is not None
     # The child reuses the collection ids that the parent allocated after BEGIN, and the engine only
     # recognizes a collection as new if its id is above `last_collection`.
     engine.state.last_collection = min(engine.state.last_collection, point.collections_made)
     engine.checkpoint_now(encode_checkpoint(child, group, point.term, configuration))
+
+
+def take_over(engine: DiskEngine, old: Keyspace, new: Keyspace) -> None:
+    """Count the keys of a new keyspace's slots in the old one's engine, and delete all other keys."""
+    _inherit_counts(old, new)
+    slots, importing = frozenset(new.slots), sorted(old.importing)
+    others = [slot for slot in old.slots if slot not in slots]
+    new.expiry_queue.drop_slots([*others, *importing])
+    engine.delete_slots(others)
+    engine.delete_slots(importing, even_if_empty=True)
 
 
 def _inherit(parent: Applier, migration: int, child: Applier) -> list[int]:

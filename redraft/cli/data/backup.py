@@ -27,6 +27,7 @@ from redraft.cli.data.key_options import identity_option, recipient_option
 from redraft.cli.data.path_or_url import PathOrUrl
 from redraft.storage.archive.encryption import Keys, show_encryption
 from redraft.storage.archive.locations import Location
+from redraft.storage.archive.shared_files import SHARED
 from redraft.tools.backup.archive_check import ArchiveCheck, check_key
 from redraft.tools.backup.archive_record import read_record
 from redraft.tools.backup.chain import Chain, Link
@@ -65,8 +66,15 @@ _parents_option = click.option(
     type=_DIRECTORY,
     multiple=True,
     metavar="DIR",
-    help="Where to look for parent backups that have moved: a backup or a directory of backups. Can be "
-    "repeated.",
+    help="Where to look for parent backups or shared files that have moved: a backup or a directory of "
+    "backups. Can be repeated.",
+)
+_files_option = click.option(
+    "--files",
+    "as_files",
+    is_flag=True,
+    help="Copy the files of the rocksdb engine instead of the keys. This is much faster, and the backups in "
+    "one directory share their files. The nodes themselves write to a bucket, so they need its credentials.",
 )
 
 
@@ -113,6 +121,7 @@ def backup() -> None:
     \b
     redraft backup DIR --at HOST:PORT    short for: redraft backup save DIR ...
     redraft backup DIR --since EARLIER   store only what has changed
+    redraft backup DIR --files           copy rocksdb's files, for large data
     redraft backup rotate DIR --keep 7   for cron: add one, delete the oldest
     redraft backup list DIR
     redraft backup verify DIR
@@ -127,6 +136,7 @@ def backup() -> None:
     metavar="EARLIER",
     help="Store only what has changed since the backup EARLIER. A restore then needs both.",
 )
+@_files_option
 @_parents_option
 @recipient_option
 @identity_option
@@ -135,6 +145,7 @@ def backup() -> None:
 def save(
     directory: Location,
     since: Location | None,
+    as_files: bool,
     parents: Sequence[Location],
     recipients: Sequence[str],
     identities: Sequence[Path],
@@ -145,16 +156,21 @@ def save(
 
     The cluster keeps serving clients. To resume an interrupted backup, run the same command again.
     """
+    if since and as_files:
+        raise click.UsageError("--files needs no --since, because it reuses the files of its neighbors.")
     keys = Keys(recipients, identities)
     endpoint = node_endpoint(address, timeout_s)
     with file_errors(directory):
         earlier = _reader(parents, keys).chain(since) if since else None
         try:
             with Progress("backup") as progress:
-                manifest = take_backup(endpoint, directory, progress.update, since=earlier, keys=keys)
+                manifest = take_backup(
+                    endpoint, directory, progress.update, since=earlier, keys=keys, as_files=as_files
+                )
         except InterruptedBackupError as error:
             raise BackupError(f"{error.cause} Run the same command again to resume this backup.") from None
         size = sum(path.stat().st_size for path in files_of(directory, manifest))
+        size += sum(each.size for each in set(manifest.shared_files))
     click.echo(
         f"Backed up the cluster as of {show_time(manifest.unix_ms)} to {directory}: {format_size(size)}."
     )
@@ -162,6 +178,18 @@ def save(
         click.echo(f"It is {show_encryption(keys.labels)}.")
     if earlier:
         _say_needed(earlier.links)
+    if as_files:
+        _say_shared(directory, manifest)
+
+
+def _say_shared(directory: Location, manifest: Manifest) -> None:
+    """Say where the files of a new backup are, and what has been checked."""
+    files = counted(len(set(manifest.shared_files)), "file")
+    click.echo(f"It needs {files} in {directory.resolve().parent / SHARED}.")
+    if manifest.checked:
+        click.echo("The nodes have read all keys in these files, and the stored copies match them.")
+    else:
+        click.echo("Its keys and files were not read back. `redraft backup verify` does that.")
 
 
 def _duration_ms(text: str) -> int:
@@ -184,8 +212,10 @@ def _duration_ms(text: str) -> int:
     "full_every_ms",
     type=_duration_ms,
     metavar="DURATION",
-    help="Take incremental backups until the last full one is this old, such as 12h or 7d.",
+    help="Take incremental backups until the last full one is this old, such as 12h or 7d. With "
+    "--files, read the keys and files back only this often; --keep then counts the backups that were.",
 )
+@_files_option
 @_archive_option
 @click.option(
     "--accept-holes-until",
@@ -203,6 +233,7 @@ def rotate(
     directory: Location,
     keep: int,
     full_every_ms: int | None,
+    as_files: bool,
     archives: Sequence[Location],
     accepted: str | None,
     recipients: Sequence[str],
@@ -217,7 +248,7 @@ def rotate(
     With --archive, also check the archive, and delete its files that no backup in the directory needs.
     """
     keys = Keys(recipients, identities)
-    if full_every_ms and recipients and not identities:
+    if full_every_ms and recipients and not (identities or as_files):
         raise click.UsageError(
             "An incremental backup has to decrypt its parent: add --identity, or leave out --full-every."
         )
@@ -228,15 +259,30 @@ def rotate(
     keys.prepare_to_verify()
     endpoint = node_endpoint(address, timeout_s)
 
-    def take(place: Location, parent: Chain | None) -> None:
+    def write(place: Location, parent: Chain | None, *, checks: bool = False) -> Chain:
         try:
             with Progress("backup") as progress:
-                take_backup(endpoint, place, progress.update, since=parent, keys=keys)
+                take_backup(
+                    endpoint,
+                    place,
+                    progress.update,
+                    since=parent,
+                    keys=keys,
+                    as_files=as_files,
+                    checks=checks,
+                )
         except InterruptedBackupError as error:
             raise BackupError(
                 f"{error.cause} No backup was added, and the next run starts a new one."
             ) from None
-        with open_backup(_reader((), keys).chain(place), work_dir) as state:
+        return _reader((), keys).chain(place)
+
+    def take_files(place: Location, checks: bool) -> None:
+        with open_backup(write(place, None, checks=checks), work_dir) as state:
+            _say_shared(place, state.manifest)
+
+    def take(place: Location, parent: Chain | None) -> None:
+        with open_backup(write(place, parent), work_dir) as state:
             _verify(state)
         if parent:
             click.echo(f"It is incremental and builds on {parent.directory}.")
@@ -258,6 +304,7 @@ def rotate(
             keys,
             _REPORTER,
             check.run if archives else None,
+            take_files if as_files else None,
         ).run()
 
 
@@ -327,8 +374,10 @@ def _lines_of(catalog: Catalog) -> Iterator[str]:
     checksums = {each.checksum for each in catalog.complete.values()}
     for path in catalog.newest_first():
         manifest = catalog.complete[path]
-        kind = "incremental" if manifest.parent else "full"
+        kind = "files" if manifest.stores else "incremental" if manifest.parent else "full"
         facts = f"cluster {manifest.cluster_id}, {show_encryption(manifest.recipients or ())}"
+        if manifest.stores:
+            facts += ", read back when taken" if manifest.checked else ", not read back when taken"
         if manifest.parent and manifest.parent.checksum not in checksums:
             facts += f", needs {manifest.parent.path}, which is not listed"
         yield f"{show_time(manifest.unix_ms):24}  {kind:11}  {path}  {facts}"

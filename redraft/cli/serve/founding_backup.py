@@ -1,7 +1,8 @@
 """Loads a founder's share of the backup in `restore_from`, as the first states of its groups.
 
-The records go from the backup into the engine as they are, without commands or a log.  This runs in a thread
-while the node waits for its cluster (`redraft.node.hosting.first_states`).
+The records go from the backup into the engine as they are, without commands or a log.  If the backup has
+files and the node can use them, it installs those instead.  This runs in a thread while the node waits for
+its cluster (`redraft.node.hosting.first_states`).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from redraft import __version__
 from redraft.base.configuration.config import Config
 from redraft.base.errors import OutdatedError, RedraftError, ShareTooLargeError
 from redraft.base.plurals import counted
-from redraft.base.progress import ProgressLog
+from redraft.base.progress import BYTES, ProgressLog
 from redraft.base.units import format_size, parse_unix_ms
 from redraft.commands.semantics import NEWEST
 from redraft.node.control.acl_file import Users
@@ -28,6 +29,7 @@ from redraft.node.control.cluster_users import is_open
 from redraft.node.hosting.first_states import FirstState, Loaded, begin_load, end_load, read_loaded
 from redraft.node.hosting.replica_storage import ReplicaStorage
 from redraft.node.startup.data_directory import FIRST_STATES, DataDirectory
+from redraft.node.startup.stages import Share
 from redraft.raft.configuration import Configuration
 from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.locations import location_of
@@ -38,6 +40,8 @@ from redraft.tools.backup.restore_point import BackupReader, file_errors
 from redraft.tools.backup.state import BackupState
 from redraft.tools.transfer.reporter import Reporter
 from redraft.topology.cluster_map import Group
+from redraft.topology.records import GroupRecord
+from redraft.topology.slots import ranges_of
 from redraft.topology.users import INITIAL_ACL, AclRecord, ChangeUsers, change_users
 
 LABEL_DIGITS: Final = 24
@@ -52,9 +56,9 @@ def load_backup(
     directory: DataDirectory,
     users: Users | None,
     open_storage: Callable[[Worker], ReplicaStorage],
-    groups: Sequence[Group],
+    share: Share,
 ) -> str:
-    """Make the first states of `groups` durable, unless an earlier start has.  Return their label.
+    """Make a founder's first states durable, unless an earlier start has.  Return their label.
 
     `users` are those in the node's settings.  Raises RedraftError.
     """
@@ -64,7 +68,7 @@ def load_backup(
         closing(open_storage(worker)) as storage,
     ):
         try:
-            loaded = _Load(config, directory, storage, groups).run(users)
+            loaded = _Load(config, directory, storage, share).run(users)
         except RedraftError as error:
             reason = _OPTION.sub(r"--restore-\1", str(error)).replace("--work-dir", "--engine rocksdb")
             kind = ShareTooLargeError if isinstance(error, ShareTooLargeError) else BackupError
@@ -87,33 +91,49 @@ class _Load:
     """One attempt to load the first states."""
 
     def __init__(
-        self, config: Config, directory: DataDirectory, storage: ReplicaStorage, groups: Sequence[Group]
+        self, config: Config, directory: DataDirectory, storage: ReplicaStorage, share: Share
     ) -> None:
-        self._config, self._directory, self._storage, self._groups = config, directory, storage, groups
+        self._config, self._directory, self._storage, self._share = config, directory, storage, share
 
     def run(self, users: Users | None) -> Loaded:
         config, reader = self._config, self._reader()
         to_ms = parse_unix_ms(config.restore_to) if config.restore_to else None
         backup = reader.find(location_of(str(config.restore_from)), to_ms)
-        chosen = (read_manifest(backup).checksum, config.restore_archive, to_ms, config.restore_data_only)
-        source = _hash(__version__, chosen, config.engine, self._groups, users)
+        manifest, share = read_manifest(backup), self._share
+        installs = bool(manifest.stores) and config.engine == "rocksdb" and not config.groups_given
+        chosen = (manifest.checksum, config.restore_archive, to_ms, config.restore_data_only)
+        placed = (share.node_id, share.place(len(manifest.indexes))) if installs else share.groups
+        source = _hash(__version__, chosen, config.engine, placed, users)
         if (loaded := read_loaded(self._directory)) is not None and loaded.source == source:
             return loaded
-        log.info("restoring %s of %s", counted(len(self._groups), "group"), backup)
+        if installs:
+            log.info("installing the files of %s", backup)
+        else:
+            log.info("restoring %s of %s", counted(len(share.groups), "group"), backup)
         begin_load(self._directory)
         with reader.open_at(backup, to_ms) as state:
             if state.semantics > NEWEST:
                 raise OutdatedError("It has data of a newer release: use that release.")
             settings = {} if config.restore_data_only else restored_settings(state)
             acl = None if config.restore_data_only else _merged(state.topology.acl, users)
-            count = self._fill(state, config.changed(**settings))
+            groups = self._groups_of(state) if installs else {}
+            restored = config.changed(**settings)
+            count = self._install(state, restored, groups) if installs else self._fill(state, restored)
+            records = tuple(
+                GroupRecord(each.group_id, each.slots, each.voters, initial_voters=each.voters)
+                for each in groups.values()
+            )
+            gathering = state.topology.gathering
+            home = (
+                0 if gathering.spreading or gathering.home not in groups else groups[gathering.home].group_id
+            )
             # Founders may see different files in an archive, and then stop at different entries.
             positions = state.positions() if config.restore_archive else {}
             # The label must differ unless the founders have also given the groups the same slots.
-            loaded_as = acl, settings, config.starts_gathered
+            loaded_as = acl, settings, config.starts_gathered, *records
             facts = _hash(NEWEST, state.manifest.checksum, sorted(positions.items()), *loaded_as)
             label = f"{show_time(state.unix_ms)} ({facts[:LABEL_DIGITS]})"
-            return Loaded(source, label, count, acl, settings, state.stored_definitions())
+            return Loaded(source, label, count, acl, settings, state.stored_definitions(), records, home)
 
     def _reader(self) -> BackupReader:
         config = self._config
@@ -126,11 +146,36 @@ class _Load:
             log.warning,
         )
 
+    def _groups_of(self, backup: BackupState) -> dict[int, Group]:
+        """Map each of a backup's groups to the new group that gets its slots."""
+        layout = backup.layout()
+        return {
+            old: Group(new.group_id, tuple(ranges_of(sorted(slots))), new.voters)
+            for (old, slots), new in zip(layout.items(), self._share.place(len(layout)), strict=True)
+        }
+
+    def _install(self, backup: BackupState, config: Config, groups: dict[int, Group]) -> int:
+        """Make the backup's stores the states of this node's groups, and return their number of keys."""
+        own = {old: group for old, group in groups.items() if self._share.node_id in group.voters}
+        stores, states = backup.manifest.stores or {}, []
+        size = sum(file.size for old in own.keys() & stores for file in stores[old].files.values())
+        meter = _Meter("restore", size, BYTES)
+        for old, group in own.items():
+            with backup.opened(old, meter.update) as replay, file_errors(self._directory.path):
+                assert replay.applier.disk is not None
+                if not replay.keyspace.weights.known:
+                    raise BackupError("Its files are of release 0.2: set --groups to load its keys instead.")
+                states.append(state := FirstState.in_place_of(replay.applier, group))
+                _check_fits(states, config)
+                state.save(self._directory, backup.unix_ms)
+                self._storage.install(group.group_id, replay.applier.disk.store)
+        return sum(each.keyspace.key_count for each in states)
+
     def _fill(self, backup: BackupState, config: Config) -> int:
         """Load and save the states, and return their number of keys.  `config` has the restored settings."""
         with ExitStack() as stack:
             states, by_slot = [], dict[int, FirstState]()
-            for group in self._groups:
+            for group in self._share.groups:
                 applier = self._storage.stage(group, None)
                 if applier.disk is None:
                     stack.callback(applier.keyspace.engine.close)

@@ -53,6 +53,7 @@ from redraft.node.startup.discovery import LoadBackup, find_cluster, form_cluste
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.other_cluster import ClusterCheck
+from redraft.node.startup.stages import Share
 from redraft.node.startup.startup_state import AccessSettings, StartupState
 from redraft.node.transport.handshake import BootstrapStage
 from redraft.node.transport.peers import Peers
@@ -74,7 +75,6 @@ from redraft.storage.stores.registry import opener
 from redraft.storage.wal.file_system import OsFileSystem
 from redraft.storage.wal.options import WalOptions
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
-from redraft.topology.cluster_map import Group
 from redraft.topology.users import INITIAL_ACL
 
 if TYPE_CHECKING:
@@ -366,12 +366,12 @@ async def _form_or_join(
 
 
 async def _load_backup(
-    config: Config, directory: DataDirectory, users: Users | None, heap: ProcessHeap, groups: list[Group]
+    config: Config, directory: DataDirectory, users: Users | None, heap: ProcessHeap, share: Share
 ) -> str:
     from redraft.cli.serve.founding_backup import load_backup  # noqa: PLC0415 - other nodes start sooner without it
 
     open_storage = partial(_replica_storage, config, directory.engine_path)
-    label = await trio.to_thread.run_sync(load_backup, config, directory, users, open_storage, groups)
+    label = await trio.to_thread.run_sync(load_backup, config, directory, users, open_storage, share)
     heap.trim()
     return label
 

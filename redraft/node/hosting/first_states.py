@@ -4,6 +4,9 @@ Each founder loads the slots of its own groups before it promises to form the cl
 first state is like a snapshot of entry FIRST_INDEX, and no log has the entries up to that one.  Every node
 that lacks the state therefore gets a snapshot, as if the log had been compacted.
 
+With a backup of files, the first topology has the backup's groups instead of those of the initial
+configuration, so that each of the backup's stores can become a first state.
+
     DIR/first-states/          the temporary files of a load
     DIR/first-states/loaded    msgpack of `Loaded`; exists once all states are durable
 
@@ -26,16 +29,20 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from redraft.base.databases import MARK
+from redraft.accel.scan import key_slot
+from redraft.base.apply_format import UPLOAD_MS
+from redraft.base.databases import MARK, STANDBY_KEY
 from redraft.base.errors import CorruptionError
 from redraft.base.files import fsync_path, replace_file
 from redraft.commands.semantics import NEWEST
+from redraft.commands.strings.uploads import is_stored_upload, is_upload
 from redraft.node.hosting.engine_conversion import write_snapshot
 from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import FIRST_STATES, DataDirectory, remove_path
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
+from redraft.replica.division import take_over
 from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.storage.engine.interface import Chunk
@@ -46,13 +53,16 @@ from redraft.storage.engine.value_record import (
     collection_id,
     has_expiring_fields,
     letters_of,
+    shifted,
 )
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.storage.wal.file_system import OsFileSystem
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
-from redraft.topology.records import INITIAL_EPOCH
+from redraft.topology.cluster_map import Group
+from redraft.topology.records import INITIAL_EPOCH, Gathering, GroupRecord, first_free_group_id
 from redraft.topology.state import TOPOLOGY_GROUP, topology_group_placement
 from redraft.topology.users import AclRecord
 
@@ -76,6 +86,10 @@ class Loaded(msgspec.Struct, frozen=True):
     settings: dict[str, str]
     stored: list[Chunk]
     """The topology group's keys: scripts, libraries and index definitions."""
+    groups: tuple[GroupRecord, ...] = ()
+    """The groups that replace those of the initial configuration, if any."""
+    home: int = 0
+    """The one among them in which the slots are gathered, or 0."""
 
 
 class FirstState:
@@ -84,6 +98,32 @@ class FirstState:
     def __init__(self, applier: Applier, group: int, configuration: Configuration) -> None:
         self.keyspace = applier.keyspace
         self._applier, self._group, self._configuration = applier, group, configuration.encode()
+
+    @classmethod
+    def in_place_of(cls, old: Applier, group: Group) -> FirstState:
+        """Turn the state of a backup's group on disk into a first state, with the keys of `group`'s slots."""
+        engine, offset_ms = old.disk, old.clock_offset_ms
+        assert engine is not None
+        applier = Applier(keyspace := Keyspace(engine, group.initial_slots, (0, 0, 0)), None)
+        keyspace.databases = old.keyspace.databases.of_slots(keyspace.slots)
+        keyspace.collections_made = old.keyspace.collections_made
+        take_over(engine, old.keyspace, keyspace)
+        if key_slot(STANDBY_KEY) in keyspace.slots:
+            keyspace.remove(key_slot(STANDBY_KEY), STANDBY_KEY)
+        # Unfinished uploads are among the keys that expire soon, and expiry times must become Unix times.
+        before_ms = None if offset_ms else old.clock_ms + UPLOAD_MS + 1
+        for slot in keyspace.slots:
+            for key in engine.expiry_queue.keys_of(slot, before_ms):
+                if (offset_ms or is_upload(key)) and (record := engine.get(slot, key)) is not None:
+                    if is_stored_upload(slot, key, record):
+                        keyspace.remove(slot, key)
+                    else:
+                        keyspace.put(slot, key, shifted(record, -offset_ms))
+                    keyspace.journal.clear()
+                    engine.make_room()
+        keyspace.journal.clear()
+        keyspace.free_dropped()
+        return cls(applier, group.group_id, Configuration(group.voters))
 
     def add(self, chunk: Chunk) -> None:
         """Store keys, whose expiry times must be Unix times, or the members of a collection."""
@@ -172,6 +212,13 @@ def _start_logs(directory: DataDirectory, bootstrap: Bootstrap, node_log: WriteA
         stored_acl=loaded.acl or msgspec.UNSET,
         settings=loaded.settings or msgspec.UNSET,
     )
+    if loaded.groups:
+        topology = replace(
+            topology,
+            groups=loaded.groups,
+            next_group_id=max(topology.next_group_id, first_free_group_id(loaded.groups)),
+            stored_gathering=Gathering(loaded.home) if loaded.home else msgspec.UNSET,
+        )
     applier, (voters, learners) = TopologyApplier(cluster.topology, None), topology_group_placement(topology)
     state = FirstState(applier, TOPOLOGY_GROUP, Configuration(voters, (), learners))
     for chunk in loaded.stored:

@@ -175,6 +175,7 @@ def examine(
         for index, split in _open_splits(view, group, store, checkpoints):
             begun[split.child, index] = split
     initial_groups = {each.group_id for each in initial.topology.groups if initial.node_id in each.voters}
+    initial_groups -= {each.group_id for each in topology.groups if each.initial_voters}
     initial_groups |= {
         each.group_id
         for each in topology.groups

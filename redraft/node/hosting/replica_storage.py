@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.files import fsync_path
 from redraft.base.rare_states import reached
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.transfer_directories import (
@@ -106,6 +107,10 @@ class ReplicaStorage:
 
         Must be called from a task.  Raises OSError, CorruptionError or StorageFailedError.
         """
+        raise NotImplementedError
+
+    def install(self, group: int, store: DiskStore) -> None:
+        """Durably link the files of another store as a group's state, before any is open.  Raises OSError."""
         raise NotImplementedError
 
     def commit_staged(self, group: int) -> None:
@@ -303,6 +308,14 @@ class DiskStorage(ReplicaStorage):
         del self._busy[path]
         self._staged[group.group_id], is_staged = (path, engine), True
         return state
+
+    def install(self, group: int, store: DiskStore) -> None:
+        path = self._next_path(group)
+        self._files.make_tree(path.parent)
+        store.copy_to(path)
+        for name in self._files.children(path):
+            fsync_path(path / name)
+        self._sync_parents(path)
 
     def commit_staged(self, group: int) -> None:
         if group != TOPOLOGY_GROUP:

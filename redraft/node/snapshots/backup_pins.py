@@ -1,14 +1,14 @@
-"""Retains a group's snapshot stream, and the log after it, for each backup in progress.
+"""Retains a group's snapshot stream or files, and the log after them, for each backup in progress.
 
 Such a *pin* outlives the backup's connection, so that the backup can resume.  It ends when the backup
-releases it, hasn't read the group for `PIN_MS`, or has lost its stream (`snapshot_sources`).  No file is
-written.
+releases it, hasn't read the group for `PIN_MS`, or has lost its stream (`snapshot_sources`).  Files are
+only linked, and none is written.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec import Struct
 
@@ -16,6 +16,7 @@ from redraft.base.limits import KIB, TICK_MS
 from redraft.base.resp import CommandError
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import floor_of_copy
+from redraft.node.snapshots.backup_copy import UNFIT, BackupCopy
 
 if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
@@ -30,6 +31,8 @@ BACKUPS_MAX: Final = 16
 READ_BYTES: Final = 512 * KIB
 """The most snapshot or log data that one request of a backup returns."""
 PACED_BYTES_MIN: Final = KIB
+
+_T = TypeVar("_T")
 
 
 def check_position(group: int, history: History, position: Position) -> None:
@@ -69,21 +72,36 @@ class BackupPins:
         self.started_over = context.measurements.started_over
         """A function with which readers of pinned data report that they had to restart a copy."""
 
-    def has_new_stream(self, name: bytes, group: int) -> bool:
+    def has_new_stream(self, name: bytes, group: int, *, as_files: bool = False) -> bool:
         """Return whether a backup has a snapshot stream that can still be read from the beginning."""
         stream = self._pin(name, group)[0].stream
-        return stream is not None and not stream.released and not stream.error
+        is_of_kind = isinstance(stream, BackupCopy) == as_files
+        return stream is not None and is_of_kind and not (stream.released or stream.error)
 
-    def open_stream(self, name: bytes, group: int, index_min: int) -> None:
+    def open_stream(self, name: bytes, group: int, index_min: int, *, as_files: bool = False) -> None:
         """Start a snapshot stream for a backup that includes at least entry `index_min`."""
         pin, replica = self._pin(name, group)
         pin.close_stream()
-        pin.stream = self._sources.open(replica, index_min)
+        if not as_files:
+            pin.stream = self._sources.open(replica, index_min)
+        elif self._sources.storage.file_format(group):
+            pin.stream = self._sources.start(
+                BackupCopy(self._sources, replica, index_min, self._context.pacer)
+            )
+        else:
+            del self._pins[name][group]
+            raise CommandError(
+                f"{UNFIT} Its engine is {self._context.config.engine}, and only rocksdb can be backed up as "
+                "files: leave out --files"
+            )
 
     def stream_index(self, name: bytes, group: int) -> int | None:
         """Return the index of the last entry in a backup's snapshot, or None if it hasn't started yet."""
         pin, _replica = self._pin(name, group)
         assert pin.stream is not None
+        if why := pin.stream.error:
+            pin.close_stream()
+            raise CommandError(f"TRYAGAIN The snapshot of group {group} was given up: {why}")
         if pin.stream.header is None and self._context.checkpoints_fail:
             pin.close_stream()
             raise CommandError("TRYAGAIN The node can't write a checkpoint: see its log")
@@ -94,25 +112,42 @@ class BackupPins:
 
         Returns b"" at the end of the snapshot, and None if the caller should try again later.
         """
-        pin = self._pins.get(name, {}).get(group)
-        stream = pin.stream if pin is not None else None
-        if stream is not None and stream.error:
-            raise self._gone(group, f"The snapshot of group {group} was given up: {stream.error}")
-        if stream is None or stream.header is None or stream.index != index or not stream.has(offset):
-            raise self._gone(group, f"The node does not keep this snapshot of group {group}")
-        pin, replica = self._pin(name, group)
-        self._check_log(name, group, replica, index)
+        stream = self._stream(name, group, index, lambda stream: stream.has(offset))
         stream.release(offset)
         if self._context.pacer.has_clients:
-            self._context.pacer.raise_floor(floor_of_copy(stream.size, as_files=False))
+            self._context.pacer.raise_floor(floor_of_copy(stream.size, as_files=stream.store is not None))
         if self._budget.available <= 0:
             return None
         paced = max(self._budget.bytes_per_s * TICK_MS / 1000, PACED_BYTES_MIN)
         data = stream.read(offset, int(min(READ_BYTES, 2 * paced)))
         if data == b"":
-            pin.close_stream()
+            self._pins[name][group].close_stream()
         self._budget.spend(len(data or b""))
         return data
+
+    def use_files(self, name: bytes, group: int, index: int, operation: Callable[[BackupCopy], _T]) -> _T:
+        """Start or poll an operation on a backup's copy of a store, and give the copy up if that fails."""
+        stream = self._stream(name, group, index, lambda stream: isinstance(stream, BackupCopy))
+        try:
+            return operation(cast("BackupCopy", stream))
+        except CommandError:
+            self._pins[name].pop(group).close_stream()
+            raise
+
+    def _stream(
+        self, name: bytes, group: int, index: int, is_usable: Callable[[SnapshotSource], bool]
+    ) -> SnapshotSource:
+        """Return the snapshot that a backup has begun to read, if the node still has it and its log."""
+        pin = self._pins.get(name, {}).get(group)
+        stream = pin.stream if pin is not None else None
+        if isinstance(stream, BackupCopy) and not stream.has_room():
+            stream.fail("the disk is nearly full")
+        if stream is not None and stream.error:
+            raise self._gone(group, f"The snapshot of group {group} was given up: {stream.error}")
+        if stream is None or stream.header is None or stream.index != index or not is_usable(stream):
+            raise self._gone(group, f"The node does not keep this snapshot of group {group}")
+        self._check_log(name, group, self._pin(name, group)[1], index)
+        return stream
 
     def history(self, name: bytes, group: int) -> History:
         """Return the history of the replica that supplies a group's log."""

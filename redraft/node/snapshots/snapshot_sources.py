@@ -418,11 +418,12 @@ class SnapshotSources:
         `files_to` is a peer that takes the store's files.  It may get an older snapshot, whose transfer a
         restart has interrupted.
         """
-        source: SnapshotSource
         if files_to and self.storage.file_format(replica.group.group_id):
-            source = FilesSource(self, replica, index_min, files_to)
-        else:
-            source = StreamSource(self, replica, index_min)
+            return self.start(FilesSource(self, replica, index_min, files_to))
+        return self.start(StreamSource(self, replica, index_min))
+
+    def start(self, source: SnapshotSource) -> SnapshotSource:
+        """Start the task of a new source, and return that source."""
         source.task = self._context.scheduler.spawn(self._run, source)
         return source
 

@@ -20,9 +20,9 @@ from redraft.base.wiring import unwired
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import ask_to_join, describe
+from redraft.node.startup.stages import Share
 from redraft.node.transport.handshake import BootstrapStage, RefusalKind, RemoteRefusalError
 from redraft.node.transport.peers import INTRODUCE_AGAIN_S, Peers
-from redraft.topology.cluster_map import Group
 
 WAITING_LOG_MS: Final = 2000
 """How long a starting node waits before it logs which nodes are missing."""
@@ -37,7 +37,7 @@ MEMBERS_ASKED_MAX: Final = 3
 LOST_DATA: Final = (RefusalKind.WIPED, RefusalKind.OLDER_COPY)
 BY_A_MEMBER: Final = (RefusalKind.WIPED, RefusalKind.CLUSTER)
 
-LoadBackup = Callable[[list[Group]], Awaitable[str]]
+LoadBackup = Callable[[Share], Awaitable[str]]
 """A function that loads a founder's groups from a backup, and returns the label of their data."""
 _Failures = dict[Address, OSError | PeerRefusedError]
 
@@ -98,10 +98,10 @@ async def find_cluster(
 
 async def _load_if_due(bootstrap: Bootstrap, load: LoadBackup) -> bool:
     """Load this founder's share of the backup if it is time to, and return whether it was."""
-    if (groups := bootstrap.stages.begin_load()) is None:
+    if (share := bootstrap.stages.begin_load()) is None:
         return False
     try:
-        bootstrap.stages.loaded(await load(groups))
+        bootstrap.stages.loaded(await load(share))
     except ShareTooLargeError:
         if not bootstrap.stages.ask_for_equal_shares():
             raise

@@ -95,6 +95,17 @@ class Wanted:
     locality: str
 
 
+@dataclass(frozen=True, slots=True)
+class Share:
+    """What a founder must load from a backup."""
+
+    node_id: int
+    groups: list[Group]
+    """This node's groups in the initial configuration."""
+    place: Callable[[int], tuple[Group, ...]]
+    """Places another number of groups on the founders, as the initial configuration would."""
+
+
 class Stages:
     """The state machine that takes a node from NEW through PROMISED to FORMED."""
 
@@ -194,8 +205,8 @@ class Stages:
             return f"waiting for {_names(others)} to restore the backup"
         return (
             f"this node has restored the data of {self._loaded}, but {name} that of {others[name]}: start "
-            "all nodes again with the same release, users, controller and restore settings. If they have "
-            "these, a backup or an archive has grown meanwhile, so give the earlier time in --restore-to"
+            "all nodes again with the same release, users, engine, controller and restore settings. If they "
+            "have these, a backup or an archive has grown meanwhile, so give the earlier time in --restore-to"
         )
 
     @property
@@ -293,20 +304,27 @@ class Stages:
         self._has_listened = True
         self._advance()
 
-    def begin_load(self) -> list[Group] | None:
-        """Return this node's groups if it must now load them from the backup and call `loaded`."""
+    def begin_load(self) -> Share | None:
+        """Return this node's share if it must now load that from the backup and call `loaded`."""
         wanted = self._wanted
         if self.stage != BootstrapStage.NEW or not self._has_met_all() or not self._must_load():
             return None
         self._loaded, self._loaded_by = "", self._localities()
         own, nodes = list(self._listed).index(wanted.own.client) + 1, range(1, len(self._listed) + 1)
-        groups = initial_groups(tuple(nodes), wanted.groups, wanted.replication_factor, self._loaded_by)
+        place = partial(
+            initial_groups,
+            tuple(nodes),
+            replication_factor=wanted.replication_factor,
+            localities=self._loaded_by,
+        )
+        groups = place(wanted.groups)
         slots = gathered_slots(len(groups)) if self._descriptor().gathers else [each.slots for each in groups]
-        return [
+        hosted = [
             Group(each.group_id, owned, each.voters)
             for each, owned in zip(groups, slots, strict=True)
             if own in each.voters
         ]
+        return Share(own, hosted, place)
 
     def ask_for_equal_shares(self) -> bool:
         """Give up placing replicas by locality after a load didn't fit.  Return whether that may help."""

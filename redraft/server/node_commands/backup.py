@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
+from redraft.base.errors import ConfigError
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import LOADING
-from redraft.commands.gates import BACKUP_REQUESTS, BACKUP_VERIFICATIONS, STANDBY_CLUSTERS, TIMELINES
+from redraft.commands.gates import (
+    BACKUP_REQUESTS,
+    BACKUP_VERIFICATIONS,
+    FILE_BACKUPS,
+    STANDBY_CLUSTERS,
+    TIMELINES,
+)
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep, wait_until
@@ -31,7 +40,10 @@ from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import Handler, begin_wait, call_groups, in_task, require_semantics
 from redraft.server.sessions.session import Session
+from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.frames import encode_entries
+from redraft.storage.archive.locations import ObjectPath, location_of
+from redraft.storage.archive.shared_files import SHARED, SHARED_NAME
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.topology.records import encode_topology
 from redraft.topology.scripts import StoreNewer
@@ -71,6 +83,51 @@ def _snapshot(connection: Session, args: list[bytes]) -> Value:
         node.backups.open_stream(name, group, _read_indexes(node, [group])[group])
     index = node.backups.stream_index(name, group)
     return None if index is None else [index, arguments.INT64_MAX]
+
+
+@in_task
+def _files(connection: Session, args: list[bytes]) -> Value:
+    """REDRAFT BACKUP-FILES: copy a group's store, and reply with a `StoreCopy` once that is ready.
+
+    BACKUP-READ then supplies the files one after another, and BACKUP-SEND uploads one.
+    """
+    node, (name, (group, checks)) = connection.front.node, _arguments(args)
+    require_semantics(connection, FILE_BACKUPS, b"redraft backup-files")
+    if not node.backups.has_new_stream(name, group, as_files=True):
+        begin_wait(connection)
+        node.backups.open_stream(name, group, _read_indexes(node, [group])[group], as_files=True)
+    if (index := node.backups.stream_index(name, group)) is None:
+        return None
+    listed = node.backups.use_files(name, group, index, lambda copy: copy.describe(checks=bool(checks)))
+    return None if listed is None else msgspec.msgpack.encode(listed)
+
+
+def _send(connection: Session, args: list[bytes]) -> Value:
+    """REDRAFT BACKUP-SEND: upload a file of a copy, and reply with a `SharedFile` once it is stored."""
+    (name, (group, index, number)), pool = _arguments(args[:6]), _shared(args[6], "")
+    try:
+        keys = Keys(each.decode(errors="replace") for each in args[7:])
+    except ConfigError as error:
+        raise CommandError(f"ERR {error}") from None
+    sent = connection.front.node.backups.use_files(name, group, index, lambda it: it.send(number, pool, keys))
+    return None if sent is None else msgspec.msgpack.encode(sent)
+
+
+def _check(connection: Session, args: list[bytes]) -> Value:
+    """REDRAFT BACKUP-CHECK: read a shared file back, and reply with 1 if it is intact, or 0 if it is not."""
+    (name, (group, index)), path = _arguments(args[:5]), _shared(args[5], f"/{SHARED_NAME}")
+    backups, sha256 = connection.front.node.backups, args[6].decode(errors="replace")
+    is_intact = backups.use_files(name, group, index, lambda copy: copy.read_back(path, sha256))
+    return None if is_intact is None else int(is_intact)
+
+
+def _shared(url: bytes, ending: str) -> ObjectPath:
+    """Parse a URL.  A client can't make the node use its disk, or any objects but the files of backups."""
+    with suppress(ConfigError, UnicodeError):
+        path = location_of(url.decode())
+        if isinstance(path, ObjectPath) and re.search(rf"/{SHARED}/[0-9a-f]+{ending}\Z", str(path)):
+            return path
+    raise CommandError(f"ERR The URL must be that of a cluster's {SHARED} in a bucket")
 
 
 @in_task
@@ -292,11 +349,14 @@ def _verified(connection: Session, args: list[bytes]) -> Value:
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {
+    b"backup-check": _check,
     b"backup-end": _end,
+    b"backup-files": _files,
     b"backup-instant": _instant,
     b"backup-log": _log,
     b"backup-news": _news,
     b"backup-read": _read,
+    b"backup-send": _send,
     b"backup-snapshot": _snapshot,
     b"backup-verified": _verified,
 }

@@ -61,6 +61,8 @@ class Kind(IntEnum):
     """A `Provenance` in msgpack.  Releases before 0.5 skip this kind and the next."""
     STOP = 10
     """A msgpack array of `Stop` records, which is the last frame of a node that has stopped cleanly."""
+    FILE = 11
+    """The byte range [first, last) of a store's file (`redraft.storage.archive.shared_files`)."""
 
 
 READABLE_KINDS: Final = (Kind.WATERMARKS, Kind.POSITIONS, Kind.PROVENANCE, Kind.STOP)
@@ -147,7 +149,11 @@ class StoredFrame(NamedTuple):
 
     def read(self) -> bytes:
         """Return the body; raises CorruptionError, DecryptionError and OSError."""
-        body = self.stored_body()
+        return self.unpack(self._read_body())
+
+    def unpack(self, stored: bytes) -> bytes:
+        """Like `read`, for a caller that has the stored body."""
+        body = self._checked(stored)
         if self.keys is not None:
             body = self.keys.decrypt(body, _context_of(self), f"{self.path} at offset {self.offset}")
         try:
@@ -157,9 +163,14 @@ class StoredFrame(NamedTuple):
 
     def stored_body(self) -> bytes:
         """Return the body as it is stored, which needs no key; raises CorruptionError and OSError."""
+        return self._checked(self._read_body())
+
+    def _read_body(self) -> bytes:
         with self.path.open("rb") as file:
             file.seek(self.offset + HEADER_BYTES)
-            body = file.read(self.length)
+            return file.read(self.length)
+
+    def _checked(self, body: bytes) -> bytes:
         if crc32(body) != self.checksum:
             raise _damaged(self.path, self.offset)
         return body

@@ -66,6 +66,13 @@ class DiskExpiryQueue(ExpiryQueue):
             )
             self._lower_bound(entries[0])
 
+    def keys_of(self, slot: int, before_ms: int | None) -> list[bytes]:
+        """Return the keys in a slot that are due before a time, or at any time."""
+        if slot not in self._bounds or (before_ms is not None and self._bounds[slot][0] >= before_ms):
+            return []
+        high = None if before_ms is None else _DEADLINE.pack(before_ms)
+        return [name[_DEADLINE.size :] for name, _ in self._store.iterate(slot, DEADLINES, high=high)]
+
     def first(self, until_ms: int | None = None, /) -> Entry | None:
         heads = self._heads
         while heads and (until_ms is None or heads[0][0] <= until_ms):

@@ -151,6 +151,17 @@ def _library_version() -> str:
     return version("rocksdict")
 
 
+def file_format() -> str:
+    """Return the format's name, with the library's version because others may not support these files."""
+    return f"rocksdict {_library_version()}, layout {LAYOUT}"
+
+
+def has_newer_layout(name: str) -> bool:
+    """Return whether the `file_format` of another release has keys or options that this one can't use."""
+    layout = name.rpartition(" ")[2]
+    return not layout.isdecimal() or int(layout) > LAYOUT
+
+
 def _options(files_max: int = STORE_FILES_MIN, cache: Cache = BLOCK_CACHE.cache) -> Options:
     options = Options(raw_mode=True)
     options.set_max_open_files(files_max)
@@ -212,10 +223,13 @@ class RocksDBStore:
     copies_by_links = True
     wants_heads = True
 
-    def __init__(self, path: Path, pause: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, path: Path, pause: Callable[[], None] = lambda: None, *, is_foreign: bool = False
+    ) -> None:
         """Open the database in a directory, or create it; raises StoreCorruptionError and OSError.
 
-        `pause` is called between slices to release the GIL.
+        `pause` is called between slices to release the GIL.  With `is_foreign`, the files may be of another
+        version of RocksDB, so any error in opening them counts as damage.
         """
         self._pause = pause
         path.mkdir(parents=True, exist_ok=True)
@@ -233,7 +247,7 @@ class RocksDBStore:
         self._write_options = WriteOptions()
         vars_of: Any = self._write_options  # The type stub wrongly declares `disable_wal` as a method.
         vars_of.disable_wal = True
-        with _errors(path), unlocked_syncs(reads_too=True):
+        with _errors(path, of_copy=is_foreign), unlocked_syncs(reads_too=True):
             # Without options for the column family rocksdict reads them from the store, but loses some.
             try:
                 generations = path.parent.iterdir()  # These are the stores of the same group.
@@ -250,8 +264,7 @@ class RocksDBStore:
 
     @property
     def file_format(self) -> str:
-        """The format name, with the library version because other versions may not support these files."""
-        return f"rocksdict {_library_version()}, layout {LAYOUT}"
+        return file_format()
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -406,30 +419,7 @@ class RocksDBStore:
         self._compactions.resume()
 
     def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
-        """Verify a copy's checksums by iterating over it, since rocksdict has no verification call."""
-        blamed, access = self._path if is_own else path, AccessType.read_only()
-        cache = Cache(VERIFIED_CACHE_BYTES)
-        try:
-            with _errors(path, of_copy=True), unlocked_syncs(reads_too=True):
-                db = Rdict(str(path), _options(cache=cache), {"default": _options(cache=cache)}, access)
-        except StoreCorruptionError as error:
-            if not is_own:
-                raise
-            if ".sst" in str(error) or ".blob" in str(error):
-                raise note_damage(blamed, str(error.__cause__)) from error
-            return
-        steps = _read_all(db, blamed, check)
-        try:
-            while True:
-                with _errors(blamed, of_copy=not is_own), unlocked_syncs(reads_too=True):
-                    count = next(steps, None)
-                if count is None:
-                    return
-                yield count
-        finally:
-            steps.close()
-            with contextlib.suppress(Exception):  # Closing tries to flush the read-only store.
-                db.close()
+        return verify_files(path, check, self._path if is_own else None)
 
     def recover(self, room_bytes: int = 0) -> None:
         """Do nothing, since RocksDB either resumes by itself or `write` stops the node."""
@@ -508,6 +498,36 @@ class RocksDBView:
 
     def close(self) -> None:
         self._iterator = None
+
+
+def verify_files(path: Path, check: CheckRows, original: Path | None = None) -> Generator[int, None, None]:
+    """Verify a copy's checksums by iterating over it, since rocksdict has no verification call.
+
+    Damage in the files that the copy shares with an `original` store is blamed on that.
+    """
+    blamed, is_own, access = original or path, original is not None, AccessType.read_only()
+    cache = Cache(VERIFIED_CACHE_BYTES)
+    try:
+        with _errors(path, of_copy=True), unlocked_syncs(reads_too=True):
+            db = Rdict(str(path), _options(cache=cache), {"default": _options(cache=cache)}, access)
+    except StoreCorruptionError as error:
+        if not is_own:
+            raise
+        if ".sst" in str(error) or ".blob" in str(error):
+            raise note_damage(blamed, str(error.__cause__)) from error
+        return
+    steps = _read_all(db, blamed, check)
+    try:
+        while True:
+            with _errors(blamed, of_copy=not is_own), unlocked_syncs(reads_too=True):
+                count = next(steps, None)
+            if count is None:
+                return
+            yield count
+    finally:
+        steps.close()
+        with contextlib.suppress(Exception):  # Closing tries to flush the read-only store.
+            db.close()
 
 
 def _read_all(db: Rdict, blamed: Path, check: CheckRows) -> Generator[int, None, None]:

@@ -32,6 +32,7 @@ from redraft.tools.backup.manifest import (
     read_manifest,
     show_time,
 )
+from redraft.tools.backup.saved_stores import SavedStores
 from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -85,6 +86,8 @@ class Chain:
         self._checksums = [files_of(*link) for link in self.links]
         with reporter.phase("checksums", None, BYTES) as meter:
             check_files(ChainMap(*reversed(self._checksums)), meter.update)
+        self.stores = SavedStores(directory, self.manifest, places, keys) if self.manifest.stores else None
+        """The data groups of a backup of files, which `items` and `chunks` can't read."""
         size = OPEN_GROUPS_MAX * len(self.links)
         self._rows_of = lru_cache(2 * size)(rows_of)
         self._file = lru_cache(size)(self._open)
@@ -147,6 +150,9 @@ class Chain:
     def extent(self, group: int) -> Extent:
         """Estimate a group's size without reading its keys.  The key count is 0 for backups in format 1."""
         logged = EXPANSION * sum(path.stat().st_size for path in self.files(group, "log"))
+        if self.manifest.stores:
+            store = self.manifest.stores[group]
+            return Extent(store.keys, EXPANSION * sum(each.size for each in store.files.values()) + logged)
         if not self.manifest.salt:
             size = max((frame.last for frame in frames_of(self.files(group, "snapshot")[0])), default=0)
             return Extent(0, EXPANSION * size + logged)
@@ -164,8 +170,8 @@ class Chain:
         yield Footer(0, 0)
 
     def key_counts(self, group: int) -> dict[int, int]:
-        """Return the number of keys in each slot of a group's snapshot, or nothing for format 1."""
-        counts = self._file(0, group).contents().counts if self.manifest.salt else {}
+        """Return the number of keys in each slot of a group's snapshot, if the backup's format has them."""
+        counts = self._file(0, group).contents().counts if self.manifest.salt and not self.stores else {}
         return {part // 2: count for part, count in counts.items() if not part % 2}
 
     def chunks(self, group: int, slots: Container[int]) -> Iterator[Chunk]:

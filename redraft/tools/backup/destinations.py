@@ -32,6 +32,7 @@ from typing import Final
 from redraft.base.errors import RedraftError
 from redraft.base.files import fsync_path
 from redraft.storage.archive.locations import Location, ObjectPath, delete_files
+from redraft.storage.archive.shared_files import SHARED
 from redraft.tools.backup.manifest import (
     KEEP,
     MANIFEST,
@@ -85,9 +86,9 @@ class Catalog:
         """The backups that are omitted because they are of other clusters."""
         self.unreadable: dict[Location, str] = {}
         """Maps whatever may be a backup, but can't be read, to a sentence that says why."""
-        paths: list[Location] = sorted(place.iterdir(), key=str)
-        is_single = not cluster_id and any(each.name in (MANIFEST, UNFINISHED) for each in paths)
-        for path in [place] if is_single else paths:
+        self.paths: list[Location] = sorted(place.iterdir(), key=str)
+        is_single = not cluster_id and any(each.name in (MANIFEST, UNFINISHED) for each in self.paths)
+        for path in [place] if is_single else self.paths:
             try:
                 self._add(path)
             except OSError as error:
@@ -100,7 +101,7 @@ class Catalog:
         if run and self._cluster_id and run[1] != _tag_of(self._cluster_id):
             self.foreign.append(path)
             return
-        names = _names_in(path)
+        names = set() if path.name == SHARED and not (path / MANIFEST).exists() else _names_in(path)
         has_data = any(re.match(r"group-\d+\.(snapshot|log)", name) for name in names)
         if not has_data and names.isdisjoint((UNFINISHED, KEEP)) and not re.match(_TIME, path.name):
             return
@@ -241,7 +242,9 @@ class BucketDestination:
             with suppress(OSError):
                 self.delete(self._place)
             raise
-        (self._place / VERIFIED).write_bytes(b"This backup was read back and verified.\n")
+        (self._place / VERIFIED).write_bytes(
+            b"This backup is complete, and has passed the checks of its run.\n"
+        )
         self._list_and_clean()
         if self._place not in self._verified:
             raise BackupError(f"A later run has finished first, and has deleted {self._place}.")

@@ -7,6 +7,8 @@ copied snapshot starts over, and so does everything if the cluster turns out to 
 A bucket has no locks, so several runs may write to the same directory.  No run overwrites a group's object,
 or deletes one before the manifest exists.  The manifest is created with a conditional write, so only one run
 succeeds, and the others can't damage its backup.
+
+A backup of files differs only in what it copies of each data group (`redraft.tools.backup.files_copy`).
 """
 
 from __future__ import annotations
@@ -31,11 +33,13 @@ from redraft.base.files import fsync_path
 from redraft.base.limits import KIB, MIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.gates import SALTED_BACKUPS
+from redraft.commands.gates import FILE_BACKUPS, SALTED_BACKUPS
+from redraft.node.snapshots.backup_copy import UNFIT
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.raft.history import Position
 from redraft.storage.archive.buckets import TransientStoreError
 from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
+from redraft.storage.archive.frame_file import SYNC_BYTES
 from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
 from redraft.storage.archive.locations import (
     Location,
@@ -43,19 +47,24 @@ from redraft.storage.archive.locations import (
     delete_files,
     in_background,
 )
+from redraft.storage.archive.shared_files import SharedFile
 from redraft.storage.engine.count_check import MISCOUNTED
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
+from redraft.tools.backup.file_pool import FilePool, is_whole
+from redraft.tools.backup.files_copy import FilesCopy, Target
 from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
-from redraft.tools.backup.group_file import SYNC_BYTES, GroupWriter, PlainWriter
+from redraft.tools.backup.group_file import GroupWriter, PlainWriter
 from redraft.tools.backup.manifest import (
+    BUCKET_FORMAT,
+    FILES_FORMAT,
     FORMAT,
     KEEP,
     MANIFEST,
-    NEWEST_FORMAT,
     UNFINISHED,
     BackupError,
     Manifest,
+    SavedStore,
     log_path,
     read_manifest,
     sha256_of,
@@ -69,7 +78,13 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 POLL_S: Final = 0.02
 COPIES_MAX: Final = 8
-"""The number of snapshots that a backup copies concurrently, each from a different node."""
+"""The number of snapshots that a backup copies concurrently, each from a different node.
+
+It doesn't limit the nodes that send files to a bucket, because the command handles none of their data.
+"""
+SAVE_S: Final = 10.0
+"""The interval at which a backup records the files that it has stored, so that it can resume after them."""
+OF_FILES: Final = "files"
 FOLLOW_S: Final = 1.0
 """The interval, and time budget, for copying finished groups' logs while other snapshots are still running.
 
@@ -92,6 +107,9 @@ A B+ tree's memory map grows several-fold each time, so a copy eventually finish
 The limit guards against a disk that keeps filling up.
 """
 
+_TEMPORARY: Final = ("group-", UNFINISHED)
+"""The beginnings of the names that a backup writes before its manifest."""
+
 log = logging.getLogger("redraft.backup")
 
 OnProgress = Callable[[int, int, str], None]
@@ -112,6 +130,8 @@ class _Snapshot(msgspec.Struct):
     """The timeline of the last entry read.  It is saved before the entries, which a crash may lose."""
     timeline_index: int = 0
     """An index in that timeline, or 0 if the snapshot ends in it."""
+    store: SavedStore | None = None
+    """The files that take the snapshot's place."""
 
 
 class _Unfinished(msgspec.Struct):
@@ -124,10 +144,14 @@ class _Unfinished(msgspec.Struct):
     """The checksum of the parent backup's manifest.
 
     A full backup has "", or None if it is encrypted.  Release 0.3 rejects None, and would otherwise resume
-    the backup without encryption.
+    the backup without encryption.  A backup of files has OF_FILES, which no earlier release resumes.
     """
     snapshots: dict[int, _Snapshot] = {}
     recipients: tuple[str, ...] = ()
+    sent: dict[str, SharedFile] = {}
+    """The files that this backup has stored, by the identity of their originals."""
+    nodes: dict[int, int] = {}
+    """The node that last supplied each group's files, to this backup or an earlier one."""
 
 
 def _no_progress(_done: int, _total: int, _note: str) -> None:
@@ -151,6 +175,8 @@ def take_backup(
     since: Chain | None = None,
     keys: Keys = NO_KEYS,
     spreads: bool = True,
+    as_files: bool = False,
+    checks: bool = False,
     connect: Callable[[Endpoint], Client] = Client,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Manifest:
@@ -158,16 +184,28 @@ def take_backup(
 
     With `since`, only the changes since that backup are stored.  If `spreads` is false, the endpoint's node
     supplies every group that it hosts, one request at a time, so that its clients can share a socket.  The
-    backup is encrypted if `keys` has recipients.
+    backup is encrypted if `keys` has recipients.  `checks` makes a backup `as_files` a checked one
+    (`Manifest.checked`).
     """
     if keys.identities and not keys.recipients:
         raise BackupError("--identity only decrypts: add --recipient to encrypt the new backup.")
     with closing(Sources(endpoint, connect)) as sources:
         if since is not None:
             check_parent(since, sources.cluster_id, keys)
+        if as_files and sources.semantics < FILE_BACKUPS:
+            raise BackupError("A backup of files needs release 0.8 on all nodes: finish the upgrade first.")
+        pool = FilePool.beside(directory, sources.cluster_id) if as_files else None
         with locked(directory):
             download = _Download(
-                sources, directory, endpoint.timeout_s, sleep, since=since, spreads=spreads, keys=keys
+                sources,
+                directory,
+                endpoint.timeout_s,
+                sleep,
+                since=since,
+                spreads=spreads,
+                keys=keys,
+                pool=pool,
+                checks=checks,
             )
             manifest = download.run(on_progress)
             sources.release(download.name)
@@ -197,6 +235,8 @@ def check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
             f"{since.directory} is {show_encryption(recipients)}, but the new backup "
             f"would be {show_encryption(keys.labels)}: use the same recipients, or take a full backup."
         )
+    if since.manifest.stores:
+        raise BackupError(f"{since.directory} is a backup of files, which --files reuses without --since.")
     if not since.manifest.salt:
         raise BackupError(
             f"{since.directory} has the format of release 0.2 and can't be a parent. Complete the upgrade "
@@ -224,9 +264,11 @@ def locked(directory: Location) -> Iterator[None]:
         os.close(fd)
 
 
-def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None, keys: Keys) -> _Unfinished:
+def _begin_or_resume(
+    directory: Location, sources: Sources, since: Chain | None, keys: Keys, *, as_files: bool
+) -> _Unfinished:
     cluster_id = sources.cluster_id
-    no_parent = None if keys.recipients else ""
+    no_parent = OF_FILES if as_files else None if keys.recipients else ""
     path, parent = directory / UNFINISHED, since.manifest.checksum if since else no_parent
     if (directory / MANIFEST).exists():
         raise BackupError(f"{directory} already contains a complete backup: choose a new directory.")
@@ -253,8 +295,9 @@ def _begin_or_resume(directory: Location, sources: Sources, since: Chain | None,
             f"would be {show_encryption(keys.labels)}: use the same recipients, or a new directory."
         )
     if unfinished.parent != parent:
+        option = "format" if OF_FILES in (parent, unfinished.parent) else "--since"
         raise BackupError(
-            f"The backup in {directory} was started with a different --since: choose a new directory."
+            f"The backup in {directory} was started with a different {option}: choose a new directory."
         )
     return unfinished
 
@@ -271,9 +314,13 @@ def _resumed_indexes(directory: Location, snapshots: dict[int, _Snapshot]) -> It
     """Yield (group, last log index) for each group that an interrupted backup has already copied."""
     names = {path.name for path in directory.iterdir()}
     for group, snapshot in snapshots.items():
-        if isinstance(directory, Path) and snapshot_path(directory, group).name in names:
+        if isinstance(directory, Path) and (snapshot.store or snapshot_path(directory, group).name in names):
             yield group, _cut_after_intact(log_path(directory, group)) or snapshot.index
-        elif isinstance(directory, ObjectPath) and snapshot.objects and snapshot.objects.keys() <= names:
+        elif (
+            isinstance(directory, ObjectPath)
+            and (snapshot.store or snapshot.objects)
+            and snapshot.objects.keys() <= names
+        ):
             yield group, snapshot.index
 
 
@@ -288,7 +335,7 @@ def _commit(directory: Location, manifest: Manifest) -> None:
         with suppress(FileExistsError):
             write_json(directory / MANIFEST, manifest, exclusive=True)
     stored = read_manifest(directory)
-    unused = [name for name in listed.keys() - stored.files if name.startswith(("group-", UNFINISHED))]
+    unused = [name for name in listed.keys() - stored.files if name.startswith(_TEMPORARY)]
     try:
         delete_files([listed[name] for name in unused])
     except OSError as error:  # The bucket's credentials may allow creating objects but not deleting them.
@@ -308,6 +355,8 @@ class _Download:
         since: Chain | None,
         spreads: bool,
         keys: Keys = NO_KEYS,
+        pool: FilePool | None = None,
+        checks: bool = False,
     ) -> None:
         self._sources = sources
         self._directory = directory
@@ -317,21 +366,29 @@ class _Download:
         self._keys = keys
         self._spreads = spreads
         self._on_progress: OnProgress = _no_progress
-        self._state = _begin_or_resume(directory, sources, since, keys)
+        self._state = _begin_or_resume(directory, sources, since, keys, as_files=pool is not None)
         self.name = self._state.name
+        self._pool, self._target = pool, None
+        if pool is not None:
+            pool.create()
+            known, nodes = pool.reusable(keys.labels, self._state.sent.values())
+            self._state.nodes = nodes | self._state.nodes
+            self._target = Target(pool.path, keys, checks, known, self._state.sent)
+        self._unfit: set[tuple[int, int]] = set()
+        """The pairs (node, group) of the replicas that have refused to supply their files."""
         self._unsent: dict[int, bytearray] = {}
         """Maps each group to its encoded log frames that have not been uploaded to the bucket yet."""
         self._indexes = dict(_resumed_indexes(directory, self._state.snapshots))
         """Maps each group with a complete snapshot to the last log index copied."""
         sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
-        self._copies: dict[int, SnapshotCopy] = {}
+        self._copies: dict[int, SnapshotCopy | FilesCopy] = {}
         """The snapshot copies in progress, keyed by source node."""
         self._waiting: list[int] = []
         """The groups whose snapshot copy has not started."""
         self._restarts: Counter[tuple[int, bool]] = Counter()
         """Counts the restarts of snapshot copies by (group, whether the cause was the store's growth)."""
         self._bytes = 0
-        self._followed_at = time.monotonic()
+        self._followed_at = self._saved_at = time.monotonic()
         self._failing_since: float | None = None
 
     def run(self, on_progress: OnProgress) -> Manifest:
@@ -383,19 +440,36 @@ class _Download:
             self._state.salt or UNSET,
             parent,
         )
+        if self._pool is not None:
+            manifest = self._with_stores(manifest, self._pool)
         return (manifest.encrypted(self._keys) if self._keys.recipients else manifest).sealed()
+
+    def _with_stores(self, manifest: Manifest, pool: FilePool) -> Manifest:
+        """Make the shared files durable, and add them to a manifest."""
+        assert self._target is not None
+        stores = {group: each.store for group, each in sorted(self._state.snapshots.items()) if each.store}
+        pool.sync()
+        listing = pool.listing()
+        for group, store in stores.items():
+            for file in (each for each in store.files.values() if not is_whole(each, listing)):
+                self._target.known.pop(file.identity, None)
+                self._restart(group, f"{pool.path / file.name} has disappeared.")
+        return msgspec.structs.replace(
+            manifest, format=FILES_FORMAT, stores=stores, checked=self._target.checks
+        )
 
     def _finish_files(self) -> tuple[dict[str, str], int]:
         """Make all backup files durable.  Return their checksums by name, and the backup's format version."""
         snapshots = {group: self._state.snapshots[group] for group in sorted(self._indexes)}
         if isinstance(self._directory, ObjectPath):
             self._send_logs()
-            return dict(pair for each in snapshots.values() for pair in each.objects.items()), NEWEST_FORMAT
+            return dict(pair for each in snapshots.values() for pair in each.objects.items()), BUCKET_FORMAT
         files = {}
         for group, snapshot in snapshots.items():
             open_to_append(path := log_path(self._directory, group)).close()
             fsync_path(path)
-            files[snapshot_path(self._directory, group).name] = snapshot.sha256
+            if snapshot.store is None:
+                files[snapshot_path(self._directory, group).name] = snapshot.sha256
             files[path.name] = sha256_of(path)
         fsync_path(self._directory)
         fsync_path(self._directory.absolute().parent)
@@ -430,32 +504,38 @@ class _Download:
             self._show_progress()
             if time.monotonic() - self._followed_at >= FOLLOW_S:
                 self._follow_logs(FOLLOW_S)
+            if self._state.sent and time.monotonic() - self._saved_at >= SAVE_S:
+                self._save()
             if not has_moved:
                 self._sleep(POLL_S)
 
     def _begin_copies(self) -> None:
         for group in list(self._waiting):
-            if len(self._copies) >= COPIES_MAX:
+            if len(self._copies) >= COPIES_MAX and (not self._pool or isinstance(self._directory, Path)):
                 return
             nodes = self._sources.nodes_of(group)[: None if self._spreads else 1]
+            if self._state.nodes.get(group) in nodes:  # Other replicas have other files.
+                nodes = [self._state.nodes[group]]
             if (node := next((each for each in nodes if each not in self._copies), None)) is not None:
                 self._waiting.remove(group)
                 self._discard(group)
-                path, salt = _new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
-                size = (
-                    SIZE_MARGIN * self._sources.bytes_of(group, node) if isinstance(path, ObjectPath) else 0
-                )
-                writer = (
-                    GroupWriter(path, group, salt, self._since, self._keys, bytes_max=size)
-                    if salt
-                    else PlainWriter(path, group, self._keys, size)
-                )
-                self._copies[node] = SnapshotCopy(
-                    self._sources, self.name, group, node, writer, reads_ahead=self._spreads
-                )
+                self._copies[node] = self._new_copy(group, node)
+
+    def _new_copy(self, group: int, node: int) -> SnapshotCopy | FilesCopy:
+        if self._target is not None and group != TOPOLOGY_GROUP:
+            self._state.nodes[group] = node
+            return FilesCopy(self._sources, self.name, group, node, self._target)
+        path, salt = _new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
+        size = SIZE_MARGIN * self._sources.bytes_of(group, node) if isinstance(path, ObjectPath) else 0
+        writer = (
+            GroupWriter(path, group, salt, self._since, self._keys, bytes_max=size)
+            if salt
+            else PlainWriter(path, group, self._keys, size)
+        )
+        return SnapshotCopy(self._sources, self.name, group, node, writer, reads_ahead=self._spreads)
 
     @contextmanager
-    def _ending_on_failure(self, copy: SnapshotCopy) -> Iterator[None]:
+    def _ending_on_failure(self, copy: SnapshotCopy | FilesCopy) -> Iterator[None]:
         """Abandon a snapshot copy if the block fails, leaving the other copies running."""
         try:
             with self._restarting_if_gone(copy.group):
@@ -465,6 +545,8 @@ class _Download:
                     self._sources.avoid(copy.node, copy.group)
                     self._restart(copy.group, f"The snapshot from node {copy.node} is damaged: {error}.")
                 except RefusedError as error:
+                    if error.reply.startswith(UNFIT):
+                        self._pass_over(copy.node, copy.group, error.reply.removeprefix(UNFIT).strip(" ."))
                     if MISCOUNTED in error.reply:
                         self._sources.avoid(copy.node, copy.group)
                     raise
@@ -474,21 +556,41 @@ class _Download:
             self._copies.pop(copy.node).close()
             raise
 
-    def _finish(self, copy: SnapshotCopy) -> None:
-        with self._ending_on_failure(copy):
-            group, sha256 = copy.group, copy.writer.finish()
+    def _pass_over(self, node: int, group: int, reason: str) -> NoReturn:
+        """Leave a group's files to another replica, or fail if all have refused."""
+        why = f"Node {node} can't supply the files of group {group}. {reason}."
+        self._unfit.add((node, group))
+        self._sources.avoid(node, group)
+        if all((each, group) in self._unfit for each in self._sources.voters_of(group)):
+            if not self._state.sent:  # Nothing is worth resuming, so leave the directory free for any format.
+                own = (each for each in self._directory.iterdir() if each.name.startswith(_TEMPORARY))
+                with suppress(OSError):
+                    delete_files(list(own))
+            raise BackupError(why)
+        log.warning("%s", why)
+        raise UnavailableError(why)
+
+    def _finish(self, copy: SnapshotCopy | FilesCopy) -> None:
+        group, snapshot = copy.group, _Snapshot(copy.node, copy.index, copy.keys, "", timeline=copy.timeline)
+        if isinstance(copy, FilesCopy):
+            snapshot.store = copy.store
+        else:
+            with self._ending_on_failure(copy):
+                snapshot.sha256 = snapshot.objects[copy.writer.path.name] = copy.writer.finish()
         self._copies.pop(copy.node).close()
-        self._state.snapshots[group] = _Snapshot(
-            copy.node, copy.index, copy.writer.keys, sha256, {copy.writer.path.name: sha256}, copy.timeline
-        )
-        if isinstance(self._directory, ObjectPath):
+        self._state.snapshots[group] = snapshot
+        if isinstance(self._directory, ObjectPath) and isinstance(copy, SnapshotCopy):
             self._send(group, "headers", bytes(copy.writer.headers), copy.index)
-        write_json(self._directory / UNFINISHED, self._state)
+        self._save()
         self._indexes[group], self._sources.holders[group] = copy.index, copy.node
+
+    def _save(self) -> None:
+        write_json(self._directory / UNFINISHED, self._state)
+        self._saved_at = time.monotonic()
 
     def _show_progress(self) -> None:
         finished = sum(each.keys for each in self._state.snapshots.values())
-        done = finished + sum(copy.writer.keys for copy in self._copies.values())
+        done = finished + sum(copy.keys for copy in self._copies.values())
         others = [*self._waiting, *(copy.group for copy in self._copies.values())]
         note = f"{format_size(self._bytes)} read" + ("" if others else ", copying the logs")
         self._on_progress(done, finished + self._sources.keys_of(others), note)
@@ -542,7 +644,7 @@ class _Download:
             return 0
         if timeline != snapshot.timeline:
             snapshot.timeline, snapshot.timeline_index = timeline or 0, index
-            write_json(self._directory / UNFINISHED, self._state)
+            self._save()
         self._bytes += len(body)
         self._indexes[group] = index
         data = Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys)
@@ -566,7 +668,7 @@ class _Download:
                 for group in groups
             ]:
                 sent.result()
-        write_json(self._directory / UNFINISHED, self._state)
+        self._save()
 
     def _send(self, group: int, kind: str, data: bytes, index: int) -> None:
         """Upload one of a group's objects, and record that the bucket has the group's log through `index`."""
@@ -608,7 +710,7 @@ class _Download:
     def _discard(self, group: int) -> None:
         if self._state.snapshots.pop(group, None):
             # Forget the snapshot durably before a new file reuses its name.
-            write_json(self._directory / UNFINISHED, self._state)
+            self._save()
         self._indexes.pop(group, None)
         self._unsent.pop(group, None)
         if isinstance(self._directory, Path):

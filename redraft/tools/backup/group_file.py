@@ -16,31 +16,26 @@ Slot numbers leak hashes of key names.  An encrypted file therefore puts a seque
 
 from __future__ import annotations
 
-import hashlib
-import os
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from operator import itemgetter
-from pathlib import Path
 from typing import Any, Final, Protocol
 
 import msgspec
 import zstandard
 
 from redraft.base.errors import CorruptionError
-from redraft.base.limits import KIB, MIB
+from redraft.base.limits import KIB
 from redraft.storage.archive.encryption import NO_KEYS, Keys
-from redraft.storage.archive.frames import HEADER_BYTES, Frame, Kind, StoredFrame, frames_of, open_to_append
+from redraft.storage.archive.frame_file import FrameFile
+from redraft.storage.archive.frames import Frame, Kind, StoredFrame, frames_of
 from redraft.storage.archive.locations import Location
-from redraft.storage.archive.upload import Upload
 from redraft.storage.engine.interface import Chunk
 from redraft.storage.snapshot.format import Encoder, Footer, Item
 from redraft.tools.backup.fingerprints import FingerprintSet, fingerprints_of
 
 FRAME_BYTES: Final = 256 * KIB
-SYNC_BYTES: Final = 4 * MIB
-"""The bytes written between syncs of a backup file.  One large sync would stall a node on the same disk."""
 NO_BASE: Final = -1
 
 Rows = dict[int, list[list[Any]]]
@@ -84,50 +79,10 @@ class Earlier(Protocol):
         """Return a group's uncompressed non-key state in the parent backup, or b"" if the group is absent."""
 
 
-class FrameFile:
-    """Appends a snapshot's frames to a new file, syncing periodically.  Methods raise OSError."""
-
-    def __init__(self, path: Location, group: int, keys: Keys, bytes_max: int = 0) -> None:
-        """`bytes_max` is a generous estimate of the file's size, without which an upload ends at 78 GiB."""
-        self.path, self._group, self._encryption = path, group, keys
-        self.headers = bytearray()
-        self.keys = 0
-        """The number of keys received so far, which subclasses maintain."""
-        self._file = open_to_append(path) if isinstance(path, Path) else Upload(path, bytes_max)
-        self._sha256 = hashlib.sha256()
-        self._unsynced_bytes = 0
-
-    def append(self, frame: Frame) -> None:
-        data = frame.encode(self._encryption)
-        self.headers += data[:HEADER_BYTES]
-        self._file.write(data)
-        self._sha256.update(data)
-        self._unsynced_bytes += len(data)
-        if self._unsynced_bytes >= SYNC_BYTES and not isinstance(self._file, Upload):
-            self.sync()
-
-    def sync(self) -> str:
-        """Sync the file or finish the upload, and return the SHA-256 of the contents."""
-        if isinstance(self._file, Upload):
-            self._file.finish()
-        else:
-            self._file.flush()
-            os.fdatasync(self._file.fileno())
-            # Free the page cache, which a node may be sharing.
-            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        self._unsynced_bytes = 0
-        return self._sha256.hexdigest()
-
-    finish = sync
-
-    def close(self) -> None:
-        self._file.close()
-
-
 class PlainWriter(FrameFile):
     """Writes a snapshot in backup format 1, which release 0.2 can restore: its raw bytes in frames."""
 
-    _offset = 0
+    keys = _offset = 0
 
     def take(self, data: bytes, items: Iterable[Item]) -> None:
         self.keys += sum(len(item.keys) for item in items if isinstance(item, Chunk) and not item.id)
@@ -149,6 +104,8 @@ class GroupWriter(FrameFile):
         bytes_max: int = 0,
     ) -> None:
         super().__init__(path, group, keys, bytes_max)
+        self.keys = 0
+        """The number of keys received so far."""
         self._salt, self._earlier = salt, earlier
         self._contents = Contents()
         self._state: list[Item] = []

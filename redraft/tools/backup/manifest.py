@@ -10,6 +10,9 @@
 In a bucket, each group file's name ends with `_` and random digits, so that two runs never write the same
 object.  A log consists of any number of such objects, in the order of the manifest.
 
+In a backup of files, only group 0 has a snapshot.  The others have `Manifest.stores`, whose files lie outside
+the backup (`storage.archive.shared_files`).
+
 Group 0 is the topology group.  The field names of the structs below are part of the file format.
 """
 
@@ -30,16 +33,19 @@ from msgspec import UNSET, UnsetType
 
 from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
 from redraft.base.files import replace_file
-from redraft.base.limits import MIB
 from redraft.storage.archive.encryption import AGE_MAGIC, Keys
+from redraft.storage.archive.frame_file import check_file
 from redraft.storage.archive.locations import Location, read_ahead
+from redraft.storage.archive.shared_files import FileName, SharedFile
 
 FORMAT: Final = 2
-NEWEST_FORMAT: Final = 3
+BUCKET_FORMAT: Final = 3
 """The format version of encrypted backups and backups in a bucket.
 
 Release 0.3 rejects it, so other backups keep the older format.
 """
+FILES_FORMAT: Final = 4
+"""The newest format version, that of backups of files.  Releases before 0.8 reject it."""
 HASHED_FILES_MAX: Final = 4
 """The number of local files whose checksums are computed at the same time, each on a core."""
 MANIFEST: Final = "manifest.json"
@@ -62,6 +68,17 @@ class Parent(msgspec.Struct, frozen=True):
     """The parent backup's path relative to its child, or its full path or URL if it is in another store."""
 
 
+class SavedStore(msgspec.Struct, frozen=True):
+    """The files of a group's store, which take the place of its snapshot."""
+
+    node: int
+    keys: int
+    """The approximate number of keys."""
+    file_format: str
+    files: dict[FileName, SharedFile]
+    """Maps each name in the store to the shared file with its contents."""
+
+
 class Manifest(msgspec.Struct, frozen=True):
     """The contents of `manifest.json`, which describes a complete backup."""
 
@@ -81,6 +98,14 @@ class Manifest(msgspec.Struct, frozen=True):
     parent: Parent | UnsetType = UNSET
     recipients: tuple[str, ...] | UnsetType = UNSET
     """The labels of the public keys for which the backup is encrypted.  Absent if it is unencrypted."""
+    stores: dict[int, SavedStore] | UnsetType = UNSET
+    """The store of each data group.  This field and the next are present only in a backup of files."""
+    checked: bool | UnsetType = UNSET
+    """Whether the nodes read all keys in these files, and the stored copies were compared with them."""
+
+    @property
+    def shared_files(self) -> list[SharedFile]:
+        return [file for store in (self.stores or {}).values() for file in store.files.values()]
 
     def encrypted(self, keys: Keys) -> Manifest:
         """Return a copy whose topology is encrypted together with a hash of all other fields.
@@ -88,7 +113,9 @@ class Manifest(msgspec.Struct, frozen=True):
         This binds the checksums of all files and of the parent, and reveals a wrong key before any other file
         is read.
         """
-        labeled = msgspec.structs.replace(self, format=NEWEST_FORMAT, recipients=keys.labels)
+        labeled = msgspec.structs.replace(
+            self, format=max(self.format, BUCKET_FORMAT), recipients=keys.labels
+        )
         ciphertext = keys.encrypt(self.initial_topology, labeled._context())
         return msgspec.structs.replace(labeled, initial_topology=ciphertext)
 
@@ -145,7 +172,7 @@ def read_manifest(directory: Location) -> Manifest:
     try:
         # `json` also accepts other encodings in which an editor may have saved the file.
         fields = json.loads(text)
-        if fields["format"] > NEWEST_FORMAT:
+        if fields["format"] > FILES_FORMAT:
             raise OutdatedError(
                 f"The backup in {directory} was written by a newer release: use that release."
             )
@@ -174,7 +201,7 @@ def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, i
     width = HASHED_FILES_MAX if all(isinstance(path, Path) for path in checksums) else 1
     with ExitStack() as files, ThreadPoolExecutor(width) as threads:
         waiting = (
-            files.enter_context(closing(_check_file(path, checksums[path])))
+            files.enter_context(closing(check_file(path, checksums[path])))
             for path in read_ahead(list(checksums))
         )
         begun: list[Generator[int, None, None]] = []
@@ -183,18 +210,6 @@ def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, i
             sizes = list(threads.map(next, begun) if width > 1 else map(next, begun))
             begun = [each for each, size in zip(begun, sizes, strict=True) if size]
             on_progress(done := done + sum(sizes), total)
-
-
-def _check_file(path: Location, checksum: str) -> Generator[int, None, None]:
-    """Hash a file in steps and yield the bytes of each, and then 0 if its checksum is right."""
-    digest = hashlib.sha256()
-    with path.open("rb") as file:
-        while data := file.read(MIB):
-            digest.update(data)
-            yield len(data)
-    if digest.hexdigest() != checksum:
-        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
-    yield 0
 
 
 def show_time(unix_ms: int) -> str:

@@ -4,6 +4,9 @@ Nothing is deleted until the new backup is verified, and only earlier runs' back
 deleted.  An empty replacement for a lost cluster therefore can't displace the backups needed to restore it.
 Children are deleted before their parents, and the archive last, so a run may be killed at any point.
 Nothing is deleted after an error, because a backup that can't be read may need any parent or archive file.
+
+Among backups of files, a checked one plays the part of a full backup, and the others that of its children.
+So a backup whose keys nobody has read never displaces one that is known to be good.
 """
 
 from __future__ import annotations
@@ -20,8 +23,14 @@ from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.layout import node_directories, prune_archive
 from redraft.storage.archive.locations import Location
 from redraft.tools.backup.chain import Chain
-from redraft.tools.backup.destinations import BucketDestination, Catalog, DirectoryDestination
+from redraft.tools.backup.destinations import (
+    CLOCK_SKEW_MAX_MS,
+    BucketDestination,
+    Catalog,
+    DirectoryDestination,
+)
 from redraft.tools.backup.download import check_parent, locked
+from redraft.tools.backup.file_pool import FilePool
 from redraft.tools.backup.manifest import (
     KEEP,
     MANIFEST,
@@ -59,6 +68,8 @@ class Rotation:
     reporter: Reporter = SILENT
     check_archives: Callable[[Mapping[Location, Manifest]], int | None] | None = None
     """`ArchiveCheck.run`, which is given the backups that stay, the previous one and the new one."""
+    take_files: Callable[[Location, bool], None] | None = None
+    """A callback that replaces `take` for backups of files.  It is told whether to check the backup."""
     _has_read_error: bool = field(default=False, init=False)
 
     def run(self) -> Location:
@@ -89,6 +100,7 @@ class Rotation:
                 destination.delete(backup)
                 del backups[backup]
                 self.reporter.say(f"Deleted {backup}.")
+            self._collect_files(None)
             self._prune_archives(list(backups.values()))
         return added
 
@@ -112,7 +124,7 @@ class Rotation:
             verified_ms = self.check_archives({each: backups[each] for each in checked})
         if verified_ms is None:
             self.reporter.say("The backup was not recorded as verified, because the archive is not in use.")
-        else:
+        elif manifest.checked is not False:
             if verified_ms < manifest.unix_ms:
                 self.reporter.say(
                     f"The archive ends at {show_time(verified_ms)} so far. Only that time is verified."
@@ -122,10 +134,26 @@ class Rotation:
         return backups
 
     def _write(self, place: Location, earlier: list[Location]) -> Manifest:
-        self.take(place, self._parent(earlier) if self.full_every_ms else None)
+        if self.take_files is None:
+            self.take(place, self._parent(earlier) if self.full_every_ms else None)
+        else:
+            self._collect_files(place)  # Failing runs would otherwise fill the disk.
+            self.take_files(place, self._is_check_due())
         if (manifest := read_manifest(place)).cluster_id != self.cluster_id:
             raise BackupError("A node of another cluster has answered, so no backup was added.")
         return manifest
+
+    def _collect_files(self, own: Location | None) -> None:
+        if sentence := FilePool(self.directory, self.cluster_id).collect(own):
+            self.reporter.say(sentence)
+
+    def _is_check_due(self) -> bool:
+        return not self.full_every_ms or not any(
+            each.checked
+            and (each.recipients or ()) == self.keys.labels
+            and -CLOCK_SKEW_MAX_MS < self.now_ms - each.unix_ms < self.full_every_ms
+            for each in Catalog(self.directory, self.cluster_id).complete.values()
+        )
 
     def _parent(self, earlier: list[Location]) -> Chain | None:
         """Return the latest backup to use as a parent, or None if it is unusable or a full backup is due."""
@@ -166,7 +194,7 @@ class Rotation:
         for path in (added, *sorted(earlier, key=str, reverse=True)):
             if chains >= self.keep:
                 yield path
-            elif not backups[path].parent:
+            elif not backups[path].parent and backups[path].checked is not False:
                 chains += 1
 
     def _prune_archives(self, kept: list[Manifest]) -> None:

@@ -44,6 +44,10 @@ class SnapshotCopy:
         """Whether the entire snapshot has been received."""
         return self._decoder.ended
 
+    @property
+    def keys(self) -> int:
+        return self.writer.keys
+
     def ask(self) -> None:
         """Request the next piece of the snapshot early, if read-ahead is enabled."""
         if self._reads_ahead:

@@ -145,9 +145,12 @@ class Sources:
             return int(1000 * (asked_s - float(self._status.replication.get("standby_lag_seconds", 0))))
         return 0 if role["owner"] in {"", FENCED, RETIRED} else int(role["instant_ms"])
 
+    def voters_of(self, group: int) -> list[int]:
+        return self._voters.get(group) or self._voters[TOPOLOGY_GROUP]
+
     def nodes_of(self, group: int) -> list[int]:
         """Return a group's voters that have never failed, or else the voter that failed least recently."""
-        nodes = self._voters.get(group) or self._voters[TOPOLOGY_GROUP]
+        nodes = self.voters_of(group)
         failed_at = {
             node: max(self._failed_at.get((node, None), 0), self._failed_at.get((node, group), 0))
             for node in nodes

@@ -2,7 +2,7 @@
 
 Memory use is bounded.  Data that exceeds `MEMORY_BYTES_MAX` is unpacked into temporary files, and a large
 backup is read one group at a time unless the caller accesses `groups`.  `loadable` and `chunks` then unpack
-only the keys that need an engine.
+only the keys that need an engine.  The groups of a backup of files are always opened as temporary stores.
 """
 
 from __future__ import annotations
@@ -43,10 +43,12 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Chunk, Engine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
+from redraft.storage.stores.disk_store import DiskStore
 from redraft.storage.stores.registry import opener
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.group_replay import GroupReplay, in_unix_time
 from redraft.tools.backup.log_footprint import LogFootprint
+from redraft.tools.backup.saved_stores import OnBytes
 from redraft.tools.transfer.records import KeyRecord, Loadable
 from redraft.topology.change_rules import RULES_KEY, RuleTable
 from redraft.topology.records import GroupRecord, Topology, decode_topology, encode_topology
@@ -98,7 +100,8 @@ class BackupState:
         self._unloaded = list(self.topology.groups)
         self._extents = {group: backup.extent(group) for group in manifest.indexes if group != TOPOLOGY_GROUP}
         self._group_count = len(self._extents)
-        self._is_small = sum(each.memory_bytes for each in self._extents.values()) <= MEMORY_BYTES_MAX
+        memory_bytes = sum(each.memory_bytes for each in self._extents.values())
+        self._is_small = memory_bytes <= MEMORY_BYTES_MAX and not backup.stores
         if self._is_small:
             self.load_all()
 
@@ -113,7 +116,9 @@ class BackupState:
         self._on_read = on_read
         records, self._unloaded = self._unloaded, []
         for record in records:
-            if record.group_id in self.manifest.indexes:
+            if record.group_id in self.manifest.indexes and self._backup.stores:
+                self._groups[record.group_id] = self._fetch(record, self._stack, self._group_count)
+            elif record.group_id in self.manifest.indexes:
                 replay = self._groups[record.group_id] = _empty_group(record, self._new_engine())
                 self._load(replay, record.group_id)
             # The group was created just after the backup's cut.  A split's child is instead derived from its
@@ -125,6 +130,54 @@ class BackupState:
         replay.load(self._watched(self._backup.items(group)))
         self._apply_log(replay, group)
 
+    def _fetch(
+        self,
+        record: GroupRecord,
+        stack: ExitStack,
+        sharers: int,
+        *,
+        rereads: bool = False,
+        on_bytes: OnBytes | None = None,
+    ) -> GroupReplay:
+        """Open a group's store in a backup of files, and apply its log.
+
+        Its keys are read first, unless the backup was checked and `rereads` is false.
+        """
+        assert self._backup.stores is not None
+        store = self._backup.stores.open(
+            record.group_id,
+            self._temporary_directory(stack) / "store",
+            on_bytes or (lambda _count: self._report(0)),
+            reads_keys=rereads or not self.manifest.checked,
+        )
+        engine = _disk_engine(stack, store, sharers)
+        replay = GroupReplay(open_checkpoint(engine, sorted(slots_in(record.initial_slots)), None)[0])
+        self._apply_log(replay, record.group_id)
+        return replay
+
+    def layout(self) -> dict[int, set[int]]:
+        """Return the slots of each group that has any, without loading the groups.
+
+        At a backup's cut, every group had locked exactly the slots that the topology gives it.
+        """
+        slots = {each.group_id: set(slots_in(each.slots)) for each in self._unloaded} or self.slots_by_group()
+        if slots is None:
+            raise CorruptionError(_NOT_EACH_SLOT_ONCE)
+        return {group: own for group, own in sorted(slots.items()) if own}
+
+    @contextmanager
+    def opened(self, group: int, on_bytes: OnBytes) -> Iterator[GroupReplay]:
+        """Open one group of a backup of files, without the others.  The caller may change its store."""
+        if not self._unloaded:
+            yield self._groups[group]
+            return
+        record = next(each for each in self._unloaded if each.group_id == group)
+        with ExitStack() as stack:
+            replay = self._fetch(record, stack, 1, on_bytes=on_bytes)
+            if set(replay.keyspace.served) != set(slots_in(record.slots)):
+                raise CorruptionError(_NOT_EACH_SLOT_ONCE)
+            yield replay
+
     def _log(self, group: int) -> Iterator[Entry]:
         for path in read_ahead(self._backup.files(group, "log")):
             for frame in frames_of(path, keys=self._backup.keys):
@@ -132,10 +185,13 @@ class BackupState:
 
     def _watched(self, items: Iterable[T]) -> Iterator[T]:
         for item in items:
-            if self._on_read is not None:
-                self._keys_read += len(item.keys) if isinstance(item, Chunk) and not item.id else 0
-                self._on_read(self._keys_read)
+            self._report(len(item.keys) if isinstance(item, Chunk) and not item.id else 0)
             yield item
+
+    def _report(self, keys: int) -> None:
+        if self._on_read is not None:
+            self._keys_read += keys
+            self._on_read(self._keys_read)
 
     def _apply_log(self, replay: GroupReplay, group: int) -> None:
         replay.follow(self._log(group))
@@ -156,13 +212,15 @@ class BackupState:
     ) -> Engine:
         if fits and self._work_directory is None:
             return stack.enter_context(closing(HashEngine()))
-        directory = self._work_directory or default_work_directory()
-        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
+        path = self._temporary_directory(stack)
         if saved is not None:
             with closing(opener("rocksdb")(saved)) as store:
                 store.copy_to(path := path / "store")
-        memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_FACTOR // sharers, ENGINE_MEMORY_BYTES_MIN)
-        return stack.enter_context(closing(DiskEngine(opener("rocksdb")(path), memory_bytes)))
+        return _disk_engine(stack, opener("rocksdb")(path), sharers)
+
+    def _temporary_directory(self, stack: ExitStack) -> Path:
+        directory = self._work_directory or default_work_directory()
+        return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="redraft-", dir=directory)))
 
     def save(self, directory: Path) -> SavedGroups:
         """Checkpoint the groups, which need a work directory, and link their stores into `directory`."""
@@ -337,10 +395,13 @@ class BackupState:
         with ExitStack() as kept:
             for record in (each for each in self._unloaded if each.group_id in self._extents):
                 with ExitStack() as stack:
-                    fits = self._extents[record.group_id].memory_bytes <= MEMORY_BYTES_MAX
-                    replay = _empty_group(record, self._open_engine(stack, fits=fits, sharers=1))
-                    yield from unpack(replay, record.group_id)
-                    self._apply_log(replay, record.group_id)
+                    if self._backup.stores:
+                        replay = self._fetch(record, stack, 1, rereads=True)
+                    else:
+                        fits = self._extents[record.group_id].memory_bytes <= MEMORY_BYTES_MAX
+                        replay = _empty_group(record, self._open_engine(stack, fits=fits, sharers=1))
+                        yield from unpack(replay, record.group_id)
+                        self._apply_log(replay, record.group_id)
                     served += (own := sorted(replay.keyspace.served))
                     yield from read(replay, own)
                     if len(own) != len(replay.keyspace.slots):
@@ -420,6 +481,11 @@ class ReopenedState(BackupState):
                 self._groups[group] = GroupReplay(open_checkpoint(engine, slots, None)[0])
         if self.indexes_by_group() != saved.indexes:
             raise CorruptionError(f"The stores in {directory} are incomplete.")
+
+
+def _disk_engine(stack: ExitStack, store: DiskStore, sharers: int) -> DiskEngine:
+    memory_bytes = max(MEMORY_BYTES_MAX // ENGINE_MEMORY_FACTOR // sharers, ENGINE_MEMORY_BYTES_MIN)
+    return stack.enter_context(closing(DiskEngine(store, memory_bytes)))
 
 
 def _empty_group(record: GroupRecord, engine: Engine) -> GroupReplay:

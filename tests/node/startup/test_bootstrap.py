@@ -510,8 +510,8 @@ def test_founders_have_loaded_their_groups_although_a_label_changed(start: Start
         for left in nodes[:1] if turn == 1 else nodes:
             assert not any(introduce(left, right) for right in nodes if right is not left)
         for number, node in enumerate(nodes, start=1):
-            if (groups := node.stages.begin_load()) is not None:
-                loaded[number] = [each.voters for each in groups]
+            if (share := node.stages.begin_load()) is not None:
+                loaded[number] = [each.voters for each in share.groups]
                 node.stages.loaded("backup")
     for number, node in enumerate(nodes, start=1):
         topology = node.initial_cluster.topology
