@@ -370,7 +370,10 @@ class Settings(SecuritySettings):
         None, OPTIONAL_PATH, CLUSTER, "The file with the private keys of an encrypted backup or archive."
     )
     restore_parents: tuple[str, ...] = setting(
-        (), DIRECTORIES_OR_URLS, CLUSTER, "Where to look for the parents of a backup that has moved."
+        (),
+        DIRECTORIES_OR_URLS,
+        CLUSTER,
+        "Where to look for the parents or shared files of a backup that has moved.",
     )
     restore_data_only: bool = setting(
         False, YES_OR_NO, CLUSTER, "Leave out the backup's users and cluster-wide settings."

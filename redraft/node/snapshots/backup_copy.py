@@ -53,6 +53,11 @@ class BackupCopy(FilesSource):
         self._request: object = None
         self._operation: Task | None = None
         self._outcome: Any = None
+        self._uploaded = 0
+
+    @property
+    def sent_bytes(self) -> int:
+        return max(self._acked, self._uploaded)
 
     def describe(self, *, checks: bool) -> StoreCopy | None:
         """List the files.  With `checks`, first read all keys, and then each file for its checksum."""
@@ -87,9 +92,11 @@ class BackupCopy(FilesSource):
         file = self._listed[number]
 
         def upload() -> _Steps[SharedFile]:
+            self._uploaded = self._starts[number]
             with closing(SharedFileWriter(pool, file, keys)) as writer:
                 for data in _pieces(self._path / file.name, file.size):
                     writer.take(data)
+                    self._uploaded += len(data)
                     yield len(data)
                 return writer.complete()
 

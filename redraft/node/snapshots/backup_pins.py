@@ -198,7 +198,10 @@ class BackupPins:
         for pins in self._pins.values():
             for group, pin in pins.items():
                 if pin.stream is not None and pin.stream.header is not None and not pin.stream.error:
-                    yield group, pin.stream.released, pin.stream.size
+                    done = (
+                        pin.stream.sent_bytes if isinstance(pin.stream, BackupCopy) else pin.stream.released
+                    )
+                    yield group, done, pin.stream.size
 
     def __bool__(self) -> bool:
         return bool(self._pins)
