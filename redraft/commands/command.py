@@ -109,6 +109,8 @@ class Audit(NamedTuple):
     """A predicate that excludes polling requests from the audit log.  It must tolerate missing arguments."""
     once_per_backup: bool = False
     """Whether to log only a connection's first request for each backup, which the first argument names."""
+    destination: slice = slice(0)
+    """The words that say where a backup's data goes.  A request with other ones is logged too."""
     in_steps: bool = False
     """Whether the command may have partly taken effect when a group rejects it."""
 

@@ -35,7 +35,7 @@ from redraft.tools.backup.coverage import coverage_of
 from redraft.tools.backup.destinations import CLOCK_SKEW_MAX_MS, Catalog, is_backup
 from redraft.tools.backup.download import InterruptedBackupError, take_backup
 from redraft.tools.backup.manifest import BackupError, Manifest, files_of, show_time
-from redraft.tools.backup.restore import check_is_empty, check_restorable, restore
+from redraft.tools.backup.restore import check_is_empty, check_restorable, check_users, restore
 from redraft.tools.backup.restore_point import BackupReader, file_errors
 from redraft.tools.backup.rotation import Rotation
 from redraft.tools.backup.sources import Sources
@@ -185,7 +185,7 @@ def save(
 def _say_shared(directory: Location, manifest: Manifest) -> None:
     """Say where the files of a new backup are, and what has been checked."""
     files = counted(len(set(manifest.shared_files)), "file")
-    click.echo(f"It needs {files} in {directory.resolve().parent / SHARED}.")
+    click.echo(f"It needs {files} in {directory.resolve().parent / SHARED}, so keep it next to that.")
     if manifest.checked:
         click.echo("The nodes have read all keys in these files, and the stored copies match them.")
     else:
@@ -213,7 +213,7 @@ def _duration_ms(text: str) -> int:
     type=_duration_ms,
     metavar="DURATION",
     help="Take incremental backups until the last full one is this old, such as 12h or 7d. With "
-    "--files, read the keys and files back only this often; --keep then counts the backups that were.",
+    "--files, check the keys and stored files only this often, and count only such backups for --keep.",
 )
 @_files_option
 @_archive_option
@@ -279,6 +279,8 @@ def rotate(
 
     def take_files(place: Location, checks: bool) -> None:
         with open_backup(write(place, None, checks=checks), work_dir) as state:
+            state.check_logs()
+            check_users(state.topology.acl.users)
             _say_shared(place, state.manifest)
 
     def take(place: Location, parent: Chain | None) -> None:
@@ -377,7 +379,7 @@ def _lines_of(catalog: Catalog) -> Iterator[str]:
         kind = "files" if manifest.stores else "incremental" if manifest.parent else "full"
         facts = f"cluster {manifest.cluster_id}, {show_encryption(manifest.recipients or ())}"
         if manifest.stores:
-            facts += ", read back when taken" if manifest.checked else ", not read back when taken"
+            facts += ", checked" if manifest.checked else ", unchecked"
         if manifest.parent and manifest.parent.checksum not in checksums:
             facts += f", needs {manifest.parent.path}, which is not listed"
         yield f"{show_time(manifest.unix_ms):24}  {kind:11}  {path}  {facts}"

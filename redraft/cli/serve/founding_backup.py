@@ -102,8 +102,7 @@ class _Load:
         manifest, share = read_manifest(backup), self._share
         installs = bool(manifest.stores) and config.engine == "rocksdb" and not config.groups_given
         chosen = (manifest.checksum, config.restore_archive, to_ms, config.restore_data_only)
-        placed = (share.node_id, share.place(len(manifest.indexes))) if installs else share.groups
-        source = _hash(__version__, chosen, config.engine, placed, users)
+        source = _hash(__version__, chosen, config.engine, installs, share, users)
         if (loaded := read_loaded(self._directory)) is not None and loaded.source == source:
             return loaded
         if installs:

@@ -56,6 +56,7 @@ from redraft.storage.engine.value_record import (
     shifted,
 )
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import Header
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
@@ -105,6 +106,8 @@ class FirstState:
         engine, offset_ms = old.disk, old.clock_offset_ms
         assert engine is not None
         applier = Applier(keyspace := Keyspace(engine, group.initial_slots, (0, 0, 0)), None)
+        # Without this record, a node that has lost its topology would assume the initial configuration.
+        keyspace.set_ownership(SlotOwnership(keyspace.slots))
         keyspace.databases = old.keyspace.databases.of_slots(keyspace.slots)
         keyspace.collections_made = old.keyspace.collections_made
         take_over(engine, old.keyspace, keyspace)

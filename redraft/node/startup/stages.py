@@ -102,8 +102,13 @@ class Share:
     node_id: int
     groups: list[Group]
     """This node's groups in the initial configuration."""
-    place: Callable[[int], tuple[Group, ...]]
-    """Places another number of groups on the founders, as the initial configuration would."""
+    nodes: tuple[int, ...]
+    replication_factor: int
+    localities: tuple[str, ...]
+
+    def place(self, count: int) -> tuple[Group, ...]:
+        """Place another number of groups on the founders, as the initial configuration would."""
+        return initial_groups(self.nodes, count, self.replication_factor, self.localities)
 
 
 class Stages:
@@ -311,20 +316,14 @@ class Stages:
             return None
         self._loaded, self._loaded_by = "", self._localities()
         own, nodes = list(self._listed).index(wanted.own.client) + 1, range(1, len(self._listed) + 1)
-        place = partial(
-            initial_groups,
-            tuple(nodes),
-            replication_factor=wanted.replication_factor,
-            localities=self._loaded_by,
-        )
-        groups = place(wanted.groups)
+        groups = initial_groups(tuple(nodes), wanted.groups, wanted.replication_factor, self._loaded_by)
         slots = gathered_slots(len(groups)) if self._descriptor().gathers else [each.slots for each in groups]
         hosted = [
             Group(each.group_id, owned, each.voters)
             for each, owned in zip(groups, slots, strict=True)
             if own in each.voters
         ]
-        return Share(own, hosted, place)
+        return Share(own, hosted, tuple(nodes), wanted.replication_factor, self._loaded_by)
 
     def ask_for_equal_shares(self) -> bool:
         """Give up placing replicas by locality after a load didn't fit.  Return whether that may help."""

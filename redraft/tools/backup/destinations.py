@@ -214,7 +214,11 @@ class DirectoryDestination:
         return is_original and not (self._directory / backup.name).is_symlink()
 
     def delete(self, backup: Location) -> None:
-        shutil.rmtree((self._directory / backup.name).rename(self._scratch))
+        (self._directory / backup.name).rename(self._scratch)
+        fsync_path(
+            self._directory
+        )  # The backup must not return after its parent or its shared files are gone.
+        shutil.rmtree(self._scratch)
 
 
 class BucketDestination:

@@ -149,7 +149,7 @@ class _Unfinished(msgspec.Struct):
     snapshots: dict[int, _Snapshot] = {}
     recipients: tuple[str, ...] = ()
     sent: dict[str, SharedFile] = {}
-    """The files that this backup has stored, by the identity of their originals."""
+    """The files that this backup has stored for unfinished groups, by the identity of their originals."""
     nodes: dict[int, int] = {}
     """The node that last supplied each group's files, to this backup or an earlier one."""
 
@@ -371,6 +371,7 @@ class _Download:
         self._pool, self._target = pool, None
         if pool is not None:
             pool.create()
+            assert not (checks and self._state.snapshots), "a checked backup is never resumed"
             known, nodes = pool.reusable(keys.labels, self._state.sent.values())
             self._state.nodes = nodes | self._state.nodes
             self._target = Target(pool.path, keys, checks, known, self._state.sent)
@@ -451,9 +452,10 @@ class _Download:
         pool.sync()
         listing = pool.listing()
         for group, store in stores.items():
-            for file in (each for each in store.files.values() if not is_whole(each, listing)):
-                self._target.known.pop(file.identity, None)
-                self._restart(group, f"{pool.path / file.name} has disappeared.")
+            if lost := [each for each in store.files.values() if not is_whole(each, listing)]:
+                for file in lost:
+                    self._target.known.pop(file.identity, None)
+                self._restart(group, f"{pool.path / lost[0].name} has disappeared.")
         return msgspec.structs.replace(
             manifest, format=FILES_FORMAT, stores=stores, checked=self._target.checks
         )
@@ -487,6 +489,7 @@ class _Download:
 
     def _copy_snapshots(self) -> None:
         self._begin_copies()
+        began = time.monotonic()
         while self._copies:
             copies, has_moved = list(self._copies.values()), False
             for copy in copies:
@@ -498,6 +501,8 @@ class _Download:
                 has_moved |= count is not None
                 if count:
                     self._bytes, self._failing_since = self._bytes + count, None
+                elif isinstance(copy, FilesCopy) and time.monotonic() - began > self._timeout_s:
+                    self._failing_since = None  # A node's checks move no bytes, and may take hours.
                 if copy.is_complete:
                     self._finish(copy)
                     self._begin_copies()
@@ -562,10 +567,10 @@ class _Download:
         self._unfit.add((node, group))
         self._sources.avoid(node, group)
         if all((each, group) in self._unfit for each in self._sources.voters_of(group)):
-            if not self._state.sent:  # Nothing is worth resuming, so leave the directory free for any format.
-                own = (each for each in self._directory.iterdir() if each.name.startswith(_TEMPORARY))
-                with suppress(OSError):
-                    delete_files(list(own))
+            # Leave a folder free for the other format.  In a bucket, the files may be another run's.
+            has_files = self._state.sent or any(each.store for each in self._state.snapshots.values())
+            if isinstance(self._directory, Path) and not has_files:
+                delete_files([each for each in self._directory.iterdir() if each.name.startswith(_TEMPORARY)])
             raise BackupError(why)
         log.warning("%s", why)
         raise UnavailableError(why)
@@ -573,7 +578,10 @@ class _Download:
     def _finish(self, copy: SnapshotCopy | FilesCopy) -> None:
         group, snapshot = copy.group, _Snapshot(copy.node, copy.index, copy.keys, "", timeline=copy.timeline)
         if isinstance(copy, FilesCopy):
+            assert copy.store is not None
             snapshot.store = copy.store
+            for file in copy.store.files.values():
+                self._state.sent.pop(file.identity, None)
         else:
             with self._ending_on_failure(copy):
                 snapshot.sha256 = snapshot.objects[copy.writer.path.name] = copy.writer.finish()

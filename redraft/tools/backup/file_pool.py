@@ -14,6 +14,7 @@ needed again, however late it is deleted.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -27,6 +28,8 @@ from redraft.storage.archive.locations import Location, delete_files
 from redraft.storage.archive.shared_files import SHARED, SHARED_NAME, SharedFile
 from redraft.tools.backup.destinations import Catalog
 from redraft.tools.backup.manifest import BackupError, Manifest
+
+log = logging.getLogger("redraft.backup")
 
 
 class FilePool:
@@ -79,6 +82,8 @@ class FilePool:
             if manifest.stores and (manifest.recipients or ()) == labels:
                 files += manifest.shared_files
                 nodes |= {group: store.node for group, store in manifest.stores.items()}
+        if lost := next((each.name for each in files if not is_whole(each, listing)), None):
+            log.warning("%s", self.damage(lost, f"{self.path / lost} is missing or has the wrong size."))
         return {each.identity: each for each in (*files, *own) if is_whole(each, listing)}, nodes
 
     def collect(self, own: Location | None = None) -> str:
@@ -88,17 +93,22 @@ class FilePool:
         """
         if not (unneeded := self.listing()):
             return ""
-        first, second = (Catalog(self._place, self._cluster_id) for _ in range(2))
-        for manifest in (*first.complete.values(), *second.complete.values()):
-            for file in manifest.shared_files:
+        seen, doubtful = [], set[Location]()
+        for _ in range(2):
+            catalog = Catalog(self._place, self._cluster_id)
+            seen.append((catalog.paths, {path: each.checksum for path, each in catalog.complete.items()}))
+            doubtful |= {*catalog.unfinished, *catalog.unreadable} - {own}
+            for file in (file for each in catalog.complete.values() for file in each.shared_files):
                 unneeded.pop(file.name, None)
-        if not unneeded:
-            return ""
+            if not unneeded:
+                return ""
         files = counted(len(unneeded), "shared file")
-        for catalog in (first, second):
-            for path in {*catalog.unfinished, *catalog.unreadable} - {own}:
-                return f"Kept {files} that {path} may need, because it is unfinished or can't be read."
-        if (first.paths, first.complete) != (second.paths, second.complete):
+        if doubtful:
+            return (
+                f"Kept {files} that {min(doubtful, key=str)} may need, because it is unfinished or can't be "
+                "read. Unless it is being written, resume, repair or delete it."
+            )
+        if seen[0] != seen[1]:
             return f"Kept {files}, because another run is changing the backups."
         size = sum(each.stat().st_size for each in unneeded.values())
         delete_files(list(unneeded.values()))

@@ -6,6 +6,7 @@ node.  Either way, each call does one short step, so that one thread keeps all n
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Generator
 from contextlib import closing
 from pathlib import Path
@@ -21,6 +22,8 @@ from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.manifest import BackupError, SavedStore
 from redraft.tools.backup.sources import Sources
 from redraft.tools.client import Word
+
+log = logging.getLogger("redraft.backup")
 
 
 class Target(NamedTuple):
@@ -47,7 +50,7 @@ class FilesCopy:
         """The number of keys that the files so far stand for."""
         self.store: SavedStore | None = None
         self._sources, self._name, self._target = sources, name, target
-        self._is_asking = False
+        self._is_asking = self._has_sent = False
         self._steps = self._copy()
 
     @property
@@ -72,19 +75,23 @@ class FilesCopy:
         self.index, self.timeline, total = copy.index, copy.timeline, sum(each.size for each in copy.files)
         for number, file in enumerate(copy.files):
             shared = self._target.known.get(file.identity)
-            if shared is None or not (yield from self._is_good(shared, file)):
+            if shared is not None and not (yield from self._is_good(shared, file, offset)):
+                path = self._target.pool / shared.name
+                log.warning("%s differs from its original, so backups that need it may be damaged.", path)
+                shared = None
+            if shared is None:
                 if isinstance(self._target.pool, Path):
                     shared = yield from self._download(file, offset)
                 else:
                     shared = yield from self._have_sent(number)
-                if not (yield from self._is_good(shared, file)):
+                if not (yield from self._is_good(shared, file, offset)):
                     raise BackupError(
                         f"{self._target.pool / shared.name} differs from what was just written."
                     )
                 self._target.known[file.identity] = self._target.sent[file.identity] = shared
             files[file.name], offset = shared, offset + file.size
             self.keys = copy.keys * offset // total
-        self.store = SavedStore(self.node, copy.keys, copy.file_format, files)
+        self.store = SavedStore(self.node, copy.index, copy.keys, copy.file_format, files)
 
     def _result(self, command: str, *words: Word) -> Generator[None, None, Any]:
         request = command, self._name, self.group, *words
@@ -92,13 +99,17 @@ class FilesCopy:
             yield None
         return reply
 
-    def _is_good(self, shared: SharedFile, file: StoreFile) -> Generator[int | None, None, bool]:
+    def _is_good(self, shared: SharedFile, file: StoreFile, offset: int) -> Generator[int | None, None, bool]:
         """Return whether a stored file equals the one whose keys the node has read, if it has done so."""
         if not self._target.checks:
             return True
         if shared.crc32 != file.crc32:
             return False
         if isinstance(path := self._target.pool / shared.name, Path):
+            # A node gives up its copy if it isn't asked for any of it in a long time.
+            self._sources.call(
+                self.node, "BACKUP-READ", self._name, self.group, self.index, offset, group=self.group
+            )
             return (yield from read_back(path, shared.sha256))
         return bool((yield from self._result("BACKUP-CHECK", self.index, str(path), shared.sha256)))
 
@@ -106,11 +117,12 @@ class FilesCopy:
         pool, recipients = self._target.pool, map(str, self._target.keys.recipients)
         reply = yield from self._result("BACKUP-SEND", self.index, number, str(pool), *recipients)
         shared = msgspec.msgpack.decode(reply, type=SharedFile)
-        if not (pool / shared.name).exists():
+        if not (self._has_sent or (pool / shared.name).exists()):
             raise BackupError(
                 f"Node {self.node} has written {pool / shared.name}, but it can't be found from here: give "
                 "the nodes and this command the same endpoint."
             )
+        self._has_sent = True
         yield shared.size
         return shared
 

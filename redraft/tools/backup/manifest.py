@@ -72,6 +72,8 @@ class SavedStore(msgspec.Struct, frozen=True):
     """The files of a group's store, which take the place of its snapshot."""
 
     node: int
+    index: int
+    """The index of the last log entry that the files include."""
     keys: int
     """The approximate number of keys."""
     file_format: str

@@ -42,7 +42,7 @@ def check_is_empty(client: Client, verb: str = "Restore into") -> None:
 
 def check_restorable(state: BackupState, reporter: Reporter) -> int:
     """Dry-run a restore and return the number of keys.  Raises RedraftError if no cluster could accept it."""
-    _check_users(state.topology.acl.users)
+    check_users(state.topology.acl.users)
     with reporter.phase("verify", state.key_count, "keys") as meter:
         return Rehearsal(Capacity()).run(state.loadable(), meter.update)
 
@@ -63,7 +63,7 @@ def restore(
     """Restore the keys and definitions, and optionally the settings and users.  Return the key count."""
     settings = restored_settings(state) if with_configuration else {}
     users = state.topology.acl.users if with_configuration and state.topology.acl.version else ()
-    _check_users(users)
+    check_users(users)
     with Client(endpoint) as client:
         capacity = Capacity.of(client, settings)
         if newer := newer_rules(users, capacity.semantics):
@@ -155,7 +155,8 @@ def _rules_in_parts(user: UserRecord) -> Iterator[list[bytes]]:
     yield part
 
 
-def _check_users(users: Iterable[UserRecord]) -> None:
+def check_users(users: Iterable[UserRecord]) -> None:
+    """Raise BackupError if a user can't be restored."""
     for user in users:
         try:
             reduce(apply_rules, _rules_in_parts(user), user)

@@ -124,7 +124,9 @@ class Rotation:
             verified_ms = self.check_archives({each: backups[each] for each in checked})
         if verified_ms is None:
             self.reporter.say("The backup was not recorded as verified, because the archive is not in use.")
-        elif manifest.checked is not False:
+        elif manifest.checked is False:
+            self.reporter.say("The backup was not recorded as verified, because it is unchecked.")
+        else:
             if verified_ms < manifest.unix_ms:
                 self.reporter.say(
                     f"The archive ends at {show_time(verified_ms)} so far. Only that time is verified."

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable, Container, Iterable, Iterator, Set
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from itertools import chain
+from itertools import chain, zip_longest
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -154,6 +154,16 @@ class BackupState:
         replay = GroupReplay(open_checkpoint(engine, sorted(slots_in(record.initial_slots)), None)[0])
         self._apply_log(replay, record.group_id)
         return replay
+
+    def check_logs(self) -> None:
+        """Raise CorruptionError unless the logs of a backup of files lead from its stores to its cut."""
+        for group, store in (self.manifest.stores or {}).items():
+            expected = range(store.index + 1, self.manifest.indexes[group] + 1)
+            if any(
+                one != other
+                for one, other in zip_longest((each.index for each in self._log(group)), expected)
+            ):
+                raise CorruptionError(f"The log of group {group} in {self._backup.directory} is incomplete.")
 
     def layout(self) -> dict[int, set[int]]:
         """Return the slots of each group that has any, without loading the groups.

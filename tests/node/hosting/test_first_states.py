@@ -55,7 +55,8 @@ def test_a_store_loses_its_hidden_keys_and_other_slots_and_gets_unix_times(tmp_p
         FirstState.in_place_of(old.applier, Group(1, ((KEPT[0], KEPT[-1]),), (1,))).save(None, NOW_MS)
 
     with closing(DiskEngine(opener("rocksdb")(tmp_path))) as engine:
-        applier, header = open_checkpoint(engine, list(KEPT), None)
+        applier, header = open_checkpoint(engine, [0], None)
+        assert applier.keyspace.slots == list(KEPT)
         assert (header.index, header.clock_ms, header.clock_offset_ms) == (FIRST_INDEX, NOW_MS, 0)
         assert applier.keyspace.counts == expected.keyspace.counts
         assert applier.keyspace.counts_by_database == expected.keyspace.counts_by_database

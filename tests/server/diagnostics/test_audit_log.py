@@ -73,6 +73,9 @@ def test_each_command_is_logged_once_with_its_own_outcome(cluster: ServedCluster
         "SCRIPT FLUSH; FUNCTION DELETE none": "script|flush ok, function|delete error",
         "CONFIG GET x; ACL LOG; CLIENT LIST; REDRAFT STATUS; REDRAFT DEFRAG STATUS; REDRAFT BACKUP-NEWS": "",
         "REDRAFT BACKUP-SNAPSHOT x 1; REDRAFT BACKUP-LOG x 1 1 1": "redraft|backup-snapshot ok",
+        "; ".join(f"REDRAFT BACKUP-SEND x 1 1 {at} {url}" for at, url in enumerate("aab")): ", ".join(
+            ["redraft|backup-send error"] * 2
+        ),
         "REDRAFT STANDBY STATE; REDRAFT STANDBY AT x 1; REDRAFT STANDBY ATTACH x": "",
         "REDRAFT STANDBY LOADING x": "redraft|standby error",
         "ACL LOG RESET; MONITOR": "acl|log ok, monitor ok",

@@ -17,7 +17,7 @@ from redraft.cli.main import run
 from redraft.node.snapshots.backup_copy import identity_of
 from redraft.storage.archive.locations import location_of
 from redraft.tools.backup.file_pool import FilePool
-from redraft.tools.backup.manifest import MANIFEST, read_manifest, write_json
+from redraft.tools.backup.manifest import MANIFEST, UNFINISHED, read_manifest, write_json
 from tests.support.backup.founding import founders, refusal
 from tests.support.cluster.harness import HOST, Cluster
 from tests.support.cluster.wait import wait_until
@@ -199,7 +199,7 @@ def test_a_damaged_store_never_replaces_the_last_good_backup(tmp_path, redraft):
     assert "already damaged" in refusal(founders(tmp_path / "new", unchecked, size=1, settings=ROCKSDB))
 
 
-def test_a_checked_backup_replaces_a_shared_file_that_has_decayed(tmp_path, redraft):
+def test_a_checked_backup_replaces_a_shared_file_that_has_decayed(tmp_path, redraft, caplog):
     place = tmp_path / "backups"
     rotate = ("backup", "rotate", place, "--files", "--keep", 2)
     with one_node(tmp_path / "node") as cluster, cluster.client(0) as client:
@@ -207,7 +207,7 @@ def test_a_checked_backup_replaces_a_shared_file_that_has_decayed(tmp_path, redr
         redraft(*rotate, at=cluster)
         (first,) = place.glob("2*")
         flip_a_byte(damaged := largest_file(first))
-        redraft(*rotate, at=cluster)
+        assert f"{damaged} differs from its original" in redraft(*rotate, at=cluster) + caplog.text
         text = redraft("backup", "verify", first, code=1)
         assert (f"{damaged} is damaged" in text, f"need it: {first.name}." in text) == (True, True), text
         assert "intact: 302 keys" in redraft("backup", "verify", place)
@@ -248,6 +248,7 @@ def test_a_node_needs_credentials_and_writes_only_shared_files(tmp_path, s3_url,
     settings = ROCKSDB | {"AWS_ACCESS_KEY_ID": "", "AWS_EC2_METADATA_DISABLED": "true"}
     with one_node(tmp_path / "node", settings) as cluster, cluster.client(0) as client:
         text = redraft("backup", f"{s3_url}/monday", "--files", at=cluster, code=1)
+        assert (location_of(s3_url) / "monday" / UNFINISHED).exists(), "it may be another run's"
         assert ("Node 1 can't supply" in text, "No credentials were found" in text) == (True, True), text
         for url in (
             str(tmp_path / "shared-files" / "0a"),
