@@ -75,9 +75,9 @@ def fill_redis(
                 left -= len(received)
 
 
-def fill_at_once(ports: Sequence[int], count: int, size: int, host: str = HOST) -> None:
-    """SET the first `count` keys to random values, over one connection to each of these ports."""
-    bounds = [count * number // len(ports) for number in range(len(ports) + 1)]
+def fill_at_once(ports: Sequence[int], count: int, size: int, host: str = HOST, first: int = 0) -> None:
+    """SET `count` keys from `first` on to random values, over one connection to each of these ports."""
+    bounds = [first + count * number // len(ports) for number in range(len(ports) + 1)]
     with ThreadPoolExecutor(len(ports)) as pool:
         shares = [
             pool.submit(fill_redis, port, high - low, size, low, is_random=True, host=host)

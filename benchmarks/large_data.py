@@ -70,14 +70,14 @@ def cpu_s(process: Process) -> float:
     return resources.usage(process.pid).cpu_s
 
 
-def wait_until_idle(process: Process) -> None:
+def wait_until_idle(process: Process, timeout_s: float = LATE_S) -> None:
     used = [float("-inf")]
 
     def is_idle() -> bool:
         used.append(cpu_s(process))
         return used[-1] - used[-2] < IDLE_CORES
 
-    wait_until(is_idle, timeout_s=LATE_S, what=f"{process.name} is idle", poll_s=1.0)
+    wait_until(is_idle, timeout_s=timeout_s, what=f"{process.name} is idle", poll_s=1.0)
 
 
 def expect(what: str, found: object, expected: object) -> None:

@@ -70,10 +70,16 @@ def fill_page_cache(directory: Path) -> None:
 
 def drop_page_cache(directory: Path) -> None:
     """Make the next reads of the files below a directory come from the disk."""
-    for folder, _, names in os.walk(directory):
-        for name in names:
-            with suppress(FileNotFoundError), Path(folder, name).open("rb") as file:
-                os.fdatasync(file.fileno())
+    sync_files(directory, evicts=True)
+
+
+def sync_files(directory: Path, *, evicts: bool = False) -> None:
+    """Write the files below a directory to the disk, and optionally evict them from the page cache."""
+    paths = (Path(folder, name) for folder, _, names in os.walk(directory) for name in names)
+    for path in filter(Path.is_file, paths):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            os.fdatasync(file.fileno())
+            if evicts:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 

@@ -385,3 +385,19 @@ def test_benchmarks_backups_measure_every_destination(directory: Path) -> None:
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
     assert [min(figures.values()) > 0 for figures in rows.values()] == [True] * 7
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(("format_", "rows"), [("keys", 10), ("files", 12), ("kvrocks", 10)])
+def test_benchmarks_file_backups_measure_every_part(directory: Path, format_: str, rows: int) -> None:
+    """`python -m benchmarks.file_backups` runs with little data, and leaves none behind."""
+    for program in ("weed", "kvrocks", "rclone") if format_ == "kvrocks" else ("weed",):
+        if not shutil.which(program):
+            pytest.skip(f"{program} is not installed")
+    out = directory / "backups.json"
+    flags = ["--keys=5000", f"--format={format_}", "--seconds=1", "--json", out, "--dir", directory]
+    command = [sys.executable, "-m", "benchmarks.file_backups", *flags]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=180, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert len(json.loads(out.read_text())["results"]) == rows
+    assert list(directory.iterdir()) == [out]
