@@ -185,7 +185,8 @@ def save(
 def _say_shared(directory: Location, manifest: Manifest) -> None:
     """Say where the files of a new backup are, and what has been checked."""
     files = counted(len(set(manifest.shared_files)), "file")
-    click.echo(f"It needs {files} in {directory.resolve().parent / SHARED}, so keep it next to that.")
+    added = format_size(sum(each.new_bytes for each in (manifest.stores or {}).values()))
+    click.echo(f"It needs {files} in {directory.resolve().parent / SHARED}, to which it has added {added}.")
     if manifest.checked:
         click.echo("The nodes have read all keys in these files, and the stored copies match them.")
     else:

@@ -91,7 +91,8 @@ class FilesCopy:
                 self._target.known[file.identity] = self._target.sent[file.identity] = shared
             files[file.name], offset = shared, offset + file.size
             self.keys = copy.keys * offset // total
-        self.store = SavedStore(self.node, copy.index, copy.keys, copy.file_format, files)
+        new_bytes = sum(each.size for each in files.values() if each.identity in self._target.sent)
+        self.store = SavedStore(self.node, copy.index, copy.keys, copy.file_format, files, new_bytes)
 
     def _result(self, command: str, *words: Word) -> Generator[None, None, Any]:
         request = command, self._name, self.group, *words

@@ -79,6 +79,8 @@ class SavedStore(msgspec.Struct, frozen=True):
     file_format: str
     files: dict[FileName, SharedFile]
     """Maps each name in the store to the shared file with its contents."""
+    new_bytes: int
+    """The size of the shared files that this backup has added."""
 
 
 class Manifest(msgspec.Struct, frozen=True):

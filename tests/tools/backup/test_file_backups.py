@@ -12,6 +12,7 @@ import pyrage
 import pytest
 import redis
 
+from redraft.base.units import format_size
 from redraft.cli.data.backup import parse_time
 from redraft.cli.main import run
 from redraft.node.snapshots.backup_copy import identity_of
@@ -101,11 +102,12 @@ def test_a_later_backup_stores_only_new_files_and_restores_without_the_first(
         assert "not read back" in redraft("backup", place / "monday", *options, at=old)
         first = pool_of(place / "monday").listing()
         fill(client, "second", 15)
-        redraft("backup", place / "tuesday", *options, at=old)
+        text = redraft("backup", place / "tuesday", *options, at=old)
         expected = contents(old)
     files = pool_of(place / "tuesday").listing()
     added = sum(files[name].stat().st_size for name in files.keys() - first.keys())
     assert 0 < added < sum(each.stat().st_size for each in first.values()) / 10
+    assert f"has added {format_size(added)}." in text
     assert not any(b"first:" in each.read_bytes() for each in files.values())
     if not in_bucket:
         shutil.rmtree(place / "monday")
