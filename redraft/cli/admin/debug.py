@@ -76,7 +76,7 @@ _PARTS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
 
 
 @click.command()
-@click.argument("file", required=False, type=LocalPath(dir_okay=False, is_output=True))
+@click.argument("file", required=False, type=LocalPath(dir_okay=False))
 @at_option
 @click.option(
     "--dir",

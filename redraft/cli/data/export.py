@@ -27,7 +27,7 @@ from redraft.tools.transfer.reporter import Reporter
 
 
 @click.command("export")
-@click.argument("file", type=PathOrUrl(dir_okay=False, is_output=True))
+@click.argument("file", type=PathOrUrl(dir_okay=False))
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option(
     "--for",

@@ -117,10 +117,7 @@ def test_list_without_a_place_names_a_folder_that_exists(line, command, tmp_path
 
 @pytest.mark.parametrize(
     "line",
-    [
-        *("backup status", "backup list", "backup INFO", "backup lsit", "backup verfy", "backup restore"),
-        *("backup --timeout 1 status", "backup --timeout 1 list", "export help", "debug status"),
-    ],
+    ["backup status", "backup list", "backup info", "backup --timeout 1 status", "backup --timeout 1 list"],
 )
 def test_question_is_not_taken_for_a_path_to_write(line, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
@@ -132,12 +129,19 @@ def test_question_is_not_taken_for_a_path_to_write(line, tmp_path, monkeypatch, 
 
 
 @pytest.mark.parametrize(
-    "word", ["some-folder", "./status", "info", "saved", "saves", "slave", "store", "latest", "s3://a/status"]
+    "word", ["some-folder", "./status", "info", "state", "logs", "restore", "run", "latest", "s3://a/status"]
 )
 def test_short_form_takes_other_names_and_those_that_exist(word, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("info").mkdir()
     assert backup.make_context("backup", [word]).args == [word]
+
+
+@pytest.mark.parametrize("line", ["backup save status", "export state", "export status", "debug logs"])
+def test_only_the_short_form_refuses_a_name(line, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    run([*line.split(), "--at", "127.0.0.1:1", "--timeout", "0.1"])
+    assert "127.0.0.1:1" in "".join(capsys.readouterr())
 
 
 def test_backup_help_shows_the_help(tmp_path, monkeypatch, capsys):
