@@ -2,7 +2,7 @@
 
 `redraft status`, `redraft controller` and the metrics all report these.  A failure of the whole cluster is
 left out, so a lone machine is not at risk, and neither is a cluster for being in one region.  Several
-machines in one zone are, since whoever labels zones expects to survive the loss of one.
+machines in one zone get a warning in the two commands, but no metric, because that may be intended.
 """
 
 from __future__ import annotations
@@ -25,8 +25,13 @@ class Risk(msgspec.Struct, frozen=True):
     """The failure and the reason, as words that follow "the loss of"."""
 
 
-def risks_of(voters: Sequence[int], domains: FailureDomains, down: Collection[int]) -> list[Risk]:
-    """Return the failures that a group with these voters would not survive while some nodes are `down`."""
+def risks_of(
+    voters: Sequence[int], domains: FailureDomains, down: Collection[int], *, with_sole_zone: bool = True
+) -> list[Risk]:
+    """Return the failures that a group with these voters would not survive while some nodes are `down`.
+
+    `with_sole_zone` includes the loss of a zone that has all machines.
+    """
     nodes, found = domains.processes, []
     up = [voter for voter in voters if voter in nodes and voter not in down]
     absent, spare = sorted(set(voters) - set(up)), len(up) - len(voters) // 2 - 1
@@ -44,9 +49,9 @@ def risks_of(voters: Sequence[int], domains: FailureDomains, down: Collection[in
         )
     for domain, count in domains.count(up).items():
         tier = domain.rpartition(",")[2].partition("=")[0]
-        is_reported = len(domains.members[domain]) < len(nodes) or (tier == "zone" and has_machines)
+        may_have_all = with_sole_zone and tier == "zone" and has_machines
         # A domain with one voter adds nothing to the loss of that node.
-        if count > max(1, spare) and is_reported:
+        if count > max(1, spare) and (may_have_all or len(domains.members[domain]) < len(nodes)):
             text = f"{domain}, which has {count} of {len(voters)} voters"
             if absent:
                 text += f", while {outage}"

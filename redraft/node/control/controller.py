@@ -403,14 +403,15 @@ class Controller:
         cluster = ClusterState(self._with_settings(ClusterFacts(topology, {}, {})), self._thresholds())
         return why_together(cluster, group.group_id, is_on=self._context.config.controller)
 
-    def risk_finder(self) -> Callable[[int], list[Risk]]:
+    def risk_finder(self, *, with_sole_zone: bool = True) -> Callable[[int], list[Risk]]:
         """Return a function from a group to the failures that it would not survive.  Any node can do this.
 
         A local replica knows who votes during a move.  Without one, the placement stands in.
         """
         topology = self._topology.current
         down = {node.node_id for node in topology.nodes if self._is_down(node.node_id)}
-        of_voters = cache(partial(risks_of, domains=failure_domains(topology.nodes), down=down))
+        domains = failure_domains(topology.nodes)
+        of_voters = cache(partial(risks_of, domains=domains, down=down, with_sole_zone=with_sole_zone))
 
         def find(group: int) -> list[Risk]:
             replica = self._replicas.get(group)

@@ -229,7 +229,7 @@ def _groups(node: Node) -> Iterator[Family]:
         if node_id == node.context.node_id
     ]
     yield Family(name, "gauge", "1 for a replica that stopped at an entry which crashes the node.", samples)
-    name, risks = "redraft_group_at_risk", node.controller.risk_finder()
+    name, risks = "redraft_group_at_risk", node.controller.risk_finder(with_sole_zone=False)
     exposed = sorted({(group, risk.loss) for group in node.replicas for risk in risks(group)})
     samples = [Sample(name, {"group": str(group), "loss": loss}, 1) for group, loss in exposed]
     yield Family(name, "gauge", "1 for a group that would not survive the loss of a node or zone.", samples)

@@ -180,6 +180,14 @@ def test_no_counter_falls_whatever_happens_to_the_groups():
         assert before[1, "expired_keys"] == 8, "what expired before a replica came here doesn't count"
 
 
+def test_a_cluster_in_one_zone_gets_a_warning_but_no_alert(site):
+    for front in site.fronts.values():
+        front.reconfigure(front.config.changed(locality="zone=a"))
+    site.run(2000)
+    assert "zone=a, which has 3 of 3 voters" in site.client().call("REDRAFT", "STATUS")
+    assert "\nredraft_group_at_risk" not in site.text()
+
+
 def test_status_controller_and_metrics_name_the_same_groups_at_risk(site):
     assert "\nredraft_group_at_risk" not in site.text()
     for front, zone in zip(site.fronts.values(), "aab", strict=True):
