@@ -575,31 +575,19 @@ def test_upgrade_from_0_3_keeps_the_selector_and_serves_the_old_pods(render_besi
         assert selectors_of(objects, name) == [LABELS_OF_0_3] * 3
 
 
-def zone_constraint(objects: list[Object]) -> Object:
-    (constraint,) = node_template(objects)["spec"]["topologySpreadConstraints"]
-    return constraint
-
-
-def test_required_zones_are_at_least_three():
-    """Kubernetes rejects a minimum in a constraint that is only preferred."""
-    assert zone_constraint(rendered("all"))["minDomains"] == 3
-    assert "minDomains" not in zone_constraint(rendered("default"))
-
-
 @pytest.mark.parametrize(
-    ("live", "minimum"),
+    ("spread", "minimum"),
     [
-        ({"whenUnsatisfiable": "DoNotSchedule"}, None),
-        ({"whenUnsatisfiable": "DoNotSchedule", "minDomains": 3}, 3),
-        ({"whenUnsatisfiable": "ScheduleAnyway"}, 3),
+        ({"zones": "required"}, None),
+        ({"zones": "required", "minZones": None}, None),
+        ({"zones": "required", "minZones": 3}, 3),
+        ({"zones": "preferred", "minZones": 3}, None),
     ],
 )
-def test_upgrade_with_the_same_values_adds_no_minimum_of_zones(render_beside, live, minimum):
-    """The volumes of an older release may be in one zone, where its pods could then not be scheduled."""
-    *secrets, stateful_set = scaled("default", 3)
-    stateful_set["spec"]["template"] = {"spec": {"topologySpreadConstraints": [live]}}
-    upgraded = render_beside([*secrets, stateful_set], {"spread": {"zones": "required"}})
-    assert zone_constraint(upgraded).get("minDomains") == minimum
+def test_a_minimum_of_zones_applies_only_on_request(spread, minimum):
+    """A release's volumes may be in one zone.  Kubernetes rejects a minimum that is only preferred."""
+    (constraint,) = node_template(render({"spread": spread}))["spec"]["topologySpreadConstraints"]
+    assert constraint.get("minDomains") == minimum
 
 
 @pytest.mark.parametrize(("named", "engine"), [({}, "rocksdb"), ({"engine": "hash"}, "hash")])

@@ -64,10 +64,11 @@ networkPolicy:
   from: []
 
 # Spread pods across hosts and zones. With `preferred` they may share one; with `required` they stay pending.
-# Two pods then need two zones, and more pods need three.
 spread:
   hosts: preferred
   zones: preferred
+  # `zones: required` counts only zones that have a suitable node, even a single one. Set 3 to wait for three.
+  minZones: 0
 
 # The tiers of each node's locality, widest first, from the labels of its Kubernetes node.
 # Reading the labels requires a ClusterRole. With [], none is created, and the host is the only tier.

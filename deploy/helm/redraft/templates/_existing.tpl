@@ -80,21 +80,6 @@ left out there, unless the pods have already run as that user, who then owns the
 {{- toJson $context }}
 {{- end }}
 
-{{/*
-Not empty if pods must stay pending rather than use fewer than three zones. Before chart 0.8, `required` had no
-such minimum. A release from that time stays without it, since its volumes may tie two pods to one zone.
-*/}}
-{{- define "redraft.requiresThreeZones" -}}
-{{- $requires := eq .Values.spread.zones "required" }}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redraft.name" .) }}
-{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list $live }}
-{{- if and (eq .whenUnsatisfiable "DoNotSchedule") (not .minDomains) }}
-{{- $requires = false }}
-{{- end }}
-{{- end }}
-{{- if $requires }}yes{{ end }}
-{{- end }}
-
 {{/* The engine in the pods' settings, if any. Nodes keep it when it is left out, so the chart must too. */}}
 {{- define "redraft.liveEngine" -}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "redraft.name" .) }}

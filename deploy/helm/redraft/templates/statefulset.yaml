@@ -44,9 +44,9 @@ spec:
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
-          {{- if include "redraft.requiresThreeZones" . }}
+          {{- if and (eq .Values.spread.zones "required") .Values.spread.minZones }}
           # The skew counts only zones that have a suitable node, so it alone would allow a single zone.
-          minDomains: 3
+          minDomains: {{ int .Values.spread.minZones }}
           {{- end }}
           whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
           labelSelector:
