@@ -14,9 +14,10 @@ from pathlib import Path
 import msgspec
 import pytest
 import redis
+from pyrage import x25519
 
 from redraft.base.configuration.config_loader import load_config
-from redraft.base.errors import ConfigError, DirectoryError
+from redraft.base.errors import DirectoryError
 from redraft.base.limits import MIB
 from redraft.base.system_memory import SystemMemory
 from redraft.cli.serve import kept_settings
@@ -159,16 +160,25 @@ def test_conversion_from_hash_needs_room_for_its_snapshots(
         check_conversion(load_config({"dir": tmp_path, "engine": "btree"}))
 
 
-def test_archive_stays_encrypted_unless_told_otherwise(
+@pytest.mark.slow
+@pytest.mark.parametrize("processes", [0, 2])
+def test_archive_stays_encrypted_unless_told_otherwise(tmp_path: Path, processes: int) -> None:
+    keys = " ".join(str(x25519.Identity.generate().to_public()) for _ in range(2))
+    (plain := tmp_path / "plain.toml").write_text("archive_recipients = []")
+    always = f"--archive-dir={tmp_path / 'archive'}", f"--processes={processes}"
+    for flags, used in (([f"--archive-recipients={keys}"], keys), ([], keys), ([], keys), ([str(plain)], "")):
+        with serving(tmp_path / "node", *always, *flags) as client:
+            assert list(client.config_get("archive?recipients").values()) == [used]
+
+
+def test_archive_settings_that_are_left_out_get_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     named = {"dir": tmp_path, "archive_dir": "archive"}
     record(tmp_path, settings=kept_settings.kept_settings(load_config(named | {"archive_recipients": "a,b"})))
-    with pytest.raises(ConfigError, match="start with --archive-recipients a,b"):
-        check_left_out(load_config(named), named)
+    check_left_out(load_config(named), named)
     check_left_out(load_config(named), named | {"archive_recipients": ()})
-    assert not caplog.messages
     check_left_out(load_config({"dir": tmp_path}), {})
-    assert caplog.messages == [
-        "archive_dir was archive, and is not set now: this node no longer archives its log"
-    ]
+    kept, ended = caplog.messages
+    assert kept.startswith("archive_recipients was a b, and is not set now: the archive stays encrypted")
+    assert ended == "archive_dir was archive, and is not set now: this node no longer archives its log"

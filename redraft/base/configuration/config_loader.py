@@ -75,7 +75,7 @@ def read_settings(
         if (in_file | values)["archive_recipients"] != []:
             raise ConfigError(
                 "archive_recipients is empty: set it to a public key. To archive without encryption, "
-                "remove it, or write archive_recipients = [] in a TOML file."
+                "write archive_recipients = [] in a TOML file."
             )
         notes += ("the archive is not encrypted, because archive_recipients is an empty list",)
     default_listen = DEFAULT_LISTEN._replace(host=ALL_INTERFACES) if read.get("container") else DEFAULT_LISTEN

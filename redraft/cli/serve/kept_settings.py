@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
-from redraft.base.errors import ConfigError, DirectoryError
+from redraft.base.errors import DirectoryError
 from redraft.base.system_memory import system_memory
 from redraft.base.units import format_size
 from redraft.node.hosting.engine_conversion import engine_with_stores, snapshot_bytes, stored_sizes
@@ -35,11 +35,12 @@ from redraft.storage.snapshot.store import SUFFIX
 
 _IF_LEFT_OUT: Final = {
     "archive_dir": "this node no longer archives its log",
+    "archive_recipients": "the archive stays encrypted for them, until a TOML file sets the list to []",
     "databases": "the keys in higher databases stay, but clients can't select them",
     "locality": "this node loses its label, and replicas may move",
 }
-"""Maps the settings that are turned off by leaving them out to the consequence."""
-_KEPT: Final = ("engine", "archive_recipients", *_IF_LEFT_OUT)
+"""Maps the settings whose absence deserves a warning to its consequence."""
+_KEPT: Final = ("engine", *_IF_LEFT_OUT)
 
 log = logging.getLogger("redraft.server")
 
@@ -65,6 +66,11 @@ def stored_engine(path: Path) -> str:
     return next((each for each in map(_engine_of, paths) if each != "hash"), "hash")
 
 
+def stored_recipients(path: Path) -> str:
+    """Return the `archive_recipients` of the last start, as the text of a flag."""
+    return _last_settings(path).get("archive_recipients", "")
+
+
 def _last_settings(path: Path) -> dict[str, str]:
     return last_identity(path).settings or {}
 
@@ -75,14 +81,10 @@ def _engine_of(path: Path) -> str:
 
 
 def check_left_out(config: Config, named: Mapping[str, Any]) -> None:
-    """Warn of settings that the last start had and `named` lacks.  Raise ConfigError if one is encryption."""
+    """Warn of settings that the last start had and `named` lacks."""
     left_out = {name: value for name, value in _last_settings(config.dir).items() if name not in named}
-    if config.archive_dir and "archive_recipients" in left_out:
-        raise ConfigError(
-            "The archive of this node is encrypted, but archive_recipients is missing: start with "
-            f"--archive-recipients {left_out['archive_recipients'].replace(' ', ',')}. To stop encrypting, "
-            "put archive_recipients = [] in a TOML configuration file."
-        )
+    if not config.archive_dir:
+        left_out.pop("archive_recipients", None)
     for name, consequence in _IF_LEFT_OUT.items():
         if name in left_out:
             log.warning("%s was %s, and is not set now: %s", name, left_out[name], consequence)

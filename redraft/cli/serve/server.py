@@ -29,7 +29,7 @@ from redraft.base.limits import PORT_MAX
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.options import SectionedCommand, setting_flags
 from redraft.cli.serve.free_ports import describe_ports, with_free_ports
-from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine
+from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine, stored_recipients
 from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
 from redraft.cli.serve.local_directory import SHAPE_FILE
 from redraft.cli.serve.logs import reopen_log_file, start_logging
@@ -143,6 +143,9 @@ def _configure(
     if "engine" not in named:
         with suppress(DirectoryError):  # Opening the directory reports this, once the log is set up.
             settings["engine"] = stored_engine(path)
+    if named.get("archive_dir") and "archive_recipients" not in named and (keys := stored_recipients(path)):
+        settings["archive_recipients"] = tuple(keys.split())
+        flags = flags | {"archive_recipients": keys}
     if listen.port:
         return Config(**settings), flags | {"listen": str(listen)}, lambda: None
     config = click.get_current_context().with_resource(with_free_ports(settings, address_of(path)))
