@@ -86,7 +86,6 @@ class FrontEnd(Services):
         """A function that returns the expected time between ticks.  Any excess is event-loop latency."""
         self._ticked_ms = self.now_ms
         self.moving_clients = MovingClients(self)
-        self.note_shutdown = self.moving_clients.note_shutdown
         self.chores = Periodic([
             # ---- the cluster and its other nodes ----
             (LEADERS_REFRESH_MS, self.refresh),

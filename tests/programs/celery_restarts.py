@@ -17,9 +17,9 @@ Needs the extra `programs`.
 `--kills N` repeats the kill, `--only` selects one of the servers, and `--rates` only measures one worker's
 throughput.
 
-With `--move`, the nodes have addresses of their own and only restart in turn, while default redis-py clients
-also take locks and send commands.  Clients then move to other nodes, so a fault through any node counts.
-This needs redis-py 8.
+With `--move`, the nodes have addresses of their own and `move_clients`.  They only restart in turn, while
+default redis-py clients also take locks and send commands.  Clients then move to other nodes, so a fault
+through any node counts.  This needs redis-py 8.
 """
 
 from __future__ import annotations
@@ -295,7 +295,7 @@ def run_redraft(directory: Path, kills: int) -> bool:
 def run_moves(directory: Path) -> bool:
     passed = True
     with (
-        Cluster(directory, hosts=OWN_HOSTS) as cluster,
+        Cluster(directory, hosts=OWN_HOSTS, settings={"REDRAFT_MOVE_CLIENTS": "yes"}) as cluster,
         lanes_of(cluster) as lanes,
         calls_through(cluster.nodes) as calls,
     ):

@@ -143,14 +143,12 @@ class Settings(SecuritySettings):
         on this machine or on this container's host get them, and all others get `advertise`.""",
         choices=("all", "host"),
     )
-    move_clients: str = setting(
-        "auto",
-        WORD,
+    move_clients: bool = setting(
+        False,
+        YES_OR_NO,
         NODE,
         """[Send clients to other nodes](../using/clients.md#restarts) before this node stops, and while it is
-        drained. Set `yes` only if all clients connect straight to the nodes' announced addresses. With
-        `auto`, clients move only between the loopback addresses of one machine.""",
-        choices=("auto", "yes", "no"),
+        drained. Set `yes` only if all clients connect straight to the nodes' announced addresses.""",
         live=True,
     )
     locality: str = setting(

@@ -172,7 +172,7 @@ def shutdown(connection: Session, args: list[bytes]) -> Reply:
         raise CommandError(
             "ERR This client may have been moved here from another node. Use SHUTDOWN FORCE to stop this one"
         )
-    connection.front.note_shutdown(connection)
+    connection.wants_moving = False
     logging.getLogger("redraft.server").warning("SHUTDOWN from %s: stopping", connection.address)
     connection.clients.audit.finish(connection, b"+OK")
     connection.block(BlockedOn.CLOSE)

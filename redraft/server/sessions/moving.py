@@ -13,12 +13,11 @@ The rules follow from what the libraries do with the message:
 - node-redis silently loses its subscriptions, its tracked keys and its selected database.
 - Kombu, and so a Celery worker, hangs for good if redis-py reconnects its subscriber.
 
-A node can't tell a proxy's or NAT's connection from a direct one.  So unless `move_clients` says that clients
-reach all nodes, they move only between the loopback addresses of one machine.
+Nobody moves without `move_clients`.  A node can't tell a proxy's or NAT's connection from a direct one, and a
+script that manages one node would send its commands to another.
 
-redis-py repeats SHUTDOWN when its connection closes, and would stop each node that it is moved to.  With
-`move_clients = yes`, those nodes refuse it.  Otherwise SHUTDOWN moves nobody, so that a script can still use
-it on one node after another.
+redis-py repeats SHUTDOWN when its connection closes, and would stop each node that it is moved to.  Those
+nodes therefore refuse it without FORCE.
 """
 
 from __future__ import annotations
@@ -61,15 +60,8 @@ def may_have_moved(connection: Session) -> bool:
     if not _can_move(connection):
         return False
     front = connection.front
-    senders = _other_nodes(front, partial(_may_have_sent_clients, front))
+    senders = _other_nodes(front, lambda machine: not all(_keeps_clients(front, each) for each in machine))
     return bool(_addresses(front, senders, connection.local_address, connection.audience))
-
-
-def _may_have_sent_clients(front: Services, machine: Collection[NodeRecord]) -> bool:
-    """Of several processes, only one sees a SHUTDOWN.  The others move their clients as for a signal."""
-    if front.config.move_clients == "yes" or len(machine) > 1:
-        return not all(_keeps_clients(front, each) for each in machine)
-    return any(each.draining or each.leaving for each in machine)
 
 
 def _can_move(connection: Session) -> bool:
@@ -133,26 +125,22 @@ def _addresses(front: Services, nodes: set[int], local_address: str, audience: A
     config, port = front.config, int(local_address.rpartition(":")[2])
     shown = {each.node_id: endpoints(each, front.leaders.tls_ports, audience) for each in front.node.members}
     own = shown.get(front.node.node_id)
-    if config.move_clients == "no" or own is None or not port:  # A Unix socket has port 0.
+    if not config.move_clients or own is None or not port:  # A Unix socket has port 0.
         return []
     # The port may be one that the machine's processes share, and NAT may shift it.
     shift = own.client_port - (config.tls_port if audience is Audience.TLS else config.port)
-    used = Address(own.host, port + shift)
     found = [
         Address(each.host, each.client_port)
         for node_id, each in shown.items()
         if node_id in nodes
-        and each.client_port == used.port
-        and each.host != used.host
+        and each.client_port == port + shift
+        and each.host != own.host
         and ":" not in each.host
     ]
     if audience is Audience.TLS:
         # The other node's certificate is unknown, but one that names both nodes is presumably shared.
         found = [each for each in found if _covers(front.security.contexts.names, each.host)]
-    if config.move_clients == "yes":
-        return found
-    is_local = used.is_loopback and used.client == local_address
-    return [each for each in found if is_local and each.is_loopback]
+    return found
 
 
 def _covers(names: Collection[tuple[str, str]], host: str) -> bool:
@@ -172,7 +160,7 @@ class MovingClients:
         self._woken: set[Session] = set()
         """The connections whose blocking command was ended.  One that stays may wait again in peace."""
         self._count = 0
-        self._is_stopping = self._stops_in_silence = False
+        self._is_stopping = False
 
     def review(self) -> None:
         """Send the clients away if this node is being drained or removed."""
@@ -185,12 +173,7 @@ class MovingClients:
     def leave_for_stop(self) -> bool:
         """Send the clients away, and return whether all that can move have left.  Call this repeatedly."""
         self._is_stopping = True
-        return self._stops_in_silence or not self._send_away()
-
-    def note_shutdown(self, sender: Session) -> None:
-        """Prepare for a stop that a client has asked for."""
-        sender.wants_moving = False
-        self._stops_in_silence = self._front.config.move_clients != "yes"
+        return not self._send_away()
 
     def _send_away(self) -> bool:
         """Tell each client that has no valid target yet, and return whether any that can move is left."""

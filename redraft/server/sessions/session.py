@@ -413,7 +413,6 @@ class Services:
 
     startup_bytes: int
     stop_node: Callable[[], None]
-    note_shutdown: Callable[[Session], None]
 
     def __init__(
         self,

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from redraft.base.address import AnnouncedAddress, Audience, TlsPorts
+from redraft.base.configuration.config import Config
 from redraft.base.limits import CLIENTS_CRON_MS
 from redraft.node.runtime.health import Health
 from redraft.raft.messages import DISK_FULL, LOADING, SICK
@@ -51,7 +52,7 @@ def new_site(monkeypatch):
             "member_of",
             lambda number: replace(member_of(number), host=hosts[number - 1], client_port=ports[number - 1]),
         )
-        return stack.enter_context(Site(groups=1, **settings))
+        return stack.enter_context(Site(groups=1, **{"move_clients": True, **settings}))
 
     with ExitStack() as stack:
         yield build
@@ -111,13 +112,10 @@ def test_bad_arguments_are_refused(new_site):
 @pytest.mark.parametrize(
     ("hosts", "setting", "via", "moves"),
     [
-        (LOOPBACK, "no", None, False),
-        (LOOPBACK, "auto", f"172.17.0.2:{PORT}", False),
-        (LOOPBACK, "yes", "/run/redraft.sock:0", False),
-        ((LOOPBACK[0], *NETWORK[1:]), "auto", None, False),
-        (NETWORK, "auto", None, False),
-        (NETWORK, "yes", None, True),
-        (("fd00::1", "fd00::2", "fd00::3"), "yes", None, False),
+        (NETWORK, False, None, False),
+        (NETWORK, True, "/run/redraft.sock:0", False),
+        (NETWORK, True, None, True),
+        (("fd00::1", "fd00::2", "fd00::3"), True, None, False),
     ],
 )
 def test_clients_move_only_to_addresses_that_they_can_reach(new_site, hosts, setting, via, moves):
@@ -175,7 +173,7 @@ def test_a_client_gets_another_target_if_its_own_becomes_unfit(new_site, spoil):
 def test_a_tls_client_moves_only_to_hosts_in_the_certificate(new_site, tmp_path, names, expected):
     hosts, authority = ("a.db.test", "b.db.test", "c.db.test"), Authority(tmp_path)
     settings = authority.settings(tls_cert_file=authority.issue(*names), tls_port=TLS_PORT)
-    site = new_site(hosts, move_clients="yes", **settings)
+    site = new_site(hosts, **settings)
     for node, host in enumerate(hosts, 1):
         site.fronts[1].leaders.set_tls_ports(
             node, TlsPorts(TLS_PORT, AnnouncedAddress(host, TLS_PORT), False)
@@ -243,7 +241,7 @@ def test_a_drained_node_sends_clients_away_until_it_is_undrained(new_site):
 
 def test_shutdown_does_not_follow_a_client_to_the_next_node(new_site):
     """redis-py repeats SHUTDOWN when its connection closes."""
-    site, stopped = new_site(move_clients="yes"), []
+    site, stopped = new_site(), []
     for node, front in site.fronts.items():
         front.stop_node = lambda node=node: stopped.append(node)
     sender = site.asking()
@@ -257,13 +255,15 @@ def test_shutdown_does_not_follow_a_client_to_the_next_node(new_site):
     assert stopped == [1, 2]
 
 
-def test_by_default_shutdown_moves_nobody_and_stops_one_node_after_another(new_site):
-    site, stopped = new_site(), []
+def test_by_default_nobody_moves_and_shutdown_stops_one_node_after_another(new_site):
+    site, stopped = new_site(move_clients=Config().move_clients), []
     for node, front in site.fronts.items():
         front.stop_node = lambda node=node: stopped.append(node)
     neighbor = site.asking()
-    site.asking().post("SHUTDOWN")
+    site.cluster.change(2, Drain(1, draining=True))
+    site.run(CLIENTS_CRON_MS)
     assert site.leave()
+    neighbor.post("SHUTDOWN")
     site.announce_stop(1)
     site.asking(node=2).post("SHUTDOWN")
     site.cluster.crash(1)
@@ -274,7 +274,7 @@ def test_by_default_shutdown_moves_nobody_and_stops_one_node_after_another(new_s
 
 @pytest.mark.parametrize("flag", [DISK_FULL, LOADING, SICK])
 def test_shutdown_needs_no_force_beside_an_unfit_node_that_keeps_its_clients(new_site, monkeypatch, flag):
-    site, stopped = new_site(move_clients="yes"), []
+    site, stopped = new_site(), []
     site.fronts[1].stop_node = lambda: stopped.append(1)
     unfit, flags = site.cluster.nodes[2].health, Health.flags.fget
     monkeypatch.setattr(Health, "flags", property(lambda health: flags(health) | flag * (health is unfit)))
@@ -285,15 +285,12 @@ def test_shutdown_needs_no_force_beside_an_unfit_node_that_keeps_its_clients(new
 
 
 @pytest.mark.parametrize(
-    ("setting", "spoil"),
-    [
-        ("yes", lambda site: site.cluster.crash(2)),
-        ("auto", lambda site: site.cluster.change(1, Drain(2, draining=True))),
-    ],
+    "spoil",
+    [lambda site: site.cluster.crash(2), lambda site: site.cluster.change(1, Drain(2, draining=True))],
     ids=["stopped", "drained"],
 )
-def test_shutdown_needs_force_beside_a_node_that_may_have_sent_the_client(new_site, setting, spoil):
-    site = new_site(move_clients=setting)
+def test_shutdown_needs_force_beside_a_node_that_may_have_sent_the_client(new_site, spoil):
+    site = new_site()
     spoil(site)
     site.run(500)
     assert "SHUTDOWN FORCE" in str(site.asking().call("SHUTDOWN"))
