@@ -307,6 +307,13 @@ def test_nodes_that_restore_get_the_bucket_and_the_key_even_without_backups():
     assert find(objects, "ServiceAccount")["metadata"]["annotations"] == {"a": "b"}
 
 
+def test_nodes_that_send_files_get_the_bucket_and_nobody_needs_the_key():
+    backup = VALUES["bucket"]["backup"] | {"files": True, "archive": False, "identitySecret": ""}
+    objects = render({"backup": backup, "settings": {"engine": "rocksdb"}})
+    assert node_template(objects)["spec"]["containers"][0]["envFrom"] == [{"secretRef": {"name": "123"}}]
+    assert '"--full-every=7d", "--files"' in json.dumps(objects)
+
+
 def test_network_policy_admits_all_pods_of_the_release_and_leaves_the_bucket_open():
     policy = find(rendered("bucket"), "NetworkPolicy")["spec"]
     own, *others = policy["ingress"][0]["from"]

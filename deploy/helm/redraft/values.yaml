@@ -101,12 +101,13 @@ backup:
   timeZone: Etc/UTC
   fullEvery: "" # such as 7d: the backups in between are incremental; by default all are full
   keep: 7 # full backups, each with its incremental ones
+  files: false # for large data with `engine: rocksdb`; fullEvery and keep then apply to checked backups
   timeoutSeconds: 43200
 
   # With a URL such as s3://bucket/shop, backups go to URL/backups instead of a volume.
   url: ""
   archive: false # the nodes archive their logs to URL/archive; a change restarts them one by one
-  # Access to the bucket. The nodes get it only with `archive` or `settings.restore_from`.
+  # Access to the bucket. The nodes get it only with `archive`, `files` or `settings.restore_from`.
   credentialsSecret: "" # its keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
   serviceAccountAnnotations: {} # such as eks.amazonaws.com/role-arn
   env: {} # variables that are not secret, such as AWS_REGION and AWS_ENDPOINT_URL

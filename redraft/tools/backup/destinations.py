@@ -238,20 +238,24 @@ class BucketDestination:
     def add(self, write: Write) -> Location:
         """Clean up after any interrupted runs, write a new backup and return its location."""
         (self._place / KEEP).write_bytes(b"Without this file, the next rotation deletes this backup.\n")
+        canceled = BackupError(f"A later run has finished first, and has deleted {self._place}.")
         try:
             self._list_and_clean()
             counted = [each for each, is_verified in self._verified.items() if is_verified]
             write(self._place, [*counted] if counted and counted[-1] < self._place else [])
-        except Exception:
+        except Exception as error:
             with suppress(OSError):
+                is_canceled = not (self._place / KEEP).exists()
                 self.delete(self._place)
+                if is_canceled:
+                    raise canceled from error
             raise
         (self._place / VERIFIED).write_bytes(
             b"This backup is complete, and has passed the checks of its run.\n"
         )
         self._list_and_clean()
         if self._place not in self._verified:
-            raise BackupError(f"A later run has finished first, and has deleted {self._place}.")
+            raise canceled
         return self._place
 
     def _list_and_clean(self) -> None:

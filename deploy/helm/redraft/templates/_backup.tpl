@@ -17,9 +17,15 @@
 {{- if and .identitySecret (not (or .recipients (and .restores (not .enabled)))) }}
 {{- fail "backup.identitySecret encrypts nothing: set backup.recipients too." }}
 {{- end }}
-{{- if and .recipients .fullEvery (not .identitySecret) }}
+{{- if and .recipients .fullEvery (not (or .identitySecret .files)) }}
 {{- fail "An incremental backup has to decrypt its parent: set backup.identitySecret, or unset backup.fullEvery." }}
 {{- end }}
+{{- end }}
+
+{{/* This takes the root, and is not empty if the nodes need access to the bucket. */}}
+{{- define "redraft.nodesUseBucket" -}}
+{{- $backup := .Values.backup }}
+{{- if or $backup.archive .Values.settings.restore_from (and $backup.enabled $backup.files $backup.url) }}yes{{ end }}
 {{- end }}
 
 {{- define "redraft.archiveUrl" -}}

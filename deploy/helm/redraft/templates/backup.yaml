@@ -26,6 +26,9 @@ spec:
           {{- with .fullEvery }}
           {{- $command = append $command (print "--full-every=" .) }}
           {{- end }}
+          {{- if .files }}
+          {{- $command = append $command "--files" }}
+          {{- end }}
           {{- if .archive }}
           {{- $command = append $command (print "--archive=" (include "redraft.archiveUrl" .)) }}
           {{- end }}

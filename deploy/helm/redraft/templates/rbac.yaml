@@ -3,7 +3,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "redraft.metadata" (list . "node" "") | nindent 2 }}
-  {{- $forBucket := and (or .Values.backup.archive .Values.settings.restore_from) .Values.backup.serviceAccountAnnotations | default dict }}
+  {{- $forBucket := and (include "redraft.nodesUseBucket" .) .Values.backup.serviceAccountAnnotations | default dict }}
   annotations: {{ merge (dict) .Values.serviceAccount.annotations $forBucket | toJson }}
 ---
 # A pod reads the number of replicas, to tell a restart from a cluster that shrinks.

@@ -95,7 +95,7 @@ spec:
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          {{- if or .Values.backup.archive .Values.settings.restore_from }}
+          {{- if include "redraft.nodesUseBucket" . }}
           {{- include "redraft.bucketEnv" .Values.backup | indent 10 }}
           {{- end }}
           ports:
