@@ -108,9 +108,7 @@ class Audit(NamedTuple):
     applies: Callable[[Words], bool] = lambda _words: True
     """A predicate that excludes polling requests from the audit log.  It must tolerate missing arguments."""
     once_per_backup: bool = False
-    """Whether to log only a connection's first request for each backup, which the first argument names."""
-    destination: slice = slice(0)
-    """The words that say where a backup's data goes.  A request with other ones is logged too."""
+    """Whether to log only a connection's first request for each backup and each destination."""
     in_steps: bool = False
     """Whether the command may have partly taken effect when a group rejects it."""
 

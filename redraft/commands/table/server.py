@@ -151,7 +151,7 @@ _REDRAFT = (
             audit=_BACKUP_START, acl_semantics=RELEASE_0_8),
     _manage("redraft|backup-send", -7, _ADMIN, usage="backup group-id index file url [recipient ...]",
             summary="Uploads a file of a store to a bucket; describes it once it is stored",
-            reads_all_keys=True, audit=_BACKUP_START._replace(destination=slice(6, None)),
+            reads_all_keys=True, audit=_BACKUP_START,
             fixed_database=ALL_DATABASES, acl_semantics=RELEASE_0_8),
     _manage("redraft|backup-check", 7, _ADMIN, usage="backup group-id index url sha256",
             summary="Reads an uploaded file back; returns whether it is intact once that is known",

@@ -93,7 +93,8 @@ class AuditLog:
             reply = b"" if rule.in_steps and reply.startswith(NOT_EXECUTED) else reply
             outcome = outcome_of(reply)
             if rule.once_per_backup:
-                if (backup := (user, address, words[2:3], words[rule.destination], outcome)) in self._backups:
+                destination = [word for word in words[3:] if not word.isdigit()]
+                if (backup := (user, address, words[2:3], destination, outcome)) in self._backups:
                     return
                 self._backups.append(backup)
             logged = _all_words(request) if request and outcome in {"ok", "unknown"} else words

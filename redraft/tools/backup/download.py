@@ -4,24 +4,17 @@ The cut is chosen last, so it doesn't matter how long the snapshots take, or whi
 in the meantime.  A completed snapshot and its log survive a node failure or an interrupted run.  A partly
 copied snapshot starts over, and so does everything if the cluster turns out to have another history.
 
-A bucket has no locks, so several runs may write to the same directory.  No run overwrites a group's object,
-or deletes one before the manifest exists.  The manifest is created with a conditional write, so only one run
-succeeds, and the others can't damage its backup.
-
 A backup of files differs only in what it copies of each data group (`redraft.tools.backup.files_copy`).
 """
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import logging
-import os
-import secrets
 import time
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
@@ -33,21 +26,20 @@ from redraft.base.files import fsync_path
 from redraft.base.limits import KIB, MIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.gates import FILE_BACKUPS, SALTED_BACKUPS
+from redraft.commands.gates import FILE_BACKUPS
 from redraft.node.snapshots.backup_copy import UNFIT
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.raft.history import Position
 from redraft.storage.archive.buckets import TransientStoreError
 from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
 from redraft.storage.archive.frame_file import SYNC_BYTES
-from redraft.storage.archive.frames import Frame, Kind, intact_frames, open_to_append
+from redraft.storage.archive.frames import Frame, Kind, open_to_append
 from redraft.storage.archive.locations import (
     Location,
     ObjectPath,
     delete_files,
     in_background,
 )
-from redraft.storage.archive.shared_files import SharedFile
 from redraft.storage.engine.count_check import MISCOUNTED
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
@@ -59,20 +51,25 @@ from redraft.tools.backup.manifest import (
     BUCKET_FORMAT,
     FILES_FORMAT,
     FORMAT,
-    KEEP,
-    MANIFEST,
     UNFINISHED,
     BackupError,
     Manifest,
-    SavedStore,
     log_path,
-    read_manifest,
     sha256_of,
     snapshot_path,
     write_json,
 )
 from redraft.tools.backup.snapshot_copy import SnapshotCopy
 from redraft.tools.backup.sources import Sources
+from redraft.tools.backup.unfinished import (
+    CopiedGroup,
+    abandon,
+    begin_or_resume,
+    commit,
+    locked,
+    new_file,
+    resumed_indexes,
+)
 from redraft.tools.client import Client, Endpoint, RefusedError, UnavailableError
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -84,7 +81,6 @@ It doesn't limit the nodes that send files to a bucket, because the command hand
 """
 SAVE_S: Final = 10.0
 """The interval at which a backup records the files that it has stored, so that it can resume after them."""
-OF_FILES: Final = "files"
 FOLLOW_S: Final = 1.0
 """The interval, and time budget, for copying finished groups' logs while other snapshots are still running.
 
@@ -107,51 +103,10 @@ A B+ tree's memory map grows several-fold each time, so a copy eventually finish
 The limit guards against a disk that keeps filling up.
 """
 
-_TEMPORARY: Final = ("group-", UNFINISHED)
-"""The beginnings of the names that a backup writes before its manifest."""
-
 log = logging.getLogger("redraft.backup")
 
 OnProgress = Callable[[int, int, str], None]
 """A progress callback that receives the number of keys read, the estimated total and a status note."""
-
-
-class _Snapshot(msgspec.Struct):
-    """The record of a group's fully copied snapshot, saved so that a backup can resume."""
-
-    node: int
-    index: int
-    """The snapshot's last log index, or in a bucket the last log index uploaded."""
-    keys: int
-    sha256: str
-    objects: dict[str, str] = {}
-    """Maps the name of each of the group's objects in a bucket to its SHA-256."""
-    timeline: int = 0
-    """The timeline of the last entry read.  It is saved before the entries, which a crash may lose."""
-    timeline_index: int = 0
-    """An index in that timeline, or 0 if the snapshot ends in it."""
-    store: SavedStore | None = None
-    """The files that take the snapshot's place."""
-
-
-class _Unfinished(msgspec.Struct):
-    cluster_id: str
-    name: str
-    """The random ID by which nodes identify this backup."""
-    salt: bytes
-    """The salt of the backup's key fingerprints.  Empty for format 1."""
-    parent: str | None
-    """The checksum of the parent backup's manifest.
-
-    A full backup has "", or None if it is encrypted.  Release 0.3 rejects None, and would otherwise resume
-    the backup without encryption.  A backup of files has OF_FILES, which no earlier release resumes.
-    """
-    snapshots: dict[int, _Snapshot] = {}
-    recipients: tuple[str, ...] = ()
-    sent: dict[str, SharedFile] = {}
-    """The files that this backup has stored for unfinished groups, by the identity of their originals."""
-    nodes: dict[int, int] = {}
-    """The node that last supplied each group's files, to this backup or an earlier one."""
 
 
 def _no_progress(_done: int, _total: int, _note: str) -> None:
@@ -244,106 +199,6 @@ def check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
         )
 
 
-@contextmanager
-def locked(directory: Location) -> Iterator[None]:
-    """Create a local directory if needed, and lock it against other backups.  Raises BackupError."""
-    if isinstance(directory, ObjectPath):
-        yield
-        return
-    directory.mkdir(0o700, parents=True, exist_ok=True)
-    fd = os.open(directory, os.O_RDONLY)
-    try:
-        try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise BackupError(f"Another backup is being written to {directory}.") from None
-        except OSError:
-            pass  # NFS can't lock directories.
-        yield
-    finally:
-        os.close(fd)
-
-
-def _begin_or_resume(
-    directory: Location, sources: Sources, since: Chain | None, keys: Keys, *, as_files: bool
-) -> _Unfinished:
-    cluster_id = sources.cluster_id
-    no_parent = OF_FILES if as_files else None if keys.recipients else ""
-    path, parent = directory / UNFINISHED, since.manifest.checksum if since else no_parent
-    if (directory / MANIFEST).exists():
-        raise BackupError(f"{directory} already contains a complete backup: choose a new directory.")
-    if not path.exists():
-        if {each.name for each in directory.iterdir()} - {"lost+found", KEEP, "unfinished.new"}:
-            raise BackupError(f"{directory} is not empty: choose a new directory.")
-        # Use format 1, which has no salt, while the cluster can still roll back to release 0.2.
-        salt = secrets.token_bytes(16) if sources.semantics >= SALTED_BACKUPS else b""
-        salt = (since.manifest.salt if since else None) or salt
-        write_json(path, _Unfinished(cluster_id, secrets.token_hex(16), salt, parent, recipients=keys.labels))
-    try:
-        unfinished = msgspec.json.decode(path.read_bytes(), type=_Unfinished)
-    except msgspec.MsgspecError:
-        raise BackupError(
-            f"{path} is damaged, or was written by another release: choose a new directory."
-        ) from None
-    if unfinished.cluster_id != cluster_id:
-        raise BackupError(
-            f"{directory} contains a partial backup of another cluster: choose a new directory."
-        )
-    if unfinished.recipients != keys.labels:
-        raise BackupError(
-            f"The partial backup in {directory} is {show_encryption(unfinished.recipients)}, but the rest "
-            f"would be {show_encryption(keys.labels)}: use the same recipients, or a new directory."
-        )
-    if unfinished.parent != parent:
-        option = "format" if OF_FILES in (parent, unfinished.parent) else "--since"
-        raise BackupError(
-            f"The backup in {directory} was started with a different {option}: choose a new directory."
-        )
-    return unfinished
-
-
-def _cut_after_intact(path: Path) -> int:
-    """Truncate a log file after its last intact frame.  Return its last log index, or 0 if it is empty."""
-    last = deque(intact_frames(path), maxlen=1)
-    with open_to_append(path) as file:
-        file.truncate(last[0].end if last else 0)
-    return last[0].last if last else 0
-
-
-def _resumed_indexes(directory: Location, snapshots: dict[int, _Snapshot]) -> Iterator[tuple[int, int]]:
-    """Yield (group, last log index) for each group that an interrupted backup has already copied."""
-    names = {path.name for path in directory.iterdir()}
-    for group, snapshot in snapshots.items():
-        if isinstance(directory, Path) and (snapshot.store or snapshot_path(directory, group).name in names):
-            yield group, _cut_after_intact(log_path(directory, group)) or snapshot.index
-        elif (
-            isinstance(directory, ObjectPath)
-            and (snapshot.store or snapshot.objects)
-            and snapshot.objects.keys() <= names
-        ):
-            yield group, snapshot.index
-
-
-def _new_file(directory: Location, name: str) -> Location:
-    return directory / (name if isinstance(directory, Path) else f"{name}_{secrets.token_hex(8)}")
-
-
-def _commit(directory: Location, manifest: Manifest) -> None:
-    """Write the manifest unless another run has, and delete the files that the backup doesn't need."""
-    listed = {path.name: path for path in directory.iterdir()}
-    if MANIFEST not in listed and manifest.files.keys() <= listed.keys():
-        with suppress(FileExistsError):
-            write_json(directory / MANIFEST, manifest, exclusive=True)
-    stored = read_manifest(directory)
-    unused = [name for name in listed.keys() - stored.files if name.startswith(_TEMPORARY)]
-    try:
-        delete_files([listed[name] for name in unused])
-    except OSError as error:  # The bucket's credentials may allow creating objects but not deleting them.
-        log.warning("The backup is complete, but its temporary files remain: %s.", error.strerror)
-    if stored != manifest:
-        raise BackupError(f"Another run has completed its backup in {directory} first, which is kept.")
-
-
 class _Download:
     def __init__(
         self,
@@ -366,7 +221,7 @@ class _Download:
         self._keys = keys
         self._spreads = spreads
         self._on_progress: OnProgress = _no_progress
-        self._state = _begin_or_resume(directory, sources, since, keys, as_files=pool is not None)
+        self._state = begin_or_resume(directory, sources, since, keys, as_files=pool is not None)
         self.name = self._state.name
         self._pool, self._target = pool, None
         if pool is not None:
@@ -379,7 +234,7 @@ class _Download:
         """The pairs (node, group) of the replicas that have refused to supply their files."""
         self._unsent: dict[int, bytearray] = {}
         """Maps each group to its encoded log frames that have not been uploaded to the bucket yet."""
-        self._indexes = dict(_resumed_indexes(directory, self._state.snapshots))
+        self._indexes = dict(resumed_indexes(directory, self._state.snapshots))
         """Maps each group with a complete snapshot to the last log index copied."""
         sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
         self._copies: dict[int, SnapshotCopy | FilesCopy] = {}
@@ -399,7 +254,7 @@ class _Download:
         finally:
             for copy in self._copies.values():
                 copy.close()
-        _commit(self._directory, manifest)
+        commit(self._directory, manifest)
         return manifest
 
     def _retry(self) -> Manifest:
@@ -530,7 +385,7 @@ class _Download:
         if self._target is not None and group != TOPOLOGY_GROUP:
             self._state.nodes[group] = node
             return FilesCopy(self._sources, self.name, group, node, self._target)
-        path, salt = _new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
+        path, salt = new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
         size = SIZE_MARGIN * self._sources.bytes_of(group, node) if isinstance(path, ObjectPath) else 0
         writer = (
             GroupWriter(path, group, salt, self._since, self._keys, bytes_max=size)
@@ -567,16 +422,17 @@ class _Download:
         self._unfit.add((node, group))
         self._sources.avoid(node, group)
         if all((each, group) in self._unfit for each in self._sources.voters_of(group)):
-            # Leave a folder free for the other format.  In a bucket, the files may be another run's.
-            has_files = self._state.sent or any(each.store for each in self._state.snapshots.values())
-            if isinstance(self._directory, Path) and not has_files:
-                delete_files([each for each in self._directory.iterdir() if each.name.startswith(_TEMPORARY)])
+            if not (self._state.sent or any(each.store for each in self._state.snapshots.values())):
+                abandon(self._directory)  # Otherwise it would refuse a backup in the other format.
             raise BackupError(why)
         log.warning("%s", why)
         raise UnavailableError(why)
 
     def _finish(self, copy: SnapshotCopy | FilesCopy) -> None:
-        group, snapshot = copy.group, _Snapshot(copy.node, copy.index, copy.keys, "", timeline=copy.timeline)
+        group, snapshot = (
+            copy.group,
+            CopiedGroup(copy.node, copy.index, copy.keys, "", timeline=copy.timeline),
+        )
         if isinstance(copy, FilesCopy):
             assert copy.store is not None
             snapshot.store = copy.store
@@ -680,7 +536,7 @@ class _Download:
 
     def _send(self, group: int, kind: str, data: bytes, index: int) -> None:
         """Upload one of a group's objects, and record that the bucket has the group's log through `index`."""
-        (path := _new_file(self._directory, f"group-{group}.{kind}")).write_bytes(data)
+        (path := new_file(self._directory, f"group-{group}.{kind}")).write_bytes(data)
         self._state.snapshots[group].objects[path.name] = hashlib.sha256(data).hexdigest()
         self._state.snapshots[group].index = index
 

@@ -29,7 +29,7 @@ from redraft.tools.backup.destinations import (
     Catalog,
     DirectoryDestination,
 )
-from redraft.tools.backup.download import check_parent, locked
+from redraft.tools.backup.download import check_parent
 from redraft.tools.backup.file_pool import FilePool
 from redraft.tools.backup.manifest import (
     KEEP,
@@ -41,6 +41,7 @@ from redraft.tools.backup.manifest import (
     read_manifest,
     show_time,
 )
+from redraft.tools.backup.unfinished import locked
 from redraft.tools.transfer.reporter import SILENT, Reporter
 from redraft.topology.state import TOPOLOGY_GROUP
 

@@ -25,10 +25,10 @@ import msgspec
 from redraft import __version__
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.files import default_work_directory, fsync_path, replace_file
-from redraft.tools.backup.download import locked
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.backup.merged_logs import SavedMerge
 from redraft.tools.backup.state import BackupState, SavedGroups
+from redraft.tools.backup.unfinished import locked
 from redraft.tools.client import Endpoint
 
 DEFAULT_DIRECTORIES_MAX: Final = 16

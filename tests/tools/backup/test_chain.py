@@ -15,7 +15,7 @@ from redraft.cli.main import run
 from redraft.commands.semantics import NEWEST
 from redraft.storage.archive.frames import Kind, frames_of
 from redraft.storage.engine.interface import Chunk
-from redraft.tools.backup import download, fingerprints, group_file
+from redraft.tools.backup import fingerprints, group_file, unfinished
 from redraft.tools.backup.chain import Chain, parent_of
 from redraft.tools.backup.group_file import GroupWriter, rows_of
 from redraft.tools.backup.manifest import (
@@ -111,7 +111,7 @@ def test_what_watch_needs_is_not_stored_again(site):
 
 def test_release_0_2_can_restore_what_is_taken_before_the_switch(site, monkeypatch):
     site.client().call("MSET", "a", 1, "b", 1)
-    monkeypatch.setattr(download, "SALTED_BACKUPS", NEWEST + 1)
+    monkeypatch.setattr(unfinished, "SALTED_BACKUPS", NEWEST + 1)
     site.back_up()
     fields = json.loads((site.backup_dir / MANIFEST).read_text())
     assert (fields["format"], list(fields)[-1]) == (1, "checksum")

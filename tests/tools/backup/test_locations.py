@@ -16,7 +16,7 @@ from redraft.storage.archive import locations, upload
 from redraft.storage.archive.frames import Frame, Kind, frames_of
 from redraft.storage.archive.locations import delete_files, in_background, location_of, read_ahead
 from redraft.storage.archive.upload import Upload
-from redraft.tools.backup import download
+from redraft.tools.backup import download, unfinished
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.manifest import MANIFEST, BackupError
 from redraft.tools.client import encode_command
@@ -255,7 +255,8 @@ def test_the_slower_of_two_runs_leaves_the_backup_intact(source, monkeypatch, mo
         write_json(path, *arguments, **options)
 
     source.before_call = lambda _node, words: overtake(words[0])
-    monkeypatch.setattr(download, "write_json", write_later)
+    for module in (download, unfinished):
+        monkeypatch.setattr(module, "write_json", write_later)
     with pytest.raises(BackupError, match="Another run"):
         source.back_up()
     assert source.restored() == KEYS | {"by": "winner"}
