@@ -135,6 +135,8 @@ class _Client(Client):
             self._site.before_call(self._number, words[1:])
             if self._number in self._site.cluster.paused:
                 raise UnavailableError("No node answers.")
+            if self._front is not self._site.fronts[self._number]:
+                raise UnavailableError("The node has restarted.")
         except UnavailableError:
             self.close()
             raise

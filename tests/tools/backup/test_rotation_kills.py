@@ -9,13 +9,10 @@ import itertools
 import os
 import random
 import shutil
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
-from greenlet import getcurrent, greenlet
-from obstore.store import MemoryStore
 
 from redraft.base.errors import RedraftError
 from redraft.storage.archive import locations
@@ -23,45 +20,8 @@ from redraft.storage.archive.locations import ObjectPath
 from redraft.tools.backup.destinations import SCRATCH
 from redraft.tools.backup.manifest import KEEP, VERIFIED, read_manifest
 from redraft.tools.backup.rotation import Rotation
-from tests.support.backup.bare_store import BareStore
 from tests.support.backup.rotation import DAY_MS, write_backup
-
-
-class Run(greenlet):
-    """Stands for a process, which pauses before each step."""
-
-
-def step():
-    if isinstance(getcurrent(), Run):
-        getcurrent().parent.switch()
-
-
-def without_thread(work):
-    future = Future()
-    try:
-        future.set_result(work())
-    except OSError as error:
-        future.set_exception(error)
-    return future
-
-
-class SteppingStore:
-    def __init__(self, world):
-        self.store, self.random = BareStore(MemoryStore()), world.random
-
-    def __getattr__(self, name):
-        step()
-        return getattr(self.store, name)
-
-    def get(self, key, **options):
-        if not options:  # The cache of blocks holds its lock during a request for a range.
-            step()
-        return self.store.get(key, **options)
-
-    def delete(self, keys):
-        for key in self.random.sample(keys, len(keys)):
-            step()
-            self.store.delete([key])
+from tests.support.backup.stepping import Run, SteppingStore, kill, step, without_thread
 
 
 class World:
@@ -72,7 +32,7 @@ class World:
         self.day = self.random.choice([10, 10, 100_000])
         self.verified, self.archive_from_ms = set(), 0
         monkeypatch.setattr(locations, "_cache", type(locations._cache)())
-        store = SteppingStore(self)
+        store = SteppingStore(self.random)
         monkeypatch.setattr(
             "redraft.storage.archive.locations.bucket_for", contextmanager(lambda *_: (yield store))
         )
@@ -186,9 +146,3 @@ def test_runs_may_overlap_and_be_killed(directory, seed, monkeypatch):
         if world.random.random() < 0.05:
             kill(run)
     world.settle()
-
-
-def kill(run):
-    """Close the run's files without letting it take another step."""
-    while not run.dead:
-        run.throw()
