@@ -44,6 +44,7 @@ from tests.support.object_store import SeaweedFS
 ZONES = "abc"
 GROUPS = 4
 SETTINGS = {"REDRAFT_ENGINE": "rocksdb"}
+BYTES_PER_S_MIN = 64 * 1024
 WAIT_S_MAX = 180
 POLL_S = 0.2
 CLOCK_ERROR_S = 0.5
@@ -63,46 +64,55 @@ def in_zones(cluster):
 class DisturbedBackup:
     """One backup, with faults that each wait for a node to be in the middle of sending a group."""
 
-    def __init__(self, cluster, place):
-        self.cluster, self.place, self.at = cluster, place, cluster.nodes[0]
-        words = "redraft", "backup", str(place), "--files", "--at", f"{HOST}:{self.at.port}"
-        log = cluster.directory / f"{place.name}.log"
-        self.command = Process("the backup", [sys.executable, "-m", *words], log, cluster.environment)
+    def __init__(self, cluster, place, bytes_per_s):
+        self.cluster, self.place, self.bytes_per_s = cluster, place, bytes_per_s
 
-    def take(self, bytes_per_s):
+    def take(self):
         """Return the time at which the command was started last."""
-        self.limit_rate(bytes_per_s)
-        self.command.start()
+        self.limit_rate(self.bytes_per_s)
+        self.start_command()
         try:
             self.kill_command()
             self.split()
             sender = self.kill_sender()
             wait(self.has_finished_group, "a group is stored")
-            began = self.kill_command()
+            self.kill_command()
             self.limit_rate(0)
             assert self.command.wait(WAIT_S_MAX) == 0, self.command.tail()
         finally:
             self.command.discard()
         print(self.command.tail().strip())
         self.cluster.restart(sender)
-        return began
+        return self.began
+
+    @property
+    def living(self):
+        return [node for node in self.cluster.nodes if node.living]
+
+    def start_command(self):
+        words = "redraft", "backup", str(self.place), "--files", "--at", f"{HOST}:{self.living[0].port}"
+        log = self.cluster.directory / f"{self.place.name}.log"
+        self.command = Process("the backup", [sys.executable, "-m", *words], log, self.cluster.environment)
+        self.began = time.time()
+        self.command.start()
 
     def limit_rate(self, bytes_per_s):
-        with self.cluster.client(self.at) as client:
-            client.config_set("snapshot-bytes-per-s", bytes_per_s)
+        for node in self.living:
+            with self.cluster.client(node) as client:
+                client.config_set("snapshot-bytes-per-s", bytes_per_s)
 
     def check_unfinished(self):
         self.command.check()
         assert not (self.place / MANIFEST).exists(), "the backup has ended before the fault: raise --seconds"
 
-    def sending(self, nodes):
+    def sending(self):
         """Return a node and its operation, which has advanced since the call and has the most bytes left."""
         first_seen = {}
 
         def advanced():
             self.check_unfinished()
             found = []
-            for node in (each for each in nodes if each.living):
+            for node in self.living:
                 copies = [
                     each for each in status(self.cluster, node)["operations"] if each["kind"] == "backup"
                 ]
@@ -130,23 +140,23 @@ class DisturbedBackup:
         )
 
     def kill_command(self):
-        found = self.sending(self.cluster.nodes)
+        found = self.sending()
         self.command.kill()
         self.report("killed the command", *found)
-        began = time.time()
-        self.command.start()
-        return began
+        self.start_command()
 
     def split(self):
-        node, operation = self.sending(self.cluster.nodes)
+        node, operation = self.sending()
+        self.limit_rate(BYTES_PER_S_MIN)  # A split may take longer than the rest of the copy would.
         before = len(status(self.cluster, node)["groups"])
         done(self.cluster.admin(node, "group", "split", str(operation["group"])))
         assert len(status(self.cluster, node)["groups"]) == before + 1
         self.report("split a group", node, operation)
+        self.limit_rate(self.bytes_per_s)
 
     def kill_sender(self):
         """The node stays down until the backup is complete."""
-        node, operation = self.sending(self.cluster.others(self.at))
+        node, operation = self.sending()
         self.cluster.kill(node)
         self.report("killed a sender", node, operation)
         return node
@@ -175,7 +185,7 @@ def run_old_cluster(directory, parent, options):
     """Return the clients' log, and for each backup its place, its last start and its batches of keys."""
     backups, data = [], list(batches(options.keys, options.size))
     half = len(data) // 2
-    bytes_per_s = options.keys * options.size // (2 * GROUPS * options.seconds)
+    bytes_per_s = max(options.keys * options.size // (2 * GROUPS * options.seconds), BYTES_PER_S_MIN)
     with in_zones(Cluster(directory, size=2 * len(ZONES), groups=GROUPS, settings=SETTINGS)) as old:
         with Bank(old, seed=1) as bank, pair_writers(old) as log:
             for name, first, end in (("first", 0, half), ("second", half, len(data))):
@@ -183,9 +193,8 @@ def run_old_cluster(directory, parent, options):
                     for batch in data[first:end]:
                         client.mset(batch)
                 print(f"Taking the {name} backup.")
-                backups.append(
-                    (parent / name, DisturbedBackup(old, parent / name).take(bytes_per_s), data[:end])
-                )
+                began = DisturbedBackup(old, parent / name, bytes_per_s).take()
+                backups.append((parent / name, began, data[:end]))
         check_bank(bank)
         print(f"{len(log)} pairs;", bank.summary())
         old.kill_all()
@@ -262,8 +271,9 @@ def main(**given):
         log, backups = run_old_cluster(root / "old", location_of(store.new_url()), options)
         shutil.rmtree(root / "old")
         first, second = (needed_files(place) for place, *_ in backups)
-        print(f"All disks are deleted. The second backup reuses {len(first & second)} of {len(first)} files.")
-        assert first & second
+        reused, stored = (sum(each.stat().st_size for each in files) for files in (first & second, first))
+        print(f"All disks are deleted. The second backup reuses {reused:,} of the first's {stored:,} bytes.")
+        assert reused
         for place, began, data in backups:
             redraft("backup", "verify", place)
             run_new_cluster(root / place.name, log, place, began, data)
