@@ -34,6 +34,8 @@ from redraft.storage.archive.locations import Location, with_version
 MAGIC: Final = b"RDA1"
 ENCRYPTED_MAGIC: Final = b"RDAE"
 COMPRESSION_LEVEL: Final = 1
+FILE_COMPRESSION_LEVEL: Final = -50
+"""A store's files are compressed already.  Level 1 would save 6% more, and take seven times as long."""
 
 _FIELDS: Final = struct.Struct("<4sBIQQII")
 _CONTEXT: Final = struct.Struct("<BIQQ")
@@ -121,7 +123,8 @@ class Frame(NamedTuple):
 
     def encode(self, keys: Keys = NO_KEYS) -> bytes:
         """Return the compressed frame with its header, encrypted if `keys` has recipients."""
-        magic, body = MAGIC, zstandard.compress(self.body, COMPRESSION_LEVEL)
+        level = FILE_COMPRESSION_LEVEL if self.kind == Kind.FILE else COMPRESSION_LEVEL
+        magic, body = MAGIC, zstandard.compress(self.body, level)
         if keys.recipients and self.kind not in READABLE_KINDS:
             magic, body = ENCRYPTED_MAGIC, keys.encrypt(body, _context_of(self))
         fields = _FIELDS.pack(magic, self.kind, self.group, self.first, self.last, len(body), crc32(body))
