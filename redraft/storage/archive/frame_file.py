@@ -1,14 +1,12 @@
-"""Writes a file of frames to a folder or a bucket, and checks it later by its SHA-256."""
+"""Writes a file of frames to a folder or a bucket, and computes its SHA-256."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Generator
 from pathlib import Path
 from typing import Final
 
-from redraft.base.errors import CorruptionError
 from redraft.base.limits import MIB
 from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.frames import HEADER_BYTES, Frame, open_to_append
@@ -21,6 +19,9 @@ SYNC_BYTES: Final = 4 * MIB
 
 class FrameFile:
     """Appends frames to a new file, syncing periodically.  Methods raise OSError."""
+
+    hashes_bodies = True
+    """Whether the file's SHA-256 covers all bytes, or only the headers with their bodies' CRC-32."""
 
     def __init__(self, path: Location, group: int, keys: Keys, bytes_max: int = 0) -> None:
         """`bytes_max` is a generous estimate of the file's size, without which an upload ends at 78 GiB."""
@@ -35,14 +36,14 @@ class FrameFile:
         data = frame.encode(self._encryption)
         self.headers += data[:HEADER_BYTES]
         self._file.write(data)
-        self._sha256.update(data)
+        self._sha256.update(data if self.hashes_bodies else data[:HEADER_BYTES])
         self.size += len(data)
         self._unsynced_bytes += len(data)
         if self._unsynced_bytes >= SYNC_BYTES and not isinstance(self._file, Upload):
             self.sync()
 
     def sync(self) -> str:
-        """Sync the file or finish the upload, and return the SHA-256 of the contents."""
+        """Sync the file or finish the upload, and return the SHA-256."""
         if isinstance(self._file, Upload):
             self._file.finish()
         else:
@@ -57,18 +58,3 @@ class FrameFile:
 
     def close(self) -> None:
         self._file.close()
-
-
-def check_file(path: Location, checksum: str) -> Generator[int, None, None]:
-    """Hash a file in steps and yield the bytes of each, and then 0 if its checksum is right.
-
-    Raises CorruptionError and OSError.
-    """
-    digest = hashlib.sha256()
-    with path.open("rb") as file:
-        while data := file.read(MIB):
-            digest.update(data)
-            yield len(data)
-    if digest.hexdigest() != checksum:
-        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
-    yield 0

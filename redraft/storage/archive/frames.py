@@ -35,7 +35,7 @@ MAGIC: Final = b"RDA1"
 ENCRYPTED_MAGIC: Final = b"RDAE"
 COMPRESSION_LEVEL: Final = 1
 FILE_COMPRESSION_LEVEL: Final = -50
-"""A store's files are compressed already.  Level 1 would save 6% more, and take seven times as long."""
+"""A store's files are compressed already.  Level 1 would save a few percent, at several times the cost."""
 
 _FIELDS: Final = struct.Struct("<4sBIQQII")
 _CONTEXT: Final = struct.Struct("<BIQQ")
@@ -152,11 +152,7 @@ class StoredFrame(NamedTuple):
 
     def read(self) -> bytes:
         """Return the body; raises CorruptionError, DecryptionError and OSError."""
-        return self.unpack(self._read_body())
-
-    def unpack(self, stored: bytes) -> bytes:
-        """Like `read`, for a caller that has the stored body."""
-        body = self._checked(stored)
+        body = self.stored_body()
         if self.keys is not None:
             body = self.keys.decrypt(body, _context_of(self), f"{self.path} at offset {self.offset}")
         try:
@@ -166,14 +162,9 @@ class StoredFrame(NamedTuple):
 
     def stored_body(self) -> bytes:
         """Return the body as it is stored, which needs no key; raises CorruptionError and OSError."""
-        return self._checked(self._read_body())
-
-    def _read_body(self) -> bytes:
         with self.path.open("rb") as file:
             file.seek(self.offset + HEADER_BYTES)
-            return file.read(self.length)
-
-    def _checked(self, body: bytes) -> bytes:
+            body = file.read(self.length)
         if crc32(body) != self.checksum:
             raise _damaged(self.path, self.offset)
         return body

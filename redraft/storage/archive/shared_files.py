@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Annotated, Final
 from zlib import crc32
@@ -19,15 +19,15 @@ from zlib import crc32
 import msgspec
 
 from redraft.base.errors import CorruptionError
-from redraft.base.limits import MIB
-from redraft.storage.archive.encryption import Keys
-from redraft.storage.archive.frame_file import FrameFile, check_file
-from redraft.storage.archive.frames import HEADER_BYTES, Frame, Kind, frames_of, open_to_append
-from redraft.storage.archive.locations import Location
+from redraft.base.limits import KIB
+from redraft.storage.archive.encryption import NO_KEYS, Keys
+from redraft.storage.archive.frame_file import FrameFile
+from redraft.storage.archive.frames import HEADER_BYTES, Frame, Kind, StoredFrame, frames_of, open_to_append
+from redraft.storage.archive.locations import Location, with_version
 
 SHARED: Final = "shared-files"
 SHARED_NAME: Final = r"[0-9a-f]{32}"
-FRAME_BYTES: Final = MIB
+FRAME_BYTES_MIN: Final = 256 * KIB
 
 FileName = Annotated[str, msgspec.Meta(pattern=r"\A\w[\w.-]*\Z")]
 """A name that can't lead out of its directory."""
@@ -60,7 +60,10 @@ class SharedFile(msgspec.Struct, frozen=True):
     name: FileName
     size: int
     sha256: str
-    """The checksum of what is stored, which can be checked without a private key."""
+    """The hash of the frames' headers, which have their bodies' CRC-32.  Checking it needs no private key.
+
+    Hashing the bodies too would take as long as all other work on them.
+    """
     identity: str
     crc32: int
     """The `identity` and the checksum of the store's file."""
@@ -69,25 +72,28 @@ class SharedFile(msgspec.Struct, frozen=True):
 class SharedFileWriter(FrameFile):
     """Stores a store's file under a new name.  Methods raise OSError."""
 
+    hashes_bodies = False
+
     def __init__(self, pool: Location, original: StoreFile, keys: Keys) -> None:
         super().__init__(pool / secrets.token_hex(16), 0, keys, original.size)
-        self._original, self._waiting = original, bytearray()
-        self._offset = self._crc32 = 0
+        self._original, self._waiting = original, list[bytes]()
+        self._offset = self._end = self._crc32 = 0
 
     def take(self, data: bytes) -> None:
-        self._waiting += data
-        if len(self._waiting) >= FRAME_BYTES:
+        self._waiting.append(data)
+        self._end += len(data)
+        if self._end - self._offset >= FRAME_BYTES_MIN:
             self._flush()
 
     def _flush(self) -> None:
-        data, end = bytes(self._waiting), self._offset + len(self._waiting)
-        self.append(Frame(Kind.FILE, data, 0, self._offset, end))
-        self._offset, self._crc32 = end, crc32(data, self._crc32)
+        data = b"".join(self._waiting)
+        self.append(Frame(Kind.FILE, data, 0, self._offset, self._end))
+        self._offset, self._crc32 = self._end, crc32(data, self._crc32)
         self._waiting.clear()
 
     def complete(self) -> SharedFile:
         """Make the file durable, and describe it.  Raises CorruptionError if the original has changed."""
-        if self._waiting or not self.size:  # Some stores take an empty object for a folder.
+        if self._end > self._offset or not self.size:  # Some stores take an empty object for a folder.
             self._flush()
         original = self._original
         if self._offset != original.size or original.crc32 not in (None, self._crc32):
@@ -96,10 +102,23 @@ class SharedFileWriter(FrameFile):
         return SharedFile(self.path.name, self.size, sha256, original.identity, self._crc32)
 
 
+def _checked_frames(path: Location, sha256: str, keys: Keys = NO_KEYS) -> Iterator[StoredFrame]:
+    """Yield a shared file's frames, and then check their headers.  Reading a frame checks its body."""
+    digest = hashlib.sha256()
+    with (path := with_version(path)).open("rb") as file:
+        for frame in frames_of(path, keys=keys):
+            file.seek(frame.offset)
+            digest.update(file.read(HEADER_BYTES))
+            yield frame
+    if digest.hexdigest() != sha256:
+        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+
+
 def read_back(path: Location, sha256: str) -> Generator[int, None, bool]:
     """Read a shared file in steps, yield the bytes of each, and return whether it is intact."""
     try:
-        yield from check_file(path, sha256)
+        for frame in _checked_frames(path, sha256):
+            yield len(frame.stored_body())
     except (CorruptionError, FileNotFoundError):
         return False
     return True
@@ -110,13 +129,9 @@ def unpack(source: Location, sha256: str, keys: Keys, target: Path) -> Generator
 
     Raises CorruptionError, DecryptionError and OSError.
     """
-    digest = hashlib.sha256()
-    with source.open("rb") as file, open_to_append(target) as original:
-        for frame in frames_of(source, keys=keys):
-            digest.update(stored := file.read(frame.end - frame.offset))
-            original.write(frame.unpack(stored[HEADER_BYTES:]))
-            yield len(stored)
-        if digest.hexdigest() != sha256:
-            raise CorruptionError(f"{source} is damaged: its checksum is wrong.")
+    with open_to_append(target) as original:
+        for frame in _checked_frames(source, sha256, keys):
+            original.write(frame.read())
+            yield frame.end - frame.offset
         original.flush()
         os.fdatasync(original.fileno())

@@ -33,8 +33,8 @@ from msgspec import UNSET, UnsetType
 
 from redraft.base.errors import CorruptionError, OutdatedError, RedraftError
 from redraft.base.files import replace_file
+from redraft.base.limits import MIB
 from redraft.storage.archive.encryption import AGE_MAGIC, Keys
-from redraft.storage.archive.frame_file import check_file
 from redraft.storage.archive.locations import Location, read_ahead
 from redraft.storage.archive.shared_files import FileName, SharedFile
 
@@ -205,7 +205,7 @@ def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, i
     width = HASHED_FILES_MAX if all(isinstance(path, Path) for path in checksums) else 1
     with ExitStack() as files, ThreadPoolExecutor(width) as threads:
         waiting = (
-            files.enter_context(closing(check_file(path, checksums[path])))
+            files.enter_context(closing(_check_file(path, checksums[path])))
             for path in read_ahead(list(checksums))
         )
         begun: list[Generator[int, None, None]] = []
@@ -214,6 +214,18 @@ def check_files(checksums: Mapping[Location, str], on_progress: Callable[[int, i
             sizes = list(threads.map(next, begun) if width > 1 else map(next, begun))
             begun = [each for each, size in zip(begun, sizes, strict=True) if size]
             on_progress(done := done + sum(sizes), total)
+
+
+def _check_file(path: Location, checksum: str) -> Generator[int, None, None]:
+    """Hash a file in steps and yield the bytes of each, and then 0 if its checksum is right."""
+    digest = hashlib.sha256()
+    with path.open("rb") as file:
+        while data := file.read(MIB):
+            digest.update(data)
+            yield len(data)
+    if digest.hexdigest() != checksum:
+        raise CorruptionError(f"{path} is damaged: its checksum is wrong.")
+    yield 0
 
 
 def show_time(unix_ms: int) -> str:
