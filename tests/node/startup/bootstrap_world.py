@@ -31,6 +31,7 @@ from redraft.node.startup.data_directory import DataDirectory, Identity, PeerSta
 from redraft.node.startup.discovery import find_cluster
 from redraft.node.startup.initial_cluster import initial_cluster_of
 from redraft.node.startup.joining import JoinHandler
+from redraft.node.startup.stages import Share
 from redraft.node.transport.handshake import (
     Admitted,
     BootstrapStage,
@@ -126,12 +127,12 @@ class Process:
                             await self._handshake(member.host, self.world.rng.choice(_CALLS))
                 await trio.sleep(INTRODUCE_AGAIN_S)
 
-    async def _load(self, groups: list[Group]) -> str:
+    async def _load(self, share: Share) -> str:
         if self.disk.identity.cluster_id:
             raise ViolationError("a node overwrites the states with which it has promised")
         self.disk.loaded, label = None, self.world.rng.choice(self.world.backups)
         await trio.sleep(self.world.rng.uniform(0, 2))
-        self.disk.loaded = label, groups
+        self.disk.loaded = label, share.groups
         return label
 
     @property
