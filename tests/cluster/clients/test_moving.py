@@ -1,4 +1,4 @@
-"""A default redis-py moves to another node before its own stops."""
+"""With `move_clients`, a default redis-py moves to another node before its own stops."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from tests.support.cluster.wait import wait_until
 
 @pytest.mark.slow
 def test_calls_go_on_while_nodes_stop_in_turn(tmp_path: Path) -> None:
-    with Cluster(tmp_path, hosts=OWN_HOSTS) as cluster, ThreadPoolExecutor(1) as pool:
+    settings = {"REDRAFT_MOVE_CLIENTS": "yes"}
+    with Cluster(tmp_path, hosts=OWN_HOSTS, settings=settings) as cluster, ThreadPoolExecutor(1) as pool:
         first, second, third = cluster.nodes
         with (
             redis.Redis(first.host, first.port) as blocked,
