@@ -28,7 +28,7 @@ jobs:
         with:
           fetch-depth: 0 # The compatibility tests take earlier releases from the history.
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Allow the user namespaces in which the drills build their networks

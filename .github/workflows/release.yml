@@ -53,7 +53,7 @@ jobs:
           docker save --output "dist/redraft-image-$ARCHITECTURE.tar" "$image"
       - run: sha256sum redraft-* >"SHA256SUMS-$ARCHITECTURE"
         working-directory: dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: redraft-${{ matrix.architecture }}
           path: dist
