@@ -182,8 +182,8 @@ def test_removed_node_is_not_restarted() -> None:
 
 
 def test_main_help_names_every_setting(capsys: pytest.CaptureFixture[str]) -> None:
-    """`redraft server --help` lists the settings in their sections."""
-    assert run(["server", "--help"]) == 0
+    """`redraft server --help-all` lists the settings in their sections."""
+    assert run(["server", "--help-all"]) == 0
     text = capsys.readouterr().out
     for expected in (
         "--listen HOST:PORT",
@@ -196,9 +196,20 @@ def test_main_help_names_every_setting(capsys: pytest.CaptureFixture[str]) -> No
     assert "](" not in text, "the links of the manual are plain text"
 
 
+def test_server_help_fits_a_screen(capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
+    """It has the common settings, and says where the others are."""
+    monkeypatch.setenv("COLUMNS", "80")
+    assert run(["server", "--help"]) == 0
+    text = capsys.readouterr().out
+    listed = re.findall(r"(?m)^  (--[\w-]+)", text.partition("Common settings:")[2])
+    assert listed == [SETTING_BY_NAME[name].flag for name in COMMON_SETTINGS]
+    assert "--help-all" in text
+    assert len(text.splitlines()) <= 50
+
+
 def test_main_help_lists_common_settings_first(capsys: pytest.CaptureFixture[str]) -> None:
     """The others follow, and each appears once."""
-    assert run(["server", "--help"]) == 0
+    assert run(["server", "--help-all"]) == 0
     listed = re.findall(r"(?m)^  (--[\w-]+)", capsys.readouterr().out.partition("Common settings:")[2])
     assert listed[: len(COMMON_SETTINGS)] == [SETTING_BY_NAME[name].flag for name in COMMON_SETTINGS]
     assert sorted(listed) == sorted(each.flag for each in SETTINGS if not each.secret)

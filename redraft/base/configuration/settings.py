@@ -959,16 +959,34 @@ SETTINGS: tuple[Setting, ...] = (
 )
 SETTING_BY_NAME: dict[str, Setting] = {each.name: each for each in SETTINGS}
 
-COMMON_SETTINGS = (
-    "listen", "advertise", "dir", "cluster", "join", "cluster_secret_file", "requirepass_file", "locality",
-    "replication_factor", "processes", "engine", "maxmemory", "maxmemory_policy", "memory_budget",
-    "http_port", "archive_dir", "tls_port", "tls_cert_file", "tls_key_file", "tls_ca_cert_file",
-    "tls_cluster",
-)  # fmt: skip
+COMMON_SETTINGS = {
+    "listen": "The address for clients.",
+    "advertise": "The address at which other nodes reach this one.",
+    "dir": "The data directory.",
+    "cluster": "The client addresses of all initial nodes.",
+    "join": "Join a running cluster through this node.",
+    "cluster_secret_file": "The file with the secret that nodes share.",
+    "requirepass_file": "The file with the password for clients.",
+    "locality": "The node's location, such as region=eu,zone=a.",
+    "replication_factor": "The number of copies of each key.",
+    "processes": "Run this many nodes, or `auto` for one per core.",
+    "engine": "`hash` (in memory), `btree` or `rocksdb` (on disk).",
+    "maxmemory": "The limit on the memory for keys and values.",
+    "maxmemory_policy": "Which keys to evict above that limit.",
+    "memory_budget": "The memory for caches and buffers.",
+    "http_port": "The port for metrics, health and the web page.",
+    "archive_dir": "Copy the log there for point-in-time restores.",
+    "tls_port": "The client port with TLS.",
+    "tls_cert_file": "The node's certificate.",
+    "tls_key_file": "The certificate's private key.",
+    "tls_ca_cert_file": "The CAs that verify clients and other nodes.",
+    "tls_cluster": "Use TLS between nodes: `no`, `prefer` or `yes`.",
+}
+"""Maps the settings that most clusters need to their lines in `redraft server --help`."""
 
 
 def settings_by_heading() -> dict[str, list[Setting]]:
-    """Return the settings as `--help` and the manual list them: the common ones, then the rest by section."""
+    """Return the settings as `--help-all` and the manual list them: the common ones, then by section."""
     listed = {"Common settings": [SETTING_BY_NAME[name] for name in COMMON_SETTINGS]}
     for each in SETTINGS:
         if each.name not in COMMON_SETTINGS:

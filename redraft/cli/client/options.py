@@ -10,10 +10,12 @@ import click
 
 from redraft.base.address import Address, parse_address
 from redraft.base.configuration.setting_types import Setting
-from redraft.base.configuration.settings import settings_by_heading
+from redraft.base.configuration.settings import COMMON_SETTINGS, settings_by_heading
 from redraft.cli.client.credentials import login_options
 from redraft.cli.client.own_node import choose_node
 from redraft.cli.client.tls_options import has_tls_options, tls_options
+
+_HELP_ALL = "redraft.help_all"
 
 
 def _choose_address(context: click.Context, _option: click.Parameter, at: str) -> Address:
@@ -65,16 +67,34 @@ stall_option = click.option(
 )
 
 
+def _show_all_help(context: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    if is_given and not context.resilient_parsing:
+        context.meta[_HELP_ALL] = True
+        click.echo(context.get_help())
+        context.exit()
+
+
+help_all_option = click.option(
+    "--help-all",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_all_help,
+    help="Show all settings with their defaults, and exit.",
+)
+
+
 class SectionedCommand(click.Command):
-    """A command whose help lists the flags of settings by section, as the manual does."""
+    """A command whose help has a line for each common setting, or with `help_all_option` all settings."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the help for the general options first, and then for each section of settings."""
         sections: dict[str, list[tuple[str, str]]] = {}
         for parameter in self.get_params(ctx):
-            record = parameter.get_help_record(ctx)
+            section, record = "Options", parameter.get_help_record(ctx)
+            if isinstance(parameter, SettingOption):
+                section, record = parameter.section, record if _HELP_ALL in ctx.meta else parameter.summary
             if record is not None and isinstance(parameter, click.Option):
-                section = parameter.section if isinstance(parameter, SettingOption) else "Options"
                 sections.setdefault(section, []).append(record)
         for section in sorted(sections, key="Options".__ne__):
             with formatter.section(section):
@@ -95,6 +115,9 @@ class SettingOption(click.Option):
             hidden=hidden,
         )
         self.section = section
+        line = COMMON_SETTINGS.get(setting.name, "").replace("`", "")
+        value = "NAME" if setting.choices else setting.kind.placeholder
+        self.summary = (f"{setting.flag} {value}", line) if line else None
 
 
 def setting_flags() -> list[click.Parameter]:

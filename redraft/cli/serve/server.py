@@ -27,7 +27,7 @@ from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError, DirectoryError, RemovedError, reason_of
 from redraft.base.limits import PORT_MAX
 from redraft.cli.client.local_path import LocalPath
-from redraft.cli.client.options import SectionedCommand, setting_flags
+from redraft.cli.client.options import SectionedCommand, help_all_option, setting_flags
 from redraft.cli.serve.free_ports import describe_ports, with_free_ports
 from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine, stored_recipients
 from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
@@ -72,6 +72,7 @@ log = logging.getLogger("redraft.server")
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input closes.")
 @click.option("--process", type=int, hidden=True, help="Run as this process of a supervisor.")
+@help_all_option
 @click.argument("file", required=False, type=LocalPath(dir_okay=False))
 def server(
     file: Path | None,
