@@ -101,6 +101,17 @@ def test_rebuilt_node_takes_the_engine_of_the_damaged_one(tmp_path: Path) -> Non
     assert stored_engine(tmp_path) == "hash"
 
 
+def test_rebuilt_node_keeps_the_archive_encrypted(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    record(tmp_path, settings={"archive_dir": "archive", "archive_recipients": "a b"})
+    with closing(DataDirectory.open(tmp_path)) as directory:
+        directory.set_aside()
+    assert kept_settings.stored_recipients(tmp_path) == "a b"
+    check_left_out(load_config({"dir": tmp_path}), {})
+    assert caplog.messages[-1].startswith("archive_dir was archive, and is not set now")
+    record(tmp_path)
+    assert kept_settings.stored_recipients(tmp_path) == ""
+
+
 def test_local_names_the_engine_only_for_new_nodes_or_if_asked(tmp_path: Path) -> None:
     def named(**flags: str) -> object:
         with closing(LocalDirectory(tmp_path, flags)) as directory:

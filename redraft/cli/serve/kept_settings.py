@@ -55,20 +55,26 @@ def kept_settings(config: Config) -> dict[str, str]:
 
 
 def stored_engine(path: Path) -> str:
-    """Return the disk engine that any process of a data directory last used, or else `hash`.
-
-    A node that has yet to replace a damaged or removed one takes the engine of that.
-    """
-    paths = list(process_directories(path).values())
-    if not any(map(is_formed, paths)):
-        with explaining_errors(path):
-            paths += sorted([*path.glob(f"{DAMAGED}*"), *path.glob(f"{FORMER}*")], reverse=True)
+    """Return the disk engine that any process of a data directory last used, or else `hash`."""
+    paths = [*process_directories(path).values(), *_predecessors(path)]
     return next((each for each in map(_engine_of, paths) if each != "hash"), "hash")
 
 
 def stored_recipients(path: Path) -> str:
     """Return the `archive_recipients` of the last start, as the text of a flag."""
-    return _last_settings(path).get("archive_recipients", "")
+    return _inherited_settings(path).get("archive_recipients", "")
+
+
+def _predecessors(path: Path) -> list[Path]:
+    """Return the directories of the damaged or removed nodes that this node has yet to replace."""
+    if any(map(is_formed, process_directories(path).values())):
+        return []
+    with explaining_errors(path):
+        return sorted([*path.glob(f"{DAMAGED}*"), *path.glob(f"{FORMER}*")], reverse=True)
+
+
+def _inherited_settings(path: Path) -> dict[str, str]:
+    return next(filter(None, map(_last_settings, (path, *_predecessors(path)))), {})
 
 
 def _last_settings(path: Path) -> dict[str, str]:
@@ -82,7 +88,7 @@ def _engine_of(path: Path) -> str:
 
 def check_left_out(config: Config, named: Mapping[str, Any]) -> None:
     """Warn of settings that the last start had and `named` lacks."""
-    left_out = {name: value for name, value in _last_settings(config.dir).items() if name not in named}
+    left_out = {name: value for name, value in _inherited_settings(config.dir).items() if name not in named}
     if not config.archive_dir:
         left_out.pop("archive_recipients", None)
     for name, consequence in _IF_LEFT_OUT.items():
