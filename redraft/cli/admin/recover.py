@@ -40,13 +40,13 @@ THIS IS THE LAST RESORT. It makes {who} a cluster of its own, with the data on i
   - Writes that only the lost nodes had are lost, even if clients got a success reply.
   - Writes that clients got no reply to may have been executed.
   - Other nodes of the old cluster can't be used with their old data directories; they are refused.
-Do this only if a majority of the nodes can't be restarted, and on the node with the highest entries:
-compare them with `redraft recover --dir DIR --show` on every surviving node."""
+Do this only if a majority of the nodes can't be restarted, and on the node with the newest entries:
+compare `redraft recover --dir DIR --show` on all surviving nodes, first by term and then by entry."""
 
 
 @click.command(name="recover")
 @click.option("--dir", "path", required=True, type=LocalPath(), help="The node's data directory.")
-@click.option("--show", is_flag=True, help="Show the node's log entries and change nothing.")
+@click.option("--show", is_flag=True, help="Only show how far the node's logs reach.")
 @click.option(
     "--lose-groups",
     is_flag=True,
@@ -163,9 +163,10 @@ def _checkpoints(directory: DataDirectory) -> dict[int, bytes]:
 def _show(survivors: list[Survivor]) -> None:
     for _directory, plan, log in survivors:
         click.echo(f"node {plan.node_id} of cluster {plan.cluster_id[:12]}")
-        click.echo(f"  topology group: entries up to {log.group(TOPOLOGY_GROUP).last_index}")
-        for group, index in sorted(plan.present_groups.items()):
-            click.echo(f"  group {group}: entries up to {index}")
+        for group in (TOPOLOGY_GROUP, *sorted(plan.present_groups)):
+            # A deposed leader's log can be the longest, and still lack acknowledged writes (Raft §5.4.1).
+            name, view = "topology group" if group == TOPOLOGY_GROUP else f"group {group}", log.group(group)
+            click.echo(f"  {name}: entries up to {view.last_index} (term {view.term(view.last_index)})")
     if missing := missing_groups(survivors):
         click.echo(f"  no replica of: group {', '.join(map(str, missing))}")
 

@@ -144,10 +144,10 @@ def test_recover_gives_a_random_cluster_id(path: Path) -> None:
 
 def test_recover_show_changes_nothing(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """It prints what the node has, for comparison with others."""
-    log_entries(path, 1, [Entry(4, 1, EntryKind.NOOP, b"")], HardState(4, 1))
+    log_entries(path, 1, [Entry(4, 1, EntryKind.NOOP, b"")], HardState(9, 1))
     assert run(["recover", "--dir", str(path), "--show"]) == 0
     shown = capsys.readouterr().out
-    assert "group 1: entries up to 1\n" in shown
+    assert "group 1: entries up to 1 (term 4)\n" in shown, "the term of the entry, not of the last vote"
     assert "topology group: entries up to " in shown
     log, directory = recovered(path)
     assert log.group(1).last_index == 1
@@ -239,7 +239,7 @@ def test_recover_continues_after_an_engines_checkpoint(
     log_entries(path, 1, [Entry(4, index, EntryKind.NOOP, b"") for index in (1, 2)], HardState(4, 1))
     checkpointed(path, kind, 7, 5)
     assert run(["recover", "--dir", str(path), "--yes"]) == 0
-    assert "group 1: entries up to 7\n" in capsys.readouterr().out
+    assert "group 1: entries up to 7 (term 5)\n" in capsys.readouterr().out
     log, directory = recovered(path)
     view = log.group(1)
     assert (view.first_index, view.last_index, view.term(7)) == (8, 8, 5)
