@@ -119,6 +119,7 @@ nav:
       - reference/metrics.md
       - reference/health-checks.md
       - reference/data-directory.md
+      - reference/change-streams.md
       - reference/json-paths.md
       - reference/search-queries.md
       - reference/search-aggregation.md
