@@ -13,24 +13,24 @@ imagePullSecrets: []
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# The number of pods. With null, a new cluster has three and an existing one keeps its size, so that
-# `kubectl scale` survives `helm upgrade`.
+# The number of pods. With null, a new cluster has three pods and an existing one keeps its size, so that
+# `helm upgrade` doesn't undo a `kubectl scale`.
 replicas: null
 
-# Lets every replica answer reads without leaving its zone (`read_mode: local`). The nodes' clocks must then run
+# Let each replica answer reads without asking its leader (`read_mode: local`). The nodes' clocks must then run
 # at nearly the same speed: see docs/operating/localities.md.
 localReads: false
 
 # Settings from docs/reference/configuration.md, such as `engine: rocksdb`. A change restarts the pods one by one.
 settings: {}
 
-# Unless `settings` overrides them, maxmemory is 40% of the memory limit with the `hash` engine, and
-# maxmemory_clients is 20% of it.
+# The memory limit also determines two settings, unless `settings` overrides them. maxmemory is 40% of it with
+# the `hash` engine, and maxmemory_clients is 20% of it, but at most 2 GiB.
 resources:
   requests: {cpu: 250m, memory: 2Gi}
   limits: {memory: 2Gi}
 
-# The volume of each pod. Kubernetes does not let an upgrade change these.
+# The data volume of each pod. `helm upgrade` can't change these values later.
 storage:
   size: 10Gi
   className: "" # the cluster's default class
@@ -45,7 +45,7 @@ password:
 clusterSecret:
   existingSecret: ""
   key: secret
-  otherKey: "" # a second secret in your Secret that nodes accept while you change the first
+  otherKey: "" # the key of a second secret in your Secret, which nodes also accept while you rotate the first
 
 # TLS for clients, between nodes and for metrics. A certificate is generated unless you name a Secret
 # with the keys tls.crt, tls.key and ca.crt.
@@ -57,32 +57,38 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Admit connections to the nodes only from the release's own pods and from `from`, a list of NetworkPolicy peers
-# that should cover your clients and Prometheus. Outgoing connections, such as those to a bucket, stay open.
+# Let only the chart's own pods and the peers in `from` connect to the nodes. `from` is a list of NetworkPolicy
+# peers, and should cover your clients and Prometheus. Outgoing connections, such as those to a bucket, stay open.
 networkPolicy:
   enabled: false
   from: []
 
-# Spread pods across hosts and zones. With `preferred` they may share one; with `required` they stay pending.
+# How the pods spread across hosts and zones. With `preferred`, they share a host or a zone if they have to.
+# With `hosts: required`, a pod stays Pending until it can have a host of its own. With `zones: required`, the
+# pods spread evenly over the zones that have a suitable host. If only one zone has any, all pods run there.
 spread:
   hosts: preferred
   zones: preferred
-  # `zones: required` counts only zones that have a suitable node, even a single one. Set 3 to wait for three.
+  # With `zones: required`, set this to 3 to require three zones. While fewer zones have a suitable host, each
+  # of them gets one pod, and the other pods stay Pending.
   minZones: 0
 
-# The tiers of each node's locality, widest first, from the labels of its Kubernetes node.
-# Reading the labels requires a ClusterRole. With [], none is created, and the host is the only tier.
+# Each pod builds its locality label, such as region=eu,zone=a, from these labels of its Kubernetes node. List the
+# widest tier first. The pod adds its host as the last tier. Reading the labels requires a ClusterRole.
+# With [], the chart creates no ClusterRole, and the label names only the host.
 locality:
   - {tier: region, label: topology.kubernetes.io/region}
   - {tier: zone, label: topology.kubernetes.io/zone}
 
+# Let Kubernetes evict only one pod at a time.
 disruptionBudget:
   enabled: true
 
-# How long a pod may take to hand its replicas over when the cluster shrinks, or keep serving in an update while
-# a quorum needs it. Kubernetes then kills it. The default is a week, but an ordinary restart takes seconds.
+# How long a pod may take to stop before Kubernetes kills it. A restart normally takes seconds, but the default
+# is a week, because a pod keeps running in two cases. When the cluster shrinks, the pod first hands over its
+# replicas. When another pod is down, the pod waits until the cluster has a majority without it.
 terminationGracePeriodSeconds: 604800
-# How long a node may take to load its data before it is restarted.
+# How long a pod may take to load its data before Kubernetes restarts it.
 startupSeconds: 3600
 
 serviceAccount:
@@ -93,15 +99,17 @@ serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
-  existingSecret: "" # with the keys username and password; by default Prometheus logs in as `default`
+  existingSecret: "" # a Secret with the keys username and password; by default Prometheus logs in as `default`
 
 backup:
   enabled: false
   schedule: "0 3 * * *"
   timeZone: Etc/UTC
-  fullEvery: "" # such as 7d: the backups in between are incremental; by default all are full
-  keep: 7 # full backups, each with its incremental ones
-  files: false # for large data with `engine: rocksdb`; fullEvery and keep then apply to checked backups
+  fullEvery: "" # the time between full backups, such as 7d, with incremental ones in between; by default all are full
+  keep: 7 # the number of full backups to keep, each with its incremental ones
+  # Copy the engine's files instead of the keys, for large data with `engine: rocksdb`. fullEvery and keep then
+  # apply to checked backups, for which the nodes also read every key: see docs/operating/backup.md#large-data.
+  files: false
   timeoutSeconds: 43200
 
   # With a URL such as s3://bucket/shop, backups go to URL/backups instead of a volume.
@@ -114,10 +122,11 @@ backup:
 
   # The public keys (age1...) for which backups and the archive are encrypted.
   recipients: []
-  identitySecret: "" # has a private key, for incremental backups and restores; nodes get it only to restore
+  # The Secret with a private key. Incremental backups and restores need it, and the nodes get it only to restore.
+  identitySecret: ""
   identityKey: identity
 
-  # The volume that is used without a URL.
+  # The volume that holds the backups if `url` is empty.
   existingClaim: "" # by default the chart creates a claim, which outlives the release
   size: 20Gi
   className: ""
@@ -125,7 +134,8 @@ backup:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
 
-# For all pods of the chart. On OpenShift, the IDs that are 10001 are left out, so that it can assign its own.
+# These apply to all pods of the chart. On OpenShift, the chart leaves out each ID that is 10001, so that
+# OpenShift can assign its own.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001
@@ -140,7 +150,7 @@ securityContext:
 nodeSelector: {}
 tolerations: []
 
-# For the nodes' pods only.
+# These apply only to the nodes' pods, not to those of backups and tests.
 podLabels: {}
 podAnnotations: {}
 priorityClassName: ""
