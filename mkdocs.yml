@@ -113,6 +113,8 @@ nav:
       - reference/configuration.md
       - reference/cli.md
       - reference/ports.md
+      - reference/clients.md
+      - reference/clocks.md
       - reference/limits.md
       - reference/backups.md
       - reference/import-export.md
