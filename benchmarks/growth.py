@@ -41,7 +41,7 @@ SETTLED_SAMPLES: Final = 5
 PLAIN_LOADS: Final = {each.name: each for each in LOADS if not each.knows_slots}
 QUEUES: Final = ("BullMQ", "Celery", "RQ", "Sidekiq")
 SPLIT_BYTES: Final = 32 << 20
-"""A sixteenth of the default size at which groups are split, so that a run needs little data."""
+"""The size at which groups are split.  It is small, so that a run needs little data."""
 DATA_BYTES: Final = 5 * SPLIT_BYTES // 2
 VALUE_BYTES: Final = 64 << 10
 
