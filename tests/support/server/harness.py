@@ -27,7 +27,8 @@ class Client:
     def __init__(self, site: Site, port: Port, shown_address: str = "") -> None:
         self._site = site
         listener = socket.create_server(("127.0.0.1", 0))
-        self.sock = socket.create_connection(listener.getsockname())
+        # Unless it is bound first, the socket can get the address of a client of another listener.
+        self.sock = socket.create_connection(listener.getsockname(), source_address=("127.0.0.1", 0))
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         theirs, address = listener.accept()
         listener.close()
