@@ -17,6 +17,7 @@ from types import ModuleType
 import pytest
 import redis
 from redis.backoff import NoBackoff
+from redis.crc import key_slot
 from redis.retry import Retry
 
 from redraft.testing import Cluster
@@ -166,6 +167,13 @@ def test_write_happens_once_when_its_node_dies_or_is_cut_off(app, other) -> None
         assert app.recipes.once("second", "INCRBY", "balance", 10) == 11
     assert other.recipes.once("first", "INCRBY", "balance", 1) == 1
     assert other.ask("GET", "balance") == "11"
+
+
+@pytest.mark.parametrize("key", ["plain", "{u1}:n", "open{brace"])
+def test_record_of_a_write_is_in_the_slot_of_its_key(app, key: str) -> None:
+    app.recipes.once("same-slot", "SET", key, 1)
+    records = app.recipes.call(lambda client: client.keys(f"done:*({key}):same-slot"))
+    assert [key_slot(each.encode()) for each in records] == [key_slot(key.encode())]
 
 
 def test_write_happens_once_when_redis_py_resends_it(app) -> None:
