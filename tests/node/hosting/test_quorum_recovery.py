@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import io
+import re
 import shutil
+import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
@@ -37,6 +39,7 @@ from redraft.storage.wal.write_ahead_log import WriteAheadLog
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slots import slots_in
 from redraft.topology.state import Command, Join, Remove, apply
+from tests.support.cluster.harness import ROOT
 
 ADDRESSES = [Address("127.0.0.1", port) for port in (7001, 7002, 7003)]
 CLOCK_MS = 4_000_000_000_000
@@ -153,6 +156,25 @@ def test_recover_show_changes_nothing(path: Path, capsys: pytest.CaptureFixture[
     assert log.group(1).last_index == 1
     log.close()
     directory.close()
+
+
+def test_manual_puts_back_the_files_of_a_node_that_waits_to_join(
+    path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Its command deletes a log, so it must do nothing to a member."""
+    page = (ROOT / "docs/operating/recovery.md").read_text(encoding="utf-8")
+    [line] = re.findall(r"\$ sudo sh -c '(.*)'", page)
+    log_entries(path, 1, [Entry(4, 1, EntryKind.NOOP, b"")], HardState(4, 1))
+    with closing(DataDirectory.open(path)) as directory:
+        former = directory.retire()
+    WriteAheadLog.open(path / "log").close()
+    line = re.sub(r"former-\w+", former.name, line.replace("/var/lib/redraft", str(path)))
+    subprocess.run(["/bin/sh", "-c", line], check=True)
+    (former / "log").mkdir(parents=True)
+    assert subprocess.run(["/bin/sh", "-c", line], check=False).returncode == 1
+    shutil.rmtree(former)
+    assert run(["recover", "--dir", str(path), "--yes"]) == 0
+    assert "group 1: entries up to 1 (term 4)\n" in capsys.readouterr().out
 
 
 def test_recover_needs_confirmation(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
