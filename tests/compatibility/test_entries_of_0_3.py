@@ -77,6 +77,7 @@ def test_each_command_of_the_release_has_a_form() -> None:
 
 @pytest.mark.parametrize("engine", first_then_slow(["hash", "btree", "rocksdb"]))
 @pytest.mark.parametrize("subject", SUBJECTS)
+@pytest.mark.slow
 def test_generated_log_has_the_results_of_the_release(
     recorder: EntryRecorder, subject: str, engine: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

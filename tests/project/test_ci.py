@@ -46,6 +46,7 @@ def test_only_the_named_stages_run(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("stage", ["tests", "image", "drills"])
 @pytest.mark.parametrize("step", ["false", "together env true false", "once build/tool 1 false"])
+@pytest.mark.slow
 def test_a_failed_step_ends_its_stage_and_fails_the_run(tmp_path: Path, stage: str, step: str) -> None:
     assert run(tmp_path, **{stage: step}) == (1, [name for name in STAGES if name != stage])
 

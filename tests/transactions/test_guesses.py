@@ -382,6 +382,7 @@ def fill_for(client, term, turns):
 
 
 @pytest.mark.parametrize("loop", COMPUTED)
+@pytest.mark.slow
 def test_loop_over_computed_names_needs_no_round_for_each_turn(counts, loop):
     turns = 300 if "wide" in COMPUTED[loop] else 1500
     with Site() as site:

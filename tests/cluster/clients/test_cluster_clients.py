@@ -156,6 +156,7 @@ def test_redis_benchmark_cluster_from_any_seed(spread: Cluster, distance: int) -
         assert "error" not in said.lower()
 
 
+@pytest.mark.slow
 def test_cluster_replicas_and_links_by_redis_py(spread: Cluster) -> None:
     """What redis-py parses: every master's replicas, the links, who is suspected of nothing."""
     with RedisCluster(host=HOST, port=spread.nodes[0].port) as client:

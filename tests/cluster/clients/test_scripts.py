@@ -21,6 +21,7 @@ COUNT = "local n = (redis.call('get', 'a') or 0) + 1 redis.call('mset', 'a', n, 
 LIBRARY = "#!lua name=versions\nredis.register_function('version', function() return %d end)"
 
 
+@pytest.mark.slow
 def test_scripts_of_all_nodes_take_turns(cluster: Cluster) -> None:
     """One node has loaded the script; each number is given once."""
     with cluster.client(0) as client:

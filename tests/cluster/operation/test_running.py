@@ -61,6 +61,7 @@ def admin(cluster: Cluster, *words: object) -> int:
     return run(list(map(str, (*words, *login, "--at", f"{HOST}:{cluster.nodes[0].port}"))))
 
 
+@pytest.mark.slow
 def test_sighup_opens_the_log_file_again(single: Cluster) -> None:
     """While it can't be opened, the old one is used.  Every line is JSON."""
     path = single.directory / "node.log"

@@ -308,6 +308,7 @@ def test_a_source_that_restarts_from_an_older_file_is_reported(node: Client, tmp
 
 
 @pytest.mark.parametrize("method", first_then_slow(["scan", "psync"]))
+@pytest.mark.slow
 def test_a_replica_without_its_master_is_not_cut_over_from(
     source: Client, node: Client, tmp_path: Path, method: str
 ) -> None:
@@ -336,6 +337,7 @@ def test_a_replica_without_its_master_is_not_cut_over_from(
 @pytest.mark.parametrize(
     "title", first_then_slow(["Receiving", "Checking", "Loading", "Catching up", "Setting expiry times"])
 )
+@pytest.mark.slow
 def test_lost_connections_are_retried_in_every_phase(source: Client, node: Client, title: str) -> None:
     """All connections to both servers break when the phase begins."""
     send(source, f"SET k v PXAT {LATER_MS}; XGROUP CREATE s g $ MKSTREAM")
@@ -357,6 +359,7 @@ def test_lost_connections_are_retried_in_every_phase(source: Client, node: Clien
     assert_equal(source, node)
 
 
+@pytest.mark.slow
 def test_the_counters_of_consumer_groups_are_read_on_a_new_connection(
     source: Client, node: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -386,6 +389,7 @@ def test_the_counters_of_consumer_groups_are_read_on_a_new_connection(
     ],
     ids=["name", "library", "string", "memory"],
 )
+@pytest.mark.slow
 def test_what_is_refused_is_refused_before_the_flush(
     source: Client,
     node: Client,
@@ -429,6 +433,7 @@ def test_missing_permissions_are_found_before_the_flush(source: Client, node: Cl
     assert node.call("KEYS", "*") == [b"own"]
 
 
+@pytest.mark.slow
 def test_an_import_says_that_it_falls_behind(
     source: Client, node: Client, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:

@@ -78,6 +78,7 @@ def test_full_and_incremental_backups_keep_definitions_and_aliases(node, tmp_pat
 
 
 @pytest.mark.parametrize("fields", [REDIS_FIELDS, VALKEY_FIELDS], ids=["redis", "valkey"])
+@pytest.mark.slow
 def test_all_servers_describe_the_same_index(node, fields):
     send(node, f"FT.CREATE one PREFIX 1 d: {FIELDS}")
     original, words = node.call("FT.INFO", "one"), create_command(info(b"one", fields))

@@ -244,6 +244,7 @@ def test_randomkey_chooses_by_rank_over_all_slots() -> None:
 @pytest.mark.parametrize("database", [0, 1])
 @pytest.mark.parametrize("line", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "KEYS *", "RANDOMKEY", "SCAN 0"])
 @pytest.mark.parametrize("kind", ENGINES)
+@pytest.mark.slow
 def test_command_on_all_keys_skips_empty_slots(kind: str, line: str, database: int, tmp_path: Path) -> None:
     """Its work follows the number of keys, not the 16,384 slots."""
     with closing(ENGINES[kind](tmp_path)) as engine:

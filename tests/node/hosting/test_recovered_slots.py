@@ -64,6 +64,7 @@ def cut_logs(cluster, last_words):
     ("topology", "source", "target"),
     list(product([b"", b"move_slots", None], [b"", b"FREEZE", None], [b"", b"IMPORT", None])),
 )
+@pytest.mark.slow
 def test_the_newest_copy_of_a_slot_is_served_and_can_migrate_again(
     made, engine, is_saved, topology, source, target
 ):

@@ -37,6 +37,7 @@ def check_copy(copy, keyspace):
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_random_commands(seed):
     rng, copy, events = Random(seed), {}, set()
     both = [Context(Keyspace(engine(), SLOTS)) for engine in (HashEngine, PythonHashEngine)]

@@ -65,6 +65,7 @@ def let_time_pass(site, client, count):
 
 @checks(request_rules.BATCH_RETURNS_ITS_REST)
 @pytest.mark.parametrize("seed", range(24))
+@pytest.mark.slow
 def test_pipeline_equals_its_commands_one_by_one(seed, monkeypatch):
     rng, results = random.Random(seed), []
     monkeypatch.setattr(workspace, "SMALL_BYTES_MAX", rng.choice((100, 200, MIB)))

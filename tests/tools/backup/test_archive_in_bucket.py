@@ -104,6 +104,7 @@ def test_numbers_go_on_after_eight_digits(tmp_path):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.slow
 def test_an_upload_that_arrives_late_replaces_nothing(relay, restarts):
     writer = ArchiveWriter(relay.archive, "cluster", 1)
     writer.append(entries(1, 2))

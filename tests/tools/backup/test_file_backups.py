@@ -87,6 +87,7 @@ def flip_a_byte(path):
 
 
 @pytest.mark.parametrize("kind", ["folder", pytest.param("bucket", marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_a_later_backup_stores_only_new_files_and_restores_without_the_first(
     kind, tmp_path, request, redraft
 ):
@@ -201,6 +202,7 @@ def test_a_damaged_store_never_replaces_the_last_good_backup(tmp_path, redraft):
     assert "already damaged" in refusal(founders(tmp_path / "new", unchecked, size=1, settings=ROCKSDB))
 
 
+@pytest.mark.slow
 def test_a_checked_backup_replaces_a_shared_file_that_has_decayed(tmp_path, redraft, caplog):
     place = tmp_path / "backups"
     rotate = ("backup", "rotate", place, "--files", "--keep", 2)
