@@ -22,6 +22,7 @@ from tests.support.certificates import Authority
 from tests.support.cluster.ports import HOST, free_ports
 from tests.support.cluster.wait import wait_until
 from tests.support.transfer.real_redis import running
+from tests.tools.verify.real_servers import follow, kill, port_of
 from tests.tools.verify.relay import relay
 from tests.tools.verify.runs import WAIT_S, verifying
 
@@ -41,24 +42,8 @@ def server(tmp_path: Path) -> Iterator[Client]:
         yield client
 
 
-def port_of(server: Client) -> int:
-    return server.endpoint.address.port
-
-
 def at(*servers: Client) -> list[str]:
     return ["verify", "--at", ",".join(each.endpoint.address.client for each in servers)]
-
-
-def kill(server: Client) -> None:
-    os.kill(int(server.info("server")["process_id"]), signal.SIGKILL)
-
-
-def follow(replica: Client, port: int) -> None:
-    """Return when the replica gets its primary's writes."""
-    replica.call_all([("CONFIG", "SET", "replica-announce-ip", HOST), ("REPLICAOF", HOST, port)])
-    wait_until(
-        lambda: replica.info("replication")["master_link_status"] == "up", timeout_s=WAIT_S, what="a link"
-    )
 
 
 @pytest.mark.parametrize("kind", redis_server.KINDS)
