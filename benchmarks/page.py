@@ -1,6 +1,6 @@
 """`python -m benchmarks.page`: measure docs/reference/performance.md, and rewrite its tables and chart.
 
-This runs the commands that the page shows, and also rewrites the README's tables.  Nothing is written unless
+This runs the commands that the page shows, and also rewrites the README's table.  Nothing is written unless
 all of them pass, at one commit and on a quiet machine.  An interrupted run continues where it stopped.
 """
 
@@ -119,8 +119,8 @@ def main(results: Path | None) -> None:
     for heading, tables_of in page_tables.BY_HEADING.items():
         page = with_tables(page, heading, tables_of(*documents[heading]))
     page = with_tables(page, "Method", [page_tables.method(everything)])
-    summaries = page_tables.summary(documents), page_tables.scaling_summary(*documents[page_tables.SCALING])
-    readme = with_tables(README.read_text(), "Performance", summaries)
+    summary = page_tables.summary(*documents[page_tables.PEERS], *documents[page_tables.DRAWN])
+    readme = with_tables(README.read_text(), "Speed", [summary])
     charted = (commands[heading][0] for heading in (page_tables.WORKLOADS, page_tables.PROGRAMS))
     run("chart", "speed", *(file_of(command, results) for command in charted), CHART)
     PAGE.write_text(page)

@@ -13,13 +13,14 @@ from typing import Any, Final
 from benchmarks.paired import DEFAULT, LOCAL, PEER
 from benchmarks.placement import LEADER, OWN
 from benchmarks.results import short_rate
+from benchmarks.systems import Etcd
 
 Document = dict[str, Any]
 Table = list[list[str]]
 """The first row has the headings."""
 
 WORKLOADS, PROGRAMS, LOOPBACK = "Everyday workloads", "Real programs", "Without network delays"
-SCALING: Final = "More nodes"
+PEERS, DRAWN = "Valkey and etcd", "Drawn loads"
 REPLICATED: Final = f"{PEER}, 2 replicas"
 SYSTEMS: Final = {
     LOCAL: "Local reads",
@@ -36,14 +37,7 @@ BASIC_WORKLOADS: Final = {
     "SET, one client": "SET, one client",
     "GET, one client": "GET, one client",
 }
-SUMMARIZED_LOADS: Final = {
-    "SET": "SET",
-    "GET": "GET",
-    "MULTI of two keys": "Transactions on two keys",
-    "MULTI with a job and its queue": "Transactions on one queue without hash tags",
-    "script on one tag": "Scripts on many queues with hash tags",
-    "script with a job and its queue": "Scripts on one queue without hash tags",
-}
+LAYOUTS: Final = {"new": "A new cluster", "full": "A full cluster", "spread": "A spread cluster"}
 SHOWN_COMMANDS: Final = "GET SET HSET LPUSH ZADD XREAD JSON.SET PFCOUNT SCAN BLPOP RANDOMKEY"
 SICKNESSES: Final = {
     "syncs": "Syncs hang",
@@ -70,19 +64,19 @@ def mean_ratio(document: Document, system: str) -> float:
 
 
 def ratios(document: Document, title: str = "Workload") -> Table:
-    """Return the base's rate and the other systems' ratios.  The replicated Valkey's stalls spoil a mean."""
+    """Return the base's rate and the other systems' ratios."""
     cases = by_case(document)
     base, *others = next(iter(cases.values()))
     table = [[title, *(SYSTEMS.get(name, name) for name in (base, *others))]]
     for case, rows in cases.items():
         cells = (two_decimals(rows[name]["ratio"]) for name in others)
         table.append([case, short_rate(rows[base]["median_rps"]), *cells])
-    means = ("" if name == REPLICATED else f"**{mean_ratio(document, name):.2f}**" for name in others)
+    means = (f"**{mean_ratio(document, name):.2f}**" for name in others)
     return [*table, ["**Geometric mean**", "", *means]]
 
 
 def latencies(document: Document) -> Table:
-    """The replicated Valkey is left out, because its latencies end before the reply to WAITAOF."""
+    """The replicated Valkey is left out, because its latencies end before the reply to WAIT."""
 
     def cell(rounds: list[Document]) -> str:
         return " / ".join(f"{median(each[name] for each in rounds):.2f}" for name in ("p50_ms", "p99_ms"))
@@ -93,6 +87,23 @@ def latencies(document: Document) -> Table:
     for case, title in BASIC_WORKLOADS.items():
         table.append([title, *(cell(cases[case][name]["rounds"]) for name in systems)])
     return table
+
+
+def by_layout(document: Document) -> dict[str, list[Document]]:
+    return {
+        title: [row for row in document["results"] if row["layout"] == name]
+        for name, title in LAYOUTS.items()
+    }
+
+
+def drawn(document: Document) -> list[Table]:
+    table = [["Cluster", "Geometric mean", "Best", "Worst", "Cliffs", "Errors", "Longest wait"]]
+    for title, rows in by_layout(document).items():
+        found = [row["ratio"] for row in rows]
+        counts = (f"{sum(bool(row[name]) for row in rows)} of {len(rows)}" for name in ("is_cliff", "error"))
+        figures = (f"{each:.2g}" for each in (geometric_mean(found), max(found), min(found)))
+        table.append([title, *figures, *counts, f"{max(row['wait_s'] for row in rows):.1f} s"])
+    return [table]
 
 
 def placement(*documents: Document) -> list[Table]:
@@ -186,13 +197,15 @@ def footprint(document: Document) -> list[Table]:
 
 
 BY_HEADING: Final[dict[str, Callable[..., list[Table]]]] = {
+    PEERS: lambda peers: [ratios(peers)],
+    DRAWN: drawn,
     WORKLOADS: lambda everyday, more: [ratios(everyday), ratios(more), latencies(everyday)],
     PROGRAMS: lambda programs: [ratios(programs, "Library")],
     "Clients at every node": placement,
     "Sick nodes": sick_nodes,
-    SCALING: lambda spread, chosen: [scaling(spread), scaling(chosen)],
+    "More nodes": lambda spread, chosen: [scaling(spread), scaling(chosen)],
     LOOPBACK: lambda workloads, programs: [ratios(workloads), ratios(programs, "Library")],
-    "Redis and etcd": lambda compared: [ratios(compared)],
+    "Redis without persistence": lambda compared: [ratios(compared)],
     "The cost of each command": commands,
     "Search": search,
     "Memory and startup": footprint,
@@ -214,30 +227,19 @@ def method(documents: Sequence[Document]) -> Table:
     ]
 
 
-def summary(documents: dict[str, list[Document]]) -> Table:
-    """Return the README's first table, from the documents below each heading."""
-
-    def columns(in_zones: Document, on_loopback: Document) -> list[tuple[Document, str]]:
-        return [(in_zones, DEFAULT), (in_zones, LOCAL), (on_loopback, DEFAULT)]
-
-    workloads = columns(documents[WORKLOADS][0], documents[LOOPBACK][0])
-    programs = columns(documents[PROGRAMS][0], documents[LOOPBACK][1])
-    table = [["Throughput, relative to Valkey", "In three zones", "With local reads", "Without delays"]]
-    for case, title in BASIC_WORKLOADS.items():
-        table.append([title, *(f"{by_case(each)[case][system]['ratio']:.2f}" for each, system in workloads)])
-    for name, cells in (("everyday workloads", workloads), ("libraries such as Celery", programs)):
-        title = f"{len(by_case(cells[0][0]))} {name}, geometric mean"
-        table.append([title, *(f"{mean_ratio(*each):.2f}" for each in cells)])
-    return table
-
-
-def scaling_summary(spread: Document, chosen: Document) -> Table:
-    """Return the README's second table.  A load's base is its best rate on three nodes in any column."""
-    columns = (chosen, "Plain"), (spread, "Plain"), (spread, "Cluster")
-    table = [["12 nodes, relative to the best of 3", "Default layout", "Slots spread", "Cluster clients"]]
-    for load, title in SUMMARIZED_LOADS.items():
-        cases = [by_case(document, "size").get(f"{kind} clients: {load}", {}) for document, kind in columns]
-        rates = [[row["rps"] for row in case.values()] for case in cases]
-        best = max(each[0] for each in rates if each)
-        table.append([title, *(f"{each[-1] / best:.1f}" if each else "" for each in rates)])
+def summary(peers: Document, drawn_loads: Document) -> Table:
+    """Return the README's table.  A single client's mean latency is the inverse of its rate."""
+    systems = {DEFAULT: "redraft", PEER: "One Valkey", REPLICATED: "Replicated Valkey", Etcd.name: "etcd"}
+    cases, table = by_case(peers), [["Load", *systems.values()]]
+    for case in ("SET", "GET"):
+        rates = (short_rate(cases[case][name]["median_rps"]) for name in systems)
+        table.append([f"`{case}`, rate of 50 clients", *rates])
+    for case in ("SET", "GET"):
+        means = (f"{1000 / cases[f'{case}, one client'][name]['median_rps']:.2f} ms" for name in systems)
+        table.append([f"`{case}`, latency of one client", *means])
+    for title, rows in by_layout(drawn_loads).items():
+        ours = geometric_mean(row["ratio"] * row["valkey_rps"] for row in rows)  # A failed load counts too.
+        theirs = geometric_mean(row["valkey_rps"] for row in rows)
+        rates = (short_rate(ours), short_rate(theirs), "not run", "can't run")
+        table.append([f"Drawn loads on {title.lower()}", *rates])
     return table

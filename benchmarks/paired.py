@@ -44,7 +44,12 @@ DEFAULT: Final = "redraft"
 DURABLE: Final = ("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0")
 LOCAL: Final = "local reads"
 LOCAL_READS: Final = ("--read-mode", "local")
-WAIT_FOR_MAJORITY: Final = "WAITAOF 1 1 0"
+WAIT_FOR_MAJORITY: Final = "WAIT 1 0"
+"""A replica with `appendfsync always` syncs before it sends anything, so this waits for a second disk.
+
+WAITAOF would stall a single writer.  The replica reports the offset that it had synced when it was asked,
+and reports again only a second later, or when another client makes the primary ask.
+"""
 CLONE_NEWNET: Final = 0x40000000  # This is from <sched.h>.
 MTU: Final = 9000
 

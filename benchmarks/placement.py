@@ -114,7 +114,7 @@ def compare(program: Program, cluster: DefaultCluster, peers: list[Valkey], seco
     ]
     click.echo(f"{program}: {'; '.join(ratios)} (zone {leader + 1} leads)")
     for name in (OWN, LEADER, *(peer.name for peer in peers)):
-        click.echo(f"  {name:18} {rows.get(name, 'not measured: the program cannot send WAITAOF')}")
+        click.echo(f"  {name:18} {rows.get(name, 'not measured: the program cannot send WAIT')}")
     return rows
 
 
@@ -125,7 +125,7 @@ def compare(program: Program, cluster: DefaultCluster, peers: list[Valkey], seco
 @click.option("--groups", type=click.IntRange(1), help="Divide the keys among this many groups.")
 @click.option("--spread", is_flag=True, help="Spread keys and leaders over the nodes.")
 @click.option("--processes", type=click.IntRange(1), help="Run each node with this option.")
-@click.option("--valkey", is_flag=True, help="Also a durable Valkey, alone and with WAITAOF for a replica.")
+@click.option("--valkey", is_flag=True, help="Also a durable Valkey, alone and with WAIT for a replica.")
 @click.option(
     "--checkout",
     type=click.Path(exists=True, file_okay=False, path_type=Path),

@@ -55,7 +55,7 @@ class Program:
     key: str = ""
     """The key that all instances use most.  `benchmarks.placement` looks for its leader."""
     can_wait: bool = False
-    """Whether the program can send WAITAOF on the connections that it writes to."""
+    """Whether the program can send WAIT on the connections that it writes to."""
 
     def __str__(self) -> str:
         return self.name
@@ -255,7 +255,7 @@ def main(loopback: bool, rtt_ms: float, sync_ms: float, **options: Any) -> None:
                     loads[system.name] = started.measure
                 run_rounds(plan, results, program, loads)
         report(plan, results, zones)
-    click.echo("A Valkey with synced replicas is not measured, because these programs cannot send WAITAOF.")
+    click.echo("A Valkey with synced replicas is not measured, because these programs cannot send WAIT.")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.load import Rate, divided_load
+from benchmarks.load import Case, Rate, divided_load
 from benchmarks.paired import (
     LOOPBACK,
     PEER,
@@ -30,8 +30,10 @@ from benchmarks.paired import (
     zone_options,
 )
 from benchmarks.results import Results
+from benchmarks.systems import Etcd
 
 KEYS: Final = 100_000
+VALUE_BYTES: Final = 64
 KEY: Final = "k:__rand_int__"
 SET: Final = f"SET {KEY} __data__"
 GET: Final = f"GET {KEY}"
@@ -59,6 +61,13 @@ class Workload:
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def for_etcd(self) -> Case | None:
+        """The same load for etcd, which can only set and get single keys."""
+        if self.commands not in (SET, GET) or self.options or self.pipeline > 1:
+            return None
+        return Case("set" if self.writes else "get", self.clients, 1, VALUE_BYTES)
 
 
 EVERYDAY: Final = (
@@ -110,8 +119,8 @@ MORE: Final = (
 
 
 def measure(system: Contender, workload: Workload, seconds: int) -> Rate:
-    """Run a workload once.  If Valkey has replicas, an uncounted WAITAOF follows the writes."""
-    options = ["-d", "64", "-r", str(KEYS), *workload.options.split()]
+    """Run a workload once.  If Valkey has replicas, an uncounted WAIT follows the writes."""
+    options = ["-d", str(VALUE_BYTES), "-r", str(KEYS), *workload.options.split()]
     load = partial(divided_load, system.routes(tls="--tls" in options), workload.clients)
     if not (system.after_writes and workload.writes):
         return load([*options, "-P", str(workload.pipeline)], shlex.split(workload.commands), seconds)
@@ -128,7 +137,7 @@ def prepare(system: Contender) -> None:
             for first in range(0, KEYS, 1000):
                 pipeline = client.pipeline(transaction=False)
                 for number in range(first, first + 1000):
-                    pipeline.set(f"k:{number:012}", "x" * 64)
+                    pipeline.set(f"k:{number:012}", "x" * VALUE_BYTES)
                 pipeline.execute()
 
 
@@ -139,14 +148,26 @@ def prepare(system: Contender) -> None:
 @click.option(
     "--replicas/--no-replicas",
     default=None,
-    help="Also Valkey with two durable replicas, and WAITAOF.  This is the default in zones.",
+    help="Also Valkey with two durable replicas, and WAIT.  This is the default in zones.",
 )
+@click.option("--etcd", "with_etcd", is_flag=True, help="Also etcd, and only the rows that it can run.")
 def main(
-    more: bool, replicas: bool | None, loopback: bool, rtt_ms: float, sync_ms: float, **options: Any
+    *,
+    more: bool,
+    replicas: bool | None,
+    with_etcd: bool,
+    loopback: bool,
+    rtt_ms: float,
+    sync_ms: float,
+    **options: Any,
 ) -> None:
     """Everyday workloads, as ratios to a durable Valkey; loads only its own servers."""
     plan, results = Plan(**options), Results(PEER)
-    workloads = chosen(plan, MORE if more else EVERYDAY)
+    if with_etcd and (more or not loopback):
+        raise click.UsageError("--etcd needs --loopback, and can't run the workloads of --more.")
+    workloads = chosen(
+        plan, [each for each in (MORE if more else EVERYDAY) if each.for_etcd or not with_etcd]
+    )
     with open_zones(loopback, rtt_ms, sync_ms) as zones, ExitStack() as stack:
         if replicas is None:
             replicas = zones is not LOOPBACK
@@ -154,8 +175,12 @@ def main(
         systems = stack.enter_context(side_by_side(plan, *peers, zones=zones))
         for system in systems:
             prepare(system)
+        if etcd := stack.enter_context(Etcd(plan.parent)) if with_etcd else None:
+            etcd.fill(KEYS, VALUE_BYTES)
         for workload in workloads:
             loads = {system.name: partial(measure, system, workload) for system in systems}
+            if etcd and workload.for_etcd:
+                loads[etcd.name] = partial(etcd.measure, workload.for_etcd)
             run_rounds(plan, results, workload, loads)
         report(plan, results, zones)
 

@@ -10,7 +10,7 @@ import sys
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
-from itertools import permutations, product
+from itertools import permutations
 from pathlib import Path
 
 import click
@@ -22,6 +22,8 @@ from benchmarks.command_calls import LEFT_OUT, ROWS, Row, Sample
 from benchmarks.load import WRITTEN_BYTES_MAX, Case, LoadError, Rate, Route, divided_load, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
 from benchmarks.results import Results
+from benchmarks.systems import Etcd
+from benchmarks.workloads import EVERYDAY
 from redraft.commands.table.all_commands import COMMANDS
 from tests.support import redis_server
 from tests.support.cluster.harness import ROOT
@@ -190,17 +192,22 @@ def test_page_replaces_only_the_tables_of_a_section() -> None:
         page.with_tables(text, "One", [table, table])
 
 
-def test_growth_is_relative_to_the_best_layout_of_three_nodes() -> None:
-    def document(*rates: int) -> dict:
-        rows = product(page_tables.SUMMARIZED_LOADS, zip(("3", "12"), rates, strict=True))
-        return {
-            "results": [
-                {"case": f"Plain clients: {load}", "size": size, "rps": rate} for load, (size, rate) in rows
-            ]
-        }
-
-    table = page_tables.scaling_summary(spread=document(1000, 3300), chosen=document(3000, 3300))
-    assert table[1] == ["SET", "1.1", "1.1", ""]
+def test_summary_has_rates_latencies_and_the_failed_loads() -> None:
+    results = Results(PEER)
+    systems = (PEER, DEFAULT, page_tables.REPLICATED, Etcd.name)
+    for workload in (each for each in EVERYDAY if each.for_etcd):
+        for system, rps in zip(systems, (4000, 2000, 1000, 500), strict=True):
+            results.add(workload, system, Rate(rps, 1, 2, 1000))
+    loads = [
+        {"layout": layout, "rps": rps, "valkey_rps": 2000, "ratio": ratio}
+        for layout in drawn.LAYOUTS
+        for rps, ratio in ((200, 0.1), (0, drawn.FAILED_RATIO))
+    ]
+    table = page_tables.summary(results.document({}, {}), {"results": loads})
+    assert table[1] == ["`SET`, rate of 50 clients", "2k/s", "4k/s", "1k/s", "500/s"]
+    assert table[4] == ["`GET`, latency of one client", "0.50 ms", "0.25 ms", "1.00 ms", "2.00 ms"]
+    assert table[-1][:3] == ["Drawn loads on a spread cluster", "20/s", "2k/s"]
+    assert page.with_tables(page.README.read_text(), "Speed", [table]).count("| 500/s |") == 2
 
 
 def test_page_refuses_a_busy_host_missing_zones_and_mixed_runs() -> None:

@@ -29,6 +29,7 @@ The tests marked `campaign` are too long for CI.  They cover these subjects:
 - Crash loops: further engines, and further ways in which a node dies.
 - Extreme values and requests: all extreme values on each way out of a cluster and back; more requests.
 - Tests marked `matrix`: the combinations of parameters that the sample lacks.
+- The README: every line, with its installation and its tests, in a fresh clone.
 - Limits and benchmarks: a 512 MB value; the benchmark programs.
 """
 
