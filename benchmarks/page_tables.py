@@ -237,9 +237,11 @@ def summary(peers: Document, drawn_loads: Document) -> Table:
     for case in ("SET", "GET"):
         means = (f"{1000 / cases[f'{case}, one client'][name]['median_rps']:.2f} ms" for name in systems)
         table.append([f"`{case}`, latency of one client", *means])
-    for title, rows in by_layout(drawn_loads).items():
+    # Valkey runs the same loads beside each cluster, whose background work can only slow it down.
+    layouts = by_layout(drawn_loads)
+    theirs = max(geometric_mean(row["valkey_rps"] for row in rows) for rows in layouts.values())
+    for title, rows in layouts.items():
         ours = geometric_mean(row["ratio"] * row["valkey_rps"] for row in rows)  # A failed load counts too.
-        theirs = geometric_mean(row["valkey_rps"] for row in rows)
         rates = (short_rate(ours), short_rate(theirs), "not run", "can't run")
         table.append([f"Drawn loads on {title.lower()}", *rates])
     return table
