@@ -115,18 +115,12 @@ def placement(*documents: Document) -> list[Table]:
     return [[["Program", "Three nodes", "With two processes each", "Five nodes that all lead"], *rows]]
 
 
-def growth(rows: dict[str, Document]) -> str:
-    """Return the rate of the largest cluster as a multiple of that of the smallest."""
-    first, *_, last = rows.values()
-    return f"{last['rps'] / first['rps']:.1f}"
-
-
 def scaling(document: Document) -> Table:
     cases = by_case(document, "size")
-    table = [["Load", *next(iter(cases.values())), "Growth"]]
+    table = [["Load", *next(iter(cases.values()))]]
     for case, rows in cases.items():
         title = case.replace("Plain", "Standard")  # This is the manual's word.
-        table.append([title, *(short_rate(row["rps"]) for row in rows.values()), growth(rows)])
+        table.append([title, *(short_rate(row["rps"]) for row in rows.values())])
     return table
 
 
