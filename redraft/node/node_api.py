@@ -197,6 +197,11 @@ class NodeApi:
         return self._node.health.request_memory
 
     @property
+    def spare_memory(self) -> int:
+        """Half of the free memory, or `request_memory` if that is more."""
+        return self._node.health.spare_memory
+
+    @property
     def write_memory(self) -> int:
         """The value that replaces `request_memory` for writes, and is higher only on a standby."""
         return self._node.health.write_memory

@@ -121,3 +121,11 @@ def test_what_its_size_rules_out_is_not_replicated(client, line, error, in_multi
     with pytest.raises(redis.ResponseError, match="previous errors" if in_multi else "without MULTI"):
         connection.read_response()
     assert client.info("persistence")["aof_current_size"] < before + MIB
+
+
+def test_a_value_that_fits_once_does_not_end_a_node_in_another_database(tmp_path):
+    value = b"x" * 95 * MIB
+    with extremes.capped_cluster(tmp_path, nodes=1) as cluster, cluster.client(0, db=1) as client:
+        with pytest.raises(redis.ResponseError, match="request budget"):
+            client.set("k", value)
+        assert client.set("k", value[: 60 * MIB])

@@ -73,7 +73,8 @@ class Health:
         "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas",
         "_shortfalls", "_spared_bytes", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
         "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "lost_file", "over_memory",
-        "request_memory", "search_peers", "stall_cause", "stall_level", "stalls", "write_memory",
+        "request_memory", "search_peers", "spare_memory", "stall_cause", "stall_level", "stalls",
+        "write_memory",
     )  # fmt: skip
     awaits_expiry: Callable[[int], bool]
     """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""
@@ -113,8 +114,10 @@ class Health:
         self._shortfalls = 0
         self.request_memory = UNLIMITED
         """The bytes that one request may allocate (`storage.keyspace.budget`), as last measured."""
+        self.spare_memory = UNLIMITED
+        """The same, but at least the setting's default, which is half of the free memory."""
         self.write_memory = UNLIMITED
-        """The same for a write.  On a standby, where only the owner writes, it is at least the default."""
+        """The budget of a write.  On a standby, where only the owner writes, it is `spare_memory`."""
         self.is_lagging = True
         """Whether, at the last check, a replica hadn't applied what was committed by the check before."""
         self._committed: dict[int, int] | None = None
@@ -192,9 +195,10 @@ class Health:
                 log.info("the disk of %s has space again: this node accepts writes", config.dir)
         free = self._context.share.room_bytes - self._used_bytes()
         self.request_memory = max(config.request_memory or free // 2, REQUEST_MEMORY_BYTES_MIN)
+        self.spare_memory = max(self.request_memory, free // 2)
         self.write_memory, limit = self.request_memory, self._context.share.maxmemory
         if self._context.role.is_standby:
-            self.write_memory, limit = max(self.request_memory, free // 2), self.standby_maxmemory
+            self.write_memory, limit = self.spare_memory, self.standby_maxmemory
         excess = self.counted_bytes() - limit if config.maxmemory else 0
         self._shortfalls = self._shortfalls + 1 if self._lacks_volatile_keys(excess) else 0
         is_over = excess > 0 and (self._shortfalls > SHORTFALLS_MAX or not self.evictable_sizes())

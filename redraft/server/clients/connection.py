@@ -489,7 +489,12 @@ class Connection:
 
     def _extend(self, begun: PartialCommand, data: bytes) -> bytes | bytearray | None:
         """Append bytes to a partial command, and return the command once it is complete or malformed."""
-        complete = begun.add(data, self.port.scanner)
+        try:
+            begun.data += data
+        except MemoryError:  # Under `ulimit`, the free memory may be in pieces that are too small.
+            self.reply_and_close(too_much_memory(len(begun)))
+            return None
+        complete = begun.whole(self.port.scanner)
         self.clients.input_buffered(len(data))
         if len(begun) > self.request_bytes_max:
             self.disconnect("query buffer limit")

@@ -46,6 +46,11 @@ class RequestReader:
         """Make `data[offset:]` the next input to be parsed."""
         self.unscanned = data, offset
 
+    def postpone(self, data: bytes) -> None:
+        """Return input to the start of the read-ahead buffer, so that it follows whatever is put back."""
+        self.ahead[:0] = data
+        self._memory.buffered_bytes += len(data)
+
     def take_ahead(self, size: int) -> bytes:
         """Remove and return up to `size` bytes from the start of the read-ahead buffer."""
         data = bytes(self.ahead[:size])

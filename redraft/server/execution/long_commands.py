@@ -20,12 +20,14 @@ TRANSACTION_COPIES: Final = 7
 """The measured number of copies of a transaction at the peak, including the values that it stores."""
 DIVIDED_TRANSACTION_COPIES: Final = 9
 """The same for a transaction over several groups."""
+PLANNED_COPIES: Final = 3
+"""The same for a command that the planner inspects.  Adding a database's prefix takes one more copy."""
 WORD_BYTES: Final = 200
 """The memory overhead of each argument of a command during execution."""
 
 
-def has_room_for_transaction(size: int, copies: int, bytes_max: int) -> bool:
-    """Return whether a node can copy a transaction.  That may take its free memory, which is two budgets."""
+def has_room_for_copies(size: int, copies: int, bytes_max: int) -> bool:
+    """Return whether a node can copy a request.  That may take its free memory, which is two budgets."""
     return size * copies <= 2 * bytes_max
 
 

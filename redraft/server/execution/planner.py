@@ -74,6 +74,7 @@ from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, run
 from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
+from redraft.storage.keyspace.budget import too_much_memory
 from redraft.transactions.requests.plan import ClientCommand
 from redraft.transactions.requests.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
@@ -103,9 +104,8 @@ _REQUEST: Final = attrgetter("request")
 def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
     """Start the commands in `data[offset:]`, and return unused input to the connection's reader."""
     if not isinstance(data, bytes):
-        if _execute_long_write(connection, data):
-            return
-        data = bytes(data)
+        _execute_long(connection, data)
+        return
     node, scanner = connection.front.node, connection.scanner
     scanned = scanner.scan(data, offset)
     consumed, _status, _needed, count, group, writes, last_command, _cursor, _left = scanned
@@ -147,34 +147,83 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
         _submit_plain(connection, requests, parts, [parts[at].replies for at in positions])
 
 
-def _execute_long_write(connection: Session, data: bytearray) -> bool:
-    """Submit a long write for one group without copying its bytes.  Return False for any other command."""
-    node, scanner = connection.front.node, connection.scanner
-    if connection.readonly or connection.needs_planner:
-        return False
+def _execute_long(connection: Session, data: bytearray) -> None:
+    """Start the first command of a long buffer.  It is copied only if it needs planning."""
+    scanner = connection.scanner
     _consumed, _status, _needed, count, _group, _writes, _last, _cursor, _left = scanner.scan_buffer(data)
-    if not count:
-        return False
-    end, number, kind, _slot, argc, _group = scanner.commands()[:COMMAND_FIELDS]
-    rest = bytes(memoryview(data)[end:])  # Only the first command is long.
-    del data[end:]
-    _consumed, _status, _needed, _count, group, _writes, _last, _cursor, _left = scanner.scan_buffer(data)
-    request, has_newer_names = cast("bytes", data), version_gate.screen(node.semantics)
-    is_plain_write = group > 0 and kind == KIND_WRITE and number not in CONTAINERS
-    if not is_plain_write or (has_newer_names and has_newer_names(request)):
-        data += rest
-        return False
-    connection.last_command, connection.active_ms = number, connection.clients.now_ms
-    if rest:
-        connection.reader.put_back(rest, 0)
+    if count and (end := scanner.commands()[0]) >= LONG_REQUEST_BYTES:
+        # Planning it together with the next commands would take more copies.
+        connection.reader.postpone(bytes(memoryview(data)[end:]))
+        del data[end:]
+        if _execute_uncopied(connection, data):
+            return
     try:
-        long_commands.check(COMMANDS[number], request, argc, connection.request_memory, is_uploaded=True)
-    except CommandError as refused:
-        connection.reply(refused.reply)
-    else:
+        copy = bytes(data)
+    except MemoryError:  # Under `ulimit`, the free memory may be in pieces that are too small.
+        connection.reply_and_close(too_much_memory(len(data)))
+        return
+    data.clear()  # The callers still refer to the buffer.
+    execute(connection, copy, 0)
+
+
+def _execute_uncopied(connection: Session, data: bytearray) -> bool:
+    """Refuse a command that is too long, or submit a write for one group.  Return False for any other."""
+    node, scanner = connection.front.node, connection.scanner
+    _consumed, _status, _needed, _count, group, _writes, _last, _cursor, _left = scanner.scan_buffer(data)
+    _end, number, kind, _slot, argc, _group = scanner.commands()
+    request, has_newer_names = cast("bytes", data), version_gate.screen(node.semantics)
+    is_plain_write = (
+        group > 0
+        and kind == KIND_WRITE
+        and number not in CONTAINERS
+        and not (connection.readonly or connection.needs_planner)
+        and not (has_newer_names and has_newer_names(request))
+    )
+    refusal = _long_refusal(connection, number, request, argc, is_planned=not is_plain_write)
+    if refusal is None and not is_plain_write:
+        return False
+    connection.last_command, connection.last_subcommand = number, b""
+    connection.active_ms = connection.clients.now_ms
+    if refusal is None:
         part = Part((group, request, 1, True), connection.proto)
         _submit_plain(connection, request, [part], [part.replies])
+    else:
+        _refuse(connection, number, refusal)
     return True
+
+
+def _long_refusal(
+    connection: Session, number: int, request: bytes, argc: int, *, is_planned: bool
+) -> bytes | None:
+    """Return the error for a long command that exceeds a limit, or whose copies would not fit the node.
+
+    If there is room, the planner refuses the commands for which it has other errors or keeps records.
+    """
+    copies, spare = (
+        long_commands.PLANNED_COPIES + bool(connection.database),
+        connection.front.node.spare_memory,
+    )
+    has_room = not is_planned or long_commands.has_room_for_copies(len(request), copies, spare)
+    is_inspected = connection.is_restricted or connection.subscriber_mode or connection.pushed.withheld
+    if is_planned and has_room and (is_inspected or number in AUDITED or number in CONTAINERS):
+        return None
+    if number >= 0:
+        row, is_uploaded = COMMANDS[number], not connection.transaction
+        try:
+            long_commands.check(row, request, argc, connection.request_memory, is_uploaded=is_uploaded)
+        except CommandError as refused:
+            return refused.reply
+    return None if has_room else error(too_much_memory(spare))
+
+
+def _refuse(connection: Session, number: int, reply: bytes) -> None:
+    """Answer a command that no `Planner` has seen with an error, which also fails its transaction."""
+    if connection.transaction is not None:
+        connection.transaction.failed = True
+    if connection.tracking is not None:
+        connection.tracking.caching_override = False
+    connection.front.stats.count_error(COMMANDS[number] if number >= 0 else None, reply)
+    connection.reply(reply)
 
 
 def _submit_plain(connection: Session, requests: bytes, parts: list[Part], order: list[deque[Reply]]) -> None:

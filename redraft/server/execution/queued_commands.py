@@ -53,7 +53,7 @@ from redraft.server.execution import script_calls
 from redraft.server.execution.long_commands import (
     DIVIDED_TRANSACTION_COPIES,
     TRANSACTION_COPIES,
-    has_room_for_transaction,
+    has_room_for_copies,
 )
 from redraft.server.execution.operations import BATCHED_IN_BLOCKS, MESSAGES, SPUBLISH
 from redraft.server.execution.stamped_exec import StampedExec
@@ -155,9 +155,7 @@ def _lack_of_room(connection: Session, queue: CommandQueue, commands: list[Scann
     if len(queue.commands) + len(commands) > TRANSACTION_COMMANDS_MAX or size > TRANSACTION_BYTES_MAX:
         return TRANSACTION_TOO_LARGE
     bytes_max = connection.request_memory
-    return (
-        b"" if has_room_for_transaction(size, TRANSACTION_COPIES, bytes_max) else too_much_memory(bytes_max)
-    )
+    return b"" if has_room_for_copies(size, TRANSACTION_COPIES, bytes_max) else too_much_memory(bytes_max)
 
 
 def continue_transaction(connection: Session, requests: list[bytes]) -> None:
@@ -279,7 +277,7 @@ def _group_of_exec(
             return error(CROSSSLOT)
         return groups.pop() if groups else remote[-1].group
     bytes_max = connection.request_memory
-    if not has_room_for_transaction(queue.size, DIVIDED_TRANSACTION_COPIES, bytes_max):
+    if not has_room_for_copies(queue.size, DIVIDED_TRANSACTION_COPIES, bytes_max):
         return error(exec_aborted(too_much_memory(bytes_max)))
     if queue.runs_as_script:
         return SCRIPTS

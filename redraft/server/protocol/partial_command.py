@@ -29,12 +29,11 @@ class PartialCommand(Struct):
         """Return whether the argument that is arriving is longer than `size` bytes."""
         return self.needed - self.cursor > size + len(b"$%d\r\n\r\n" % size)
 
-    def add(self, data: bytes, scanner: Scanner) -> bytes | bytearray | None:
-        """Append input.  Return the whole buffer once the command is complete or malformed, or else None.
+    def whole(self, scanner: Scanner) -> bytes | bytearray | None:
+        """Return the whole buffer once the command is complete or malformed, or else None.
 
         A long command is returned as a bytearray, to avoid a copy.
         """
-        self.data += data
         if len(self.data) < self.needed:
             return None
         if self.left > 0:

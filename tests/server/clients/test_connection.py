@@ -367,6 +367,7 @@ def test_long_write_is_not_copied_whatever_follows_it(
 ) -> None:
     """Its group gets the buffer that it was read into."""
     monkeypatch.setattr("redraft.server.protocol.partial_command.LONG_REQUEST_BYTES", 1000)
+    monkeypatch.setattr("redraft.server.execution.planner.LONG_REQUEST_BYTES", 1000)
     client = site.client()
     submitted: list[type] = []
     submit = site.node.submit

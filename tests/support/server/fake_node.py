@@ -309,6 +309,10 @@ class FakeNode:
         return self.config.proto_max_bulk_len
 
     @property
+    def spare_memory(self) -> int:
+        return self.request_memory
+
+    @property
     def write_memory(self) -> int:
         return self.request_memory
 
