@@ -138,6 +138,7 @@ SCENES = {
 
         for n in 2 3; do launch 10.0.0.$n --cluster $founders --requirepass-file /etc/redraft/password; done
         $ redraft server --listen \S+ --cluster \S+ --dir .*/password
+        export REDRAFT_PASSWORD=$(cat /etc/redraft/password)
 
         $ export REDRAFT_PASSWORD=.*/etc/redraft/.*
         retry 'redraft ping --at 10.0.0.1:6379'
