@@ -48,7 +48,7 @@ import click
 
 from tests.support import redis_server
 from tests.support.cluster.harness import Cluster, redraft_command
-from tests.support.cluster.ports import HOST, LOCALHOST, free_ports
+from tests.support.cluster.ports import HOST, free_ports
 from tests.support.commands.oracle import Oracle
 
 UNITS = {
@@ -130,7 +130,7 @@ def main(source: Path, units: tuple[str, ...], nodes: int, groups: str, quick: b
             own = directory / Path(unit).name
             own.mkdir()
             with closing(Oracle(databases=16, directory=own, kind=kind)) as oracle:
-                expected = passed(source, unit, LOCALHOST, oracle.port, own / "redis.log", left_out)
+                expected = passed(source, unit, HOST, oracle.port, own / "redis.log", left_out)
             if (
                 "[ok]" not in (said := (own / "redis.log").read_text(errors="replace"))
                 and "The End" not in said

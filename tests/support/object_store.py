@@ -8,13 +8,13 @@ from __future__ import annotations
 import json
 import secrets
 import shutil
-import socket
 import subprocess
-from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
+
+from tests.support.cluster.ports import HOST, free_ports
 
 BUCKET = "backups"
 ACCESS_KEY, SECRET_KEY = "tester", "secret-of-the-tests"
@@ -45,11 +45,9 @@ class SeaweedFS:
     def __init__(self, directory: Path) -> None:
         self._program = shutil.which("weed") or pytest.skip("needs SeaweedFS")
         self._directory = directory
-        with ExitStack() as stack:
-            sockets = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in _PORTS}
-            self._ports = {name: each.getsockname()[1] for name, each in sockets.items()}
+        self._ports = dict(zip(_PORTS, free_ports(len(_PORTS)), strict=True))
         self.port = self._ports["s3.port"]
-        self.environment = environment_for(f"http://127.0.0.1:{self.port}")
+        self.environment = environment_for(f"http://{HOST}:{self.port}")
         credentials = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
         identity = {"name": "tester", "credentials": credentials, "actions": ["Admin"]}
         (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
@@ -68,7 +66,7 @@ class SeaweedFS:
     def start(self, *, is_full: bool = False) -> None:
         """Return when the bucket takes writes.  A full server finds no free disk space, and only reads."""
         flags = (
-            "-dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none "
+            f"-dir=. -ip={HOST} -ip.bind={HOST} -master.telemetry=false -master.peers=none "
             "-master.volumeSizeLimitMB=1024 -volume.max=100 -s3 -s3.config=s3.json "
             "-s3.port.iceberg=0 -s3.localSocket=s3.sock -filer.localSocket=filer.sock"
         )

@@ -18,7 +18,7 @@ from tests.rules import checks, request_rules
 from tests.support.cluster.harness import Cluster, redraft_command
 from tests.support.cluster.jobs import Jobs
 from tests.support.cluster.parameters import KILLS, SEED, report
-from tests.support.cluster.ports import HOST, LOCALHOST
+from tests.support.cluster.ports import HOST
 from tests.support.cluster.slot_moves import MOVES, begin_move, until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.commands.oracle import Oracle
@@ -143,6 +143,6 @@ def seen_by_pollers(host: str, ports: list[int], wait: tuple[object, ...], pushe
 def test_pollers_never_see_the_element_of_a_blocked_client(cluster: Cluster, tmp_path: Path, wait) -> None:
     """As with redis-server.  A new leader keeps nothing until the clients have registered with it."""
     with closing(Oracle(directory=tmp_path)) as oracle:
-        assert seen_by_pollers(LOCALHOST, [oracle.port], wait, pushes=3) == []
+        assert seen_by_pollers(HOST, [oracle.port], wait, pushes=3) == []
     cluster.wait_until_leaders_stay()
     assert seen_by_pollers(HOST, [node.port for node in cluster.nodes], wait, pushes=9) == []

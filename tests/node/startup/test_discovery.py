@@ -17,7 +17,7 @@ from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from tests.rules import checks, cluster_rules
-from tests.support.node.free_ports import free_ports
+from tests.support.cluster.ports import HOST, free_ports
 
 
 async def run_node(
@@ -38,7 +38,7 @@ async def run_node(
         )
         peers = Peers(reactor, bootstrap, secret=b"0123456789abcdef", queue_bytes_max=1)
         async with trio.open_nursery() as nursery:
-            await nursery.start(peers.listen, "127.0.0.1", own.peer_port)
+            await nursery.start(peers.listen, HOST, own.peer_port)
             found[own.client] = await form_cluster(bootstrap, peers)
     finally:
         directory.close()
@@ -52,14 +52,14 @@ async def until_found(found: dict[str, InitialCluster], count: int) -> None:
             await trio.lowlevel.checkpoint()
 
 
-async def make_cluster() -> tuple[Address, ...]:
+def make_cluster() -> tuple[Address, ...]:
     """Three addresses with free peer ports."""
-    return tuple(Address("127.0.0.1", 7000 + n, port) for n, port in enumerate(await free_ports(3)))
+    return tuple(Address(HOST, 7000 + n, port) for n, port in enumerate(free_ports(3)))
 
 
 async def test_three_nodes_form_a_cluster_and_restart(tmp_path: Path) -> None:
     """All get the same initial cluster.  After a restart each has it at once, without the others."""
-    cluster = await make_cluster()
+    cluster = make_cluster()
     found: dict[str, InitialCluster] = {}
     async with trio.open_nursery() as nursery:
         for number in (2, 0, 1):
@@ -78,7 +78,7 @@ async def test_three_nodes_form_a_cluster_and_restart(tmp_path: Path) -> None:
 @checks(cluster_rules.BOOTSTRAP_ONCE)
 async def test_cluster_is_formed_when_the_last_node_starts(tmp_path: Path) -> None:
     """Two of three nodes wait until the third one starts."""
-    cluster = await make_cluster()
+    cluster = make_cluster()
     found: dict[str, InitialCluster] = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_node, tmp_path / "0", cluster[0], cluster, found)
@@ -95,7 +95,7 @@ async def open_until_up(port: int) -> None:
     with trio.fail_after(20):
         while True:
             try:
-                stream = await trio.open_tcp_stream("127.0.0.1", port)
+                stream = await trio.open_tcp_stream(HOST, port)
             except OSError:
                 await trio.lowlevel.checkpoint()
                 continue
@@ -106,7 +106,7 @@ async def open_until_up(port: int) -> None:
 @checks(cluster_rules.WIPED_NODE_JOINS_AS_NEW)
 async def test_wiped_node_is_refused_with_a_reason(tmp_path: Path) -> None:
     """A node whose directory was emptied stops with a reason that says what to do."""
-    cluster = await make_cluster()
+    cluster = make_cluster()
     found: dict[str, InitialCluster] = {}
     third = trio.CancelScope()
 

@@ -28,7 +28,7 @@ from redraft.node.transport.handshake import (
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from redraft.topology.state import Join, apply
-from tests.support.node.free_ports import free_ports
+from tests.support.cluster.ports import HOST, free_ports
 
 
 class Process:
@@ -74,11 +74,11 @@ class Process:
 
 async def with_member(tmp_path: Path, then: Callable[[Process, int], Awaitable[None]]) -> None:
     """Run a single-node cluster that admits nodes, and call `then` with it and a free port."""
-    ports = await free_ports(2)
-    member = Process(tmp_path / "member", Address("127.0.0.1", 7001, ports[0]), joins=False)
+    ports = free_ports(2)
+    member = Process(tmp_path / "member", Address(HOST, 7001, ports[0]), joins=False)
     try:
         async with trio.open_nursery() as nursery:
-            await nursery.start(member.peers.listen, "127.0.0.1", ports[0])
+            await nursery.start(member.peers.listen, HOST, ports[0])
             member.peers.admit = member.admit
             with trio.fail_after(20):
                 await then(member, ports[1])
@@ -95,17 +95,17 @@ async def test_join_makes_a_member_that_knows_its_cluster(
     monkeypatch.setattr(joining, "DIAL_BACKOFF_FIRST_MS", 1)
 
     async def then(member: Process, port: int) -> None:
-        target = Address("127.0.0.1", member.own.peer_port)
+        target = Address(HOST, member.own.peer_port)
         if by == "client port":
-            target = Address("127.0.0.1", 7001, member.own.peer_port)
-        new = Process(tmp_path / "new", Address("127.0.0.1", 7002, port), joins=True)
+            target = Address(HOST, 7001, member.own.peer_port)
+        new = Process(tmp_path / "new", Address(HOST, 7002, port), joins=True)
         configuration = await join_cluster(new.bootstrap, new.peers, target)
         new.close()
         assert len(member.asked) == 2
         assert configuration.node_id == 2
         assert configuration.topology == member.bootstrap.initial_cluster.topology
         assert configuration.cluster_id == member.bootstrap.initial_cluster.cluster_id
-        again = Process(tmp_path / "new", Address("127.0.0.1", 7002, port), joins=False)
+        again = Process(tmp_path / "new", Address(HOST, 7002, port), joins=False)
         restarted: InitialCluster = again.bootstrap.initial_cluster
         assert restarted == configuration
         assert [node.node_id for node in again.bootstrap.known_members.topology.nodes] == [1, 2]
@@ -133,12 +133,12 @@ async def test_join_of_a_node_that_has_a_cluster_is_refused(tmp_path: Path) -> N
     """A node that belongs to a cluster does not join another one."""
 
     async def then(member: Process, port: int) -> None:
-        other = Process(tmp_path / "other", Address("127.0.0.1", 7002, port), joins=False)
+        other = Process(tmp_path / "other", Address(HOST, 7002, port), joins=False)
         with pytest.raises(PeerRefusedError, match="already belongs to a cluster"):
-            await other.peers.join("127.0.0.1", member.own.peer_port)
-        restarted = Process(tmp_path / "third", Address("127.0.0.1", 7003, port), joins=False)
+            await other.peers.join(HOST, member.own.peer_port)
+        restarted = Process(tmp_path / "third", Address(HOST, 7003, port), joins=False)
         restarted.close()
-        again = Process(tmp_path / "third", Address("127.0.0.1", 7003, port), joins=True)
+        again = Process(tmp_path / "third", Address(HOST, 7003, port), joins=True)
         assert not again.bootstrap.is_joining
         assert again.bootstrap.is_formed
         again.close()
@@ -149,9 +149,9 @@ async def test_join_of_a_node_that_has_a_cluster_is_refused(tmp_path: Path) -> N
 
 def test_process_of_a_machine_waits_until_all_nodes_know_machines(tmp_path: Path) -> None:
     """Older nodes would take it for a machine of its own, and place second copies on it."""
-    member = Process(tmp_path / "member", Address("127.0.0.1", 7001), joins=False)
+    member = Process(tmp_path / "member", Address(HOST, 7001), joins=False)
     machine = member.directory.identity.hex_id
-    new = Process(tmp_path / "new", Address("127.0.0.1", 7002), joins=True, machine=machine)
+    new = Process(tmp_path / "new", Address(HOST, 7002), joins=True, machine=machine)
     asking, asked = new.bootstrap.descriptor(), member.bootstrap.descriptor()
     assert (asking.machine, asking.process) == (machine, 1)
     older = msgspec.structs.replace(asked, semantics=RELEASE_0_2)

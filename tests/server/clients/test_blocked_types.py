@@ -9,6 +9,7 @@ import pytest
 
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX, BlockedClient
+from tests.support.cluster.ports import HOST
 from tests.support.commands.oracle import Oracle, read_reply, requests_of
 from tests.support.polling import is_readable
 from tests.support.redis_server import REDIS_8
@@ -44,7 +45,7 @@ def site():
 
 def redis_reply(oracle, blocking, *changes):
     oracle.reset(2)
-    with socket.create_connection(("127.0.0.1", oracle.port), 60) as sock, sock.makefile("rb") as stream:
+    with socket.create_connection((HOST, oracle.port), 60) as sock, sock.makefile("rb") as stream:
         sock.sendall(request(*blocking.split()))
         while b"blocked_clients:1" not in oracle.ask([b"INFO", b"clients"]) and not is_readable(sock):
             pass

@@ -11,6 +11,7 @@ from redraft.accel.scan import key_slot
 from redraft.commands import semantics
 from redraft.node.transport.keyspace_messages import Hold
 from redraft.storage.engine.value_record import PACKED_LIST
+from tests.support.cluster.ports import HOST
 from tests.support.cluster.wait import wait_until
 from tests.support.node.engines import Mixed
 from tests.support.redis_server import REDIS_8, program
@@ -134,7 +135,7 @@ def reply_after_transfer(served, client):
 
 def test_migrate_deletes_what_the_other_server_has_taken(served, redis_server):
     def migrate(*words):
-        client.post("MIGRATE", "127.0.0.1", redis_server.port, *words)
+        client.post("MIGRATE", HOST, redis_server.port, *words)
         return reply_after_transfer(served, client)
 
     client = served.client()

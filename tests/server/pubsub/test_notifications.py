@@ -12,6 +12,7 @@ import pytest
 from redraft.replica.state import change_recorder
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.state import Place
+from tests.support.cluster.ports import HOST
 from tests.support.commands.oracle import Oracle, read_reply
 from tests.support.node.groups import put
 from tests.support.redis_server import is_newer
@@ -51,7 +52,7 @@ def test_commands_have_the_events_of_redis(groups, form):
         client, ours = site.client(), site.client()
         ours.ask("PSUBSCRIBE", "*")
         oracle.ask([b"CONFIG", b"SET", b"notify-keyspace-events", b"EAn"])
-        with socket.create_connection(("127.0.0.1", oracle.port)) as sock, sock.makefile("rb") as theirs:
+        with socket.create_connection((HOST, oracle.port)) as sock, sock.makefile("rb") as theirs:
             sock.sendall(b"PSUBSCRIBE *\r\n")
             read_reply(theirs)
             for line in re.split(r"[|\n]", COMMANDS.strip()):

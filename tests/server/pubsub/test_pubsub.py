@@ -11,6 +11,7 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.node.transport.node_messages import Published
 from redraft.server.pubsub.channels import ChannelKind
+from tests.support.cluster.ports import HOST
 from tests.support.commands.oracle import Oracle, items_of
 from tests.support.redis_server import is_newer
 from tests.support.server.harness import Site, request
@@ -77,7 +78,7 @@ class Theirs:
     """A client of the redis-server."""
 
     def __init__(self, port: int) -> None:
-        self.sock = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+        self.sock = socket.create_connection((HOST, port), PATIENCE_S)
         self._received = b""
 
     def send(self, data: bytes) -> None:

@@ -31,7 +31,7 @@ class _Handler(BaseHTTPRequestHandler):
     do_HEAD = do_PUT = do_POST = do_DELETE = do_GET
 
     def _pass_on(self):
-        with closing(http.client.HTTPConnection("127.0.0.1", self.server.store_port)) as connection:
+        with closing(http.client.HTTPConnection(HOST, self.server.store_port)) as connection:
             connection.request(self.command, self.path, self.body, dict(self.headers))
             reply = connection.getresponse()
             return reply.status, reply.getheaders(), reply.read()

@@ -24,6 +24,7 @@ from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
 from tests.support import redis_server
 from tests.support.campaign import runs
+from tests.support.cluster.ports import HOST, free_ports
 from tests.support.commands.executors import (
     Executor,
     Outcome,
@@ -68,11 +69,9 @@ class RunningServer:
     """A redis-server without persistence, and connections to it."""
 
     def __init__(self, program: str, databases: int, directory: object) -> None:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port: int = probe.getsockname()[1]
+        [self.port] = free_ports(1)
         self._process = subprocess.Popen(
-            [program, "--port", str(self.port), "--save", "", "--bind", "127.0.0.1",
+            [program, "--port", str(self.port), "--save", "", "--bind", HOST,
              "--databases", str(databases), "--dir", str(directory),
              "--rdbcompression", "no", "--enable-debug-command", "yes"],
             stdout=subprocess.PIPE,
@@ -90,7 +89,7 @@ class RunningServer:
     def ask(self, request: bytes, connection: int = 0) -> bytes:
         """Return the reply; a connection is made when it is first used."""
         if connection not in self._connections:
-            with socket.create_connection(("127.0.0.1", self.port)) as sock:  # the file keeps it open
+            with socket.create_connection((HOST, self.port)) as sock:  # the file keeps it open
                 self._connections[connection] = sock.makefile("rwb")
         stream = self._connections[connection]
         stream.write(request)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -209,6 +210,14 @@ def test_an_upload_outlasts_a_killed_store(s3_url, seaweedfs):
         finally:
             restart.result()
     assert path.read_bytes() == data
+
+
+@pytest.mark.slow
+def test_the_store_starts_while_another_test_process_has_its_port_number(s3_url, seaweedfs):
+    seaweedfs.kill()
+    with socket.create_server(("127.0.0.1", seaweedfs.port)):
+        seaweedfs.start()
+        assert not location_of(s3_url).exists()
 
 
 @pytest.mark.slow
