@@ -15,6 +15,7 @@ import os
 import re
 import sys
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from typing import Any
 from redraft.cli.main import main
 from redraft.node.control import divisions
 from redraft.node.hosting import checkpoints
+from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.node.snapshots import (
     copy_check,
     outgoing_snapshot,
@@ -49,6 +51,8 @@ CALLS = {
 SINGLE_STEPS = 16
 """From so much room on it doubles: the rest of a large file is like its beginning."""
 FULL_S, RETRY_MS = 0.05, 100.0
+USUAL_RETRY_S = checkpoints.RETRY_MS / 1000
+"""A store that RocksDB has stopped is retried at this pace.  Ten flushes a second keep it from resuming."""
 
 
 def order_of(disk: SmallDisk) -> Path:
@@ -58,6 +62,8 @@ def order_of(disk: SmallDisk) -> Path:
 def step_of(call: str, owner: Any, arguments: tuple[Any, ...]) -> str:
     """Return a name like `worker write rocksdb/2/divided`; all numbers but the group's are N."""
     path = next((each for each in arguments if isinstance(each, Path)), None) or owner._path
+    if call == "__init__":
+        call = "open" if any(path.glob("*")) else "create"
     thread = "loop" if threading.current_thread() is threading.main_thread() else "worker"
     place = re.sub(r"(?<!^rocksdb/)(?<!^btree/)\d+", "N", str(path).rpartition("/engine/")[2])
     return f"{thread} {call.strip('_')} {place}"
@@ -79,6 +85,8 @@ class Filler:
         def wrapped(owner: Any, *arguments: Any, **options: Any) -> Any:
             step = step_of(call.__name__, owner, arguments)
             run = functools.partial(call, owner, *arguments, **options)
+            if getattr(owner, "_refusals", 0):
+                time.sleep(USUAL_RETRY_S)
             if step in self._passed or step.endswith(".snap") or not order_of(self._disk).exists():
                 return run()
             with self._lock:
@@ -117,6 +125,7 @@ if __name__ == "__main__":
     for kind, names in CALLS.items():
         for name in names:
             setattr(kind, name, filler.wrap(getattr(kind, name)))
+    DiskStorage.free_bytes = lambda _self: None  # Otherwise a receiver would refuse files before any write.
     for module in (divisions, checkpoints, snapshot_receiver):
         module.RETRY_MS = RETRY_MS
     outgoing_snapshot.SILENCE_MS = snapshot_sender.RETRY_MS = 1.5 * RETRY_MS

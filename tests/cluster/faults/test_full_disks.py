@@ -36,13 +36,18 @@ LEFTOVERS = ("incoming/*", "outgoing/*", "*/divided*", "*/*.renamed", "*/*/damag
 DIVISION = {
     "worker write rocksdb/1/N",
     "worker copy_to rocksdb/2/divided",
-    "worker init rocksdb/2/divided",
+    "worker open rocksdb/2/divided",
     "worker write rocksdb/2/divided",
-    "loop init rocksdb/2/N",
+    "worker open rocksdb/2/N",
     "worker delete_ranges rocksdb/1/N",
 }
-RECEPTION = {"loop init rocksdb/1/N", "worker prepare rocksdb/incoming/N-N-N", "worker init rocksdb/1/N"} | {
-    f"worker write rocksdb/incoming/N-N-N/{name}" for name in ("N.sst", "CURRENT", "MANIFEST-N", "OPTIONS-N")
+RECEPTION = {
+    "worker create rocksdb/1/N",
+    *(
+        f"worker write rocksdb/incoming/N-N-N/{name}"
+        for name in ("N.sst", "CURRENT", "MANIFEST-N", "OPTIONS-N")
+    ),
+    "worker open rocksdb/1/N",
 }
 """Steps of `filling_node` that must have failed, for lack of either unit."""
 
@@ -193,8 +198,10 @@ def test_files_arrive_through_a_full_disk_at_each_step(
         (sender,), values = cluster.nodes, write_values(cluster)
         fill_at_each_step(disks[1], unit)
         receiver = cluster.join(sender, directory=disks[1].path, wait=False)
-        wait_for_pass(cluster, receiver, "worker init rocksdb/1/N")
+        wait_for_pass(cluster, receiver, "worker open rocksdb/1/N")
         assert steps("failed", receiver) >= RECEPTION
+        if unit == INODES:  # On a tmpfs, a directory takes no blocks.
+            assert "worker prepare rocksdb/incoming/N-N-N" in steps("failed", receiver)
         assert "worker read rocksdb/incoming/N-N-N" in steps("passed", receiver)
         assert all(" files, " in line for line in logged(sender).splitlines() if "group 1: sending" in line)
         check_whole(cluster, disks, values)
@@ -212,9 +219,9 @@ def test_common_format_arrives_through_full_disks_on_both_sides(
             fill_at_each_step(disk, unit)
         receiver = cluster.join(sender, directory=disks[1].path, wait=False)
         wait_for_pass(cluster, receiver, f"worker write {engine}/1/N")
-        assert f"loop init {engine}/1/N" in steps("failed", receiver)
+        assert f"worker create {engine}/1/N" in steps("failed", receiver)
         if engine == "rocksdb":
-            copy = {BLOCKS: "copy_to rocksdb/outgoing/N-N", INODES: "make_tree rocksdb/outgoing"}[unit]
+            copy = {BLOCKS: "copy_to rocksdb/outgoing/N-N-N", INODES: "make_tree rocksdb/outgoing"}[unit]
             assert steps("failed", sender) >= {"worker write rocksdb/1/N", f"worker {copy}"}
             assert "worker finish_bulk_load rocksdb/1/N" in steps("failed", receiver)
         check_whole(cluster, disks, values)
