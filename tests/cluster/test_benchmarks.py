@@ -133,7 +133,7 @@ def test_benchmarks_scaling_measures_every_size_beside_its_control(directory: Pa
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rates = {(row["case"], row["machines"]): row["rps"] for row in json.loads(out.read_text())["results"]}
-    cases = "Cluster clients: SET", "Plain clients: SET", "Valkey Cluster: SET"
+    cases = "Cluster clients: SET", "Plain clients: SET", "Plain clients: MSET of 3", "Valkey Cluster: SET"
     assert list(rates) == [(case, machines) for case in cases for machines in (3, 4)]
     assert min(rates.values()) > 0
 
@@ -391,7 +391,7 @@ def test_benchmarks_backups_measure_every_destination(directory: Path) -> None:
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
-    assert [min(figures.values()) > 0 for figures in rows.values()] == [True] * 7
+    assert [min(figures.values()) > 0 for figures in rows.values()] == [True] * 10
 
 
 @pytest.mark.campaign
