@@ -8,6 +8,7 @@ from itertools import chain
 import pytest
 
 from redraft.base.apply_format import TOGETHER_MIN
+from tests.support import redis_server
 from tests.support.campaign import seeds
 from tests.support.commands.oracle import Oracle, compare, without_small_sets
 
@@ -16,6 +17,14 @@ READS = (
     "OBJECT ENCODING h|LRANGE l 0 -1"
 )
 OPTIONS = (b"", b"", b"CH", b"NX", b"XX CH", b"GT CH", b"LT XX CH")
+INTSET_MEMBERS_MAX = 512
+
+
+def without_intsets(request, reply):
+    """Hide that Redis 7.0 keeps an `intset` after an SADD with more arguments than fit one, unlike 7.2."""
+    if request[0] == b"SMEMBERS":
+        return b"\r\n".join(sorted(reply.split(b"\r\n")))
+    return without_small_sets(request, reply).replace(b"$6\r\nintset", b"$9\r\nhashtable")
 
 
 @pytest.mark.parametrize("seed", seeds(3, 60))
@@ -56,4 +65,6 @@ def test_commands_with_many_members_get_redis_replies(oracle: Oracle, proto: int
             ),
             *(line.encode().split() for line in READS.split("|")),
         ]
-    compare(oracle, requests, proto, without_small_sets)
+    has_long_sadd = any(words[0] == b"SADD" and len(words[2:]) > INTSET_MEMBERS_MAX for words in requests)
+    may_differ = has_long_sadd and not redis_server.is_newer()
+    compare(oracle, requests, proto, without_intsets if may_differ else without_small_sets)

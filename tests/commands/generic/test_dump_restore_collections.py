@@ -8,6 +8,7 @@ import re
 import pytest
 
 from redraft.accel.payload import encode_string
+from redraft.base.apply_format import UNPACKED_BYTES_MAX
 from redraft.commands.rdb.payload import add_footer
 from tests.support.campaign import runs, stride
 from tests.support.commands.executors import check_counts
@@ -90,6 +91,8 @@ CASES: dict[str, tuple[list[list[bytes]], list[bytes]]] = {
 }
 """Requests that make a key, and one that shows it."""
 EXPIRING = b"-ERR Hash fields with their own expiry time are not supported\r\n"
+TOO_LARGE = b"-ERR A payload is limited to %d bytes once it is unpacked\r\n" % UNPACKED_BYTES_MAX
+REFUSALS = (BAD, EXPIRING, TOO_LARGE)
 
 
 def payload_of(reply: bytes) -> bytes:
@@ -216,13 +219,13 @@ def check_refused(wrong: list[bytes], name: str) -> None:
     ctx = context()
     run(ctx, [[b"HSET", b"before", b"f", b"v"]], 2)
     for contents in wrong:
-        replies = run(ctx, [
-            [b"RESTORE", b"k", b"0", add_footer(contents)], [b"EXISTS", b"k"], [b"DUMP", b"k"], [b"DEL",
-            b"k"],
-            [b"RESTORE", b"before", b"0", add_footer(contents), b"REPLACE"], [b"EXISTS", b"before"],
-        ], 2)  # fmt: skip
-        assert replies[0] in (b"+OK\r\n", BAD, EXPIRING), (name, contents, replies[0])
-        assert (replies[0] in (BAD, EXPIRING)) == (replies[1] == b":0\r\n"), (name, contents)
+        data = add_footer(contents)
+        anew = [[b"RESTORE", b"k", b"0", data], [b"EXISTS", b"k"], [b"DUMP", b"k"], [b"DEL", b"k"]]
+        replacing = [[b"RESTORE", b"before", b"0", data, b"REPLACE"], [b"EXISTS", b"before"]]
+        # A payload that claims to be huge uses up its batch's budget.
+        replies = run(ctx, anew, 2) + run(ctx, replacing, 2)
+        assert replies[0] in (b"+OK\r\n", *REFUSALS), (name, contents, replies[0])
+        assert (replies[0] in REFUSALS) == (replies[1] == b":0\r\n"), (name, contents)
         assert replies[4] == replies[0]
         assert replies[5] == b":1\r\n"
     check_counts(ctx.keyspace)
