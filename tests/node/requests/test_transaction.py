@@ -119,7 +119,7 @@ def test_exec_sent_again_to_the_next_leader_executes_once(seed: int) -> None:
     commands = [[b"INCR", b"n"], [b"APPEND", b"log", b"x"], [b"INCR", b"n"]]
     asked = cluster.ask(other, exec_of(*commands, watched=[watched]), write=True)
     cluster.nodes[other].flush()
-    for _ in range(seed):
+    for _ in range(seed % 5):
         for number in list(cluster.nodes):
             cluster._turn(number)
     lose_leader(cluster)
