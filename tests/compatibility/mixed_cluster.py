@@ -66,8 +66,19 @@ class MixedCluster(Cluster):
 
         if outrun:
             wait_until(has_installed, timeout_s=SNAPSHOT_S, what="a snapshot")
+        self._wait_until_caught_up(node)
         self.check_digests()
         return has_installed()
+
+    def _wait_until_caught_up(self, node: Node) -> None:
+        """Wait for all groups, because a later snapshot would skip the entry that asks for a digest."""
+        wanted = self.last_indexes(self.others(node)[0])
+
+        def has_caught_up() -> bool:
+            held = self.last_indexes(node)
+            return all(held.get(group, 0) >= index for group, index in wanted.items())
+
+        wait_until(has_caught_up, timeout_s=SNAPSHOT_S, what="the node has caught up")
 
     def fill(self, at: Node) -> None:
         """Overwrite some keys.  Half of the values are long enough for blob files and heads."""
