@@ -24,9 +24,14 @@ def test_index_is_split_saved_and_loaded(tmp_path):
     def saved():
         return {path: path.stat().st_mtime_ns for path in machine.directory.rglob("*.index")}
 
+    def has_moved():
+        return any(each.id == each.leader == 2 and not each.reconfiguring for each in machine.report().groups)
+
     with Machine(tmp_path, free_client_port(2), "--groups", "2") as machine:
         machine.start(2)
         machine.wait_for(2)
+        call("REDRAFT", "MOVE-GROUP", 2, 2, "REPLACE")
+        wait_until(has_moved, timeout_s=READY_S, what="group 2 moves to the second process")
         call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "n", "NUMERIC")
         with machine.client() as client, client.pipeline(transaction=False) as pipeline:
             for n in range(DOCUMENTS):

@@ -229,22 +229,25 @@ def test_pipelines_come_in_parts_and_in_order(seed: int, held: bool, monkeypatch
             commands.append(request("INCR", f"count{rng.randrange(5)}"))
         else:
             commands.append(request(kind, *rng.sample(keys, 3 if kind == "MGET" else 1)))
-    replies = []
+    replies = b""
     for pipelined in (False, True):
         with Site() as site:
             client = site.client()
             for number, key in enumerate(keys):
                 client.ask("SET", key, "v" * (1 + 300 * number))
             site.prompt = site.node.held = pipelined and held
-            parts = [b"".join(commands)] if pipelined else commands
-            received = b""
-            for part in parts:
-                client.send(part)
-                received += bytes(client.read()) if pipelined else client.reply()
-            replies.append(received)
+            if pipelined:
+                client.send(b"".join(commands))
+                while site.node.waiting:  # A read across groups sends its requests after the flush.
+                    site.node.release()
+                    client.read()
+                client.expect(replies)
+            else:
+                for command in commands:
+                    client.send(command)
+                    replies += client.reply()
             assert site.front.memory.buffered_bytes == 0
             assert not client.connection.blocked_on
-    assert replies[0] == replies[1]
 
 
 # ---- the memory of all clients together ----

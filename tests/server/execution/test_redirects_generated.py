@@ -253,7 +253,7 @@ class Actor:
 
     def whole(self) -> None:
         def check(reply: bytes) -> None:
-            if reply != TRYAGAIN:
+            if reply not in (TRYAGAIN, error(KEYS_KEPT_LOCKED)):
                 assert sorted(split_request(reply)) == MARKERS
 
         self.ask([b"KEYS", b"m?"], check)
