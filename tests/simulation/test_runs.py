@@ -33,6 +33,8 @@ from redraft.simulation.world.violations import Checker
 from tests.rules import change_rules, checks, request_rules, storage_rules
 from tests.support.campaign import first_seed, runs, seeds
 
+pytestmark = pytest.mark.timeout(runs(300, 3600))
+
 PLAIN = RunOptions(kind=Kind.PLAIN)
 SHORT = 4000
 """Steps."""
