@@ -23,7 +23,6 @@ from typing import Any
 from redraft.cli.main import main
 from redraft.node.control import divisions
 from redraft.node.hosting import checkpoints
-from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.node.snapshots import (
     copy_check,
     outgoing_snapshot,
@@ -120,12 +119,18 @@ class Filler:
                 self._disk.make_room()
 
 
+def receive_files_regardless(incoming: Any, listed: Any, directories: Any, _make_room: Any) -> Path:
+    """Skip the checks of the free space, which would refuse the files before any write could fail."""
+    incoming.check_room = lambda: None
+    return received_files.receive_files(incoming, listed, directories, lambda _size: None)
+
+
 if __name__ == "__main__":
     filler = Filler(SmallDisk(int(sys.argv[1]), Path(sys.argv[2])))
     for kind, names in CALLS.items():
         for name in names:
             setattr(kind, name, filler.wrap(getattr(kind, name)))
-    DiskStorage.free_bytes = lambda _self: None  # Otherwise a receiver would refuse files before any write.
+    snapshot_receiver.receive_files = receive_files_regardless
     for module in (divisions, checkpoints, snapshot_receiver):
         module.RETRY_MS = RETRY_MS
     outgoing_snapshot.SILENCE_MS = snapshot_sender.RETRY_MS = 1.5 * RETRY_MS

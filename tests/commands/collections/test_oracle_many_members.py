@@ -8,22 +8,29 @@ from itertools import chain
 import pytest
 
 from redraft.base.apply_format import TOGETHER_MIN
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from tests.support import redis_server
-from tests.support.campaign import seeds
-from tests.support.commands.oracle import Oracle, compare, without_small_sets
+from tests.support.campaign import seeds, times
+from tests.support.commands.oracle import Oracle, compare, items_of, without_small_sets
 
 READS = (
     "SMEMBERS s|SCARD s|OBJECT ENCODING s|ZRANGE z 0 -1 WITHSCORES|OBJECT ENCODING z|HGETALL h|"
     "OBJECT ENCODING h|LRANGE l 0 -1"
 )
 OPTIONS = (b"", b"", b"CH", b"NX", b"XX CH", b"GT CH", b"LT XX CH")
-INTSET_MEMBERS_MAX = 512
+
+
+def overflows_an_intset(request):
+    members = request[2:]
+    is_long = len(members) > DEFAULT_SETTINGS.set_max_intset_entries
+    return request[0] == b"SADD" and is_long and all(map(bytes.isdigit, members))
 
 
 def without_intsets(request, reply):
     """Hide that Redis 7.0 keeps an `intset` after an SADD with more arguments than fit one, unlike 7.2."""
     if request[0] == b"SMEMBERS":
-        return b"\r\n".join(sorted(reply.split(b"\r\n")))
+        header, _, members = reply.partition(b"\r\n")
+        return header + b"".join(sorted(items_of(members)))
     return without_small_sets(request, reply).replace(b"$6\r\nintset", b"$9\r\nhashtable")
 
 
@@ -65,6 +72,6 @@ def test_commands_with_many_members_get_redis_replies(oracle: Oracle, proto: int
             ),
             *(line.encode().split() for line in READS.split("|")),
         ]
-    has_long_sadd = any(words[0] == b"SADD" and len(words[2:]) > INTSET_MEMBERS_MAX for words in requests)
-    may_differ = has_long_sadd and not redis_server.is_newer()
+    # The fixed seeds never show the difference, so they are compared exactly.
+    may_differ = times() and any(map(overflows_an_intset, requests)) and not redis_server.is_newer()
     compare(oracle, requests, proto, without_intsets if may_differ else without_small_sets)
