@@ -362,3 +362,5 @@ ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
 """A change stream records only changes, causes no evictions, and marks every loss and its end."""
 FILE_BACKUPS: Final[Peers] = RELEASE_0_8
 """Nodes supply the files of their stores to a backup."""
+
+# ---- release 0.9 ----

@@ -20,6 +20,7 @@ RELEASE_0_5: Final = 8
 RELEASE_0_6: Final = 9
 RELEASE_0_7: Final = 10
 RELEASE_0_8: Final = 11
+RELEASE_0_9: Final = 12
 
 RELEASED: Final = (
     RELEASE_0_1,
@@ -30,6 +31,7 @@ RELEASED: Final = (
     RELEASE_0_6,
     RELEASE_0_7,
     RELEASE_0_8,
+    RELEASE_0_9,
 )
 """All semantics versions, oldest first.  No release used the numbers in between."""
 OLDEST: Final = RELEASED[0]
