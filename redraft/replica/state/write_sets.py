@@ -4,7 +4,8 @@
 
 `keys`, `writes` and `events` are MessagePack lists.  `keys` names every key that the scripts read or wrote,
 none of which may have changed after `index`.  It is empty in a cross-group transaction, whose vote has
-already checked the keys.  `expired` is the number of expired hash fields that the scripts removed.
+already checked the keys.  `writes` are applied in order, and may have the same key twice.  `expired` is the
+number of expired hash fields that the scripts removed.
 
 Since release 0.3, scripts that started without a linearizable read add `time`.  The write set is rejected if
 its entry's time is later.  Since 0.5, jobs of other nodes add `redraft.replica.state.receipts`.  A rejected

@@ -84,9 +84,11 @@ _COPYING: Final = frozenset(
 )
 """The commands after which a write set has all members of their first key."""
 _SUPPLYING: Final = _COPYING | {
-    name for name, row in ROWS.items() if row.group in {"generic", "stream"} and row.denied_on_oom
+    name for name, row in ROWS.items() if row.group == "generic" and row.denied_on_oom
 }
-"""Besides pushes, these commands can give a blocked client an element."""
+"""Besides pushes and the commands of streams, these can give a blocked client an element."""
+_PLACEHOLDER: Final = bulk(b"")
+"""The record with which a write set creates a key, so that its group sees a change in any case."""
 NEW_IDS: Final = 1 << 62
 """The base of the temporary ids of collections created in a workspace, far above any group's ids."""
 _WEIGHTS: Final = SlotWeights()
@@ -120,7 +122,8 @@ def unchecked(commands: Collection[Command]) -> Unchecked:
 
 
 def _may_push(command: Command) -> bool:
-    return command.kind is CommandKind.WRITE and command.group in {"list", "sorted-set"}
+    is_write = command.kind is CommandKind.WRITE
+    return (is_write and command.group in {"list", "sorted-set"}) or command.name in _SUPPLYING
 
 
 class AllKeysNeededError(Exception):
@@ -178,6 +181,8 @@ class Workspace:
         self.messages = Messages()
         self._deferred_bytes = 0
         self._steps_max: int = REQUEST_STEPS_MAX
+        self._flushed: dict[bytes, None] = {}
+        """The keys that were written before all keys were deleted, with None as their record."""
         self._remaining: dict[int, list[bytes]] = {}
         """All names in each database that RANDOMKEY has had to list."""
 
@@ -338,7 +343,7 @@ class Workspace:
         row, words, size_max = command.row.resolve(command.words), command.words, self.size + SMALL_BYTES_MAX
         if row.name in _COPYING and self._member_bytes_of(words[1]) > SMALL_BYTES_MAX:
             raise AbortError(self.reads.too_large)
-        if self.waited_slots and row.name in _SUPPLYING:
+        if self.waited_slots and row.group == "stream" and row.denied_on_oom:
             self._filling.update(key for key in command.keys if key_slot(key) in self.waited_slots)
         written_max = self.engine.written_bytes + 2 * len(command.request) + SMALL_EDIT_BYTES_MAX
         self._steps_max = SMALL_STEPS_MAX
@@ -368,7 +373,7 @@ class Workspace:
         engine = self.engine
         for key in self._filling:
             record = engine.get(key_slot(key), key) if key in engine.stored else None
-            if record and (engine.stored[key] is None or type_of(record) == STREAM):
+            if record and (type_of(record) == STREAM or not _has_type_of(engine.stored[key], record)):
                 self._filled.add(key)
         self._filling.clear()
         if self.footprints is not None:
@@ -442,16 +447,19 @@ class Workspace:
             if self._keyspace.capture is not None:
                 self._keyspace.capture.on_commit(b"watch", ())
             self._keyspace.journal.clear()
-            if (
-                self.engine.is_cleared
-                or self.engine.is_written(slot, each.key)
-                or self.reads.has_changed(each)
-            ):
+            is_flushed = self.engine.is_cleared and (
+                self.reads.record(slot, each.key) or each.key in self._flushed
+            )
+            if is_flushed or self.engine.is_written(slot, each.key) or self.reads.has_changed(each):
                 return True
         return False
 
     def write_sets(self) -> dict[int, list[KeyWrite]]:
-        """Return the workspace's buffered writes, as a list of changed keys for each group."""
+        """Return the workspace's buffered writes, as a list of changed keys for each group.
+
+        A group notices only the keys that it stores or removes.  A new key that is gone, or may expire before
+        the commit, is therefore stored first, or WATCH and client-side caches would miss it.
+        """
         assert not self._is_closed, "closing has discarded the writes"
         engine, size, slot_map, views = self.engine, 0, self.reads.slot_map, self.reads.views
         # Even a failed command may have left events for expired fields.
@@ -462,13 +470,15 @@ class Workspace:
         if self.size > TRANSACTION_BYTES_MAX:
             raise AbortError(self.reads.too_large)
         found: dict[int, list[KeyWrite]] = defaultdict(list, {group: [] for group in self.events})
-        written = engine.written()
+        written = self._flushed | engine.written() if self._flushed else engine.written()
         for slot, (key, record) in zip(slots_of_keys(list(written)), written.items(), strict=True):
             group = slot_map[slot]
             shift_ms = (views.get(group) or self.reads.view_of(slot)).shift_ms
+            stored = engine.stored.get(key)
+            if stored is None and (record is None or record[0] == EXPIRING):
+                found[group].append(KeyWrite(key, _PLACEHOLDER))
             write = KeyWrite(key, shifted(record, -shift_ms) if shift_ms and record else record)
             if record is not None and (number := collection_id(record)):
-                stored = engine.stored[key]
                 if stored is not None and collection_id(stored) == number:
                     write.names, write.values = engine.member_changes(slot, number)
                 else:  # The collection is new or was renamed, so all its members must be sent.
@@ -516,6 +526,7 @@ class Workspace:
         if database is None or self._count([ALL_KEYS], written, written) == self._count(
             _in_database(database, b"DBSIZE"), written, keys_in(database, written)
         ):
+            self._flushed |= dict.fromkeys(written)
             self.engine.clear()
             return
         for key in self._fetched_keys(database):
@@ -645,6 +656,10 @@ class WorkspaceUsage:
         if self._node.config.maxmemory_policy.endswith("lfu"):
             keys = [key for key in keys for _ in range(min(self._count(key), COUNTED_USES_MAX))]
         self._node.keys_used(uses_of(keys))
+
+
+def _has_type_of(stored: bytes | None, record: bytes) -> bool:
+    return stored is not None and data_type_of(stored) is data_type_of(record)
 
 
 def _in_database(database: int, *words: bytes) -> list[bytes]:

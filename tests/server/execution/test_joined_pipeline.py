@@ -15,7 +15,7 @@ from redraft.base.resp import split_replies
 from redraft.commands.reply import OK, bulk
 from redraft.replica.state.group_transactions import YES
 from redraft.transactions.workspace import workspace
-from tests.rules import checks, request_rules
+from tests.rules import checks, request_rules, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.locks import lock
 from tests.support.server.lost_quorum import fail_group, locks
@@ -248,6 +248,7 @@ def test_locked_key_fails_only_its_command(site):
     [
         (1, "PING", "BLPOP a 0", "RPUSH a job", "LPOP a"),
         (2, "RPUSH {a}1 job", "BLPOP a 0", "RENAME {a}1 a", "LPOP a"),
+        (1, "RPUSH {a}1 job", "BLPOP a 0", f"{CALL} {{a}}1 RENAME a", "LPOP a"),
         (
             3,
             "XGROUP CREATE a g 0 MKSTREAM",
@@ -266,6 +267,31 @@ def test_blocked_client_gets_an_element_before_the_rest_of_the_pipeline(node, be
         post(client, f"{give}; {CALL} b INCR; {take}")
         assert [client.next() for _ in range(3)][1:] == [1, None]
         assert b"job" in worker.reply()
+
+
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"SET a 1 NX; {CALL} {{a}}1 INCR; DEL a",
+        f"{CALL} a SET 1; {CALL} b INCR; {CALL} a DEL",
+        f"SADD a x; {CALL} b INCR; SREM a x",
+        "SET b 1; RENAME b a; RENAME a b",
+        f"MULTI; {CALL} a SET 1; FLUSHALL; EXEC",
+    ],
+)
+def test_watcher_and_cache_hear_of_a_key_that_has_come_and_gone(text):
+    with ServedCluster() as served:
+        watcher, cache, client = served.client(1), served.client(3, proto=3), served.client(2)
+        watcher.call("WATCH", "a")
+        cache.call("CLIENT", "TRACKING", "ON")
+        cache.call("GET", "a")
+        for _ in range(post(client, text)):
+            client.next()
+        served.run(100)
+        assert (watcher.call("MULTI"), watcher.call("EXEC")) == ("OK", None)
+        assert b"invalidate" in cache.read()
 
 
 def test_closed_connection_leaves_no_task_behind(site):

@@ -20,6 +20,7 @@ from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.transactions.workspace import workspace
+from tests.rules import checks, transaction_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import new_context, without_packing
 from tests.support.commands.oracle import items_of
@@ -135,6 +136,47 @@ def test_script_does_the_same_in_c_as_with_handlers(seed: int, monkeypatch: pyte
                 state = [stored(each, name) for each in keyspaces for name in names]
                 results.append((reply, state, [each.counts for each in keyspaces], calls, stats.offsets))
             assert results[0] == results[1], commands
+
+
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2, 40))
+def test_watch_sees_a_script_as_it_sees_its_commands(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also if they cancel each other out."""
+    rng, keys = Random(seed), sorted(set(KEYS))
+    undoing = "del K; del K K; rename K K; move K 1; flushall; flushdb; swapdb 0 1; pexpire K N; set K M px N"
+    monkeypatch.setattr(workspace, "NATIVE", workspace.NATIVE if seed % 2 else None)
+    with Site() as together, Site() as apart:
+        sides = [(site.client(), [site.client() for _ in keys]) for site in (together, apart)]
+        for forms in FORMS * 20:
+            commands = [split_request(command(rng, rng.choice((forms, undoing)))) for _ in range(4)]
+            words = [word for each in commands for word in (str(len(each)), *each)]
+            results = []
+            for (client, watchers), sent in zip(
+                sides, ([["EVAL", EXECUTE_EACH, "0", *words]], commands), strict=True
+            ):
+                for watcher, key in zip(watchers, keys, strict=True):
+                    watcher.ask("WATCH", key)
+                for each in sent:
+                    client.ask(*each)
+                results.append([(each.ask("MULTI"), each.ask("EXEC"))[1] for each in watchers])
+            assert results[0] == results[1], commands
+
+
+@checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
+def test_watch_sees_a_key_that_expires_before_its_commit(site: Site) -> None:
+    client, watcher = site.client(), site.client()
+    watcher.ask("WATCH", "a")
+    site.node.held = True
+    client.send(request("EVAL", "return redis.call('set', KEYS[1], 1, 'px', 1)", "1", "a"))
+    while b"WRITESET" not in site.node.waiting[0].data:
+        site.node.release(1)
+        site.cycle()
+    site.node.held, site.node.unix_ms = False, site.node.unix_ms + 2
+    site.node.release()
+    client.expect(b"+OK\r\n")
+    watcher.ask("MULTI")
+    assert watcher.ask("EXEC") == b"*-1\r\n"
 
 
 def test_workspace_leaves_nothing_behind(site: Site) -> None:
