@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from math import inf
 from typing import Any
 
@@ -37,7 +37,7 @@ from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import Batches, Execute, Item
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.batching.quorums import Quorums, SharedCommit
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.divided import mixed_writes, ways, writes
@@ -88,7 +88,7 @@ class Coordinator:
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
         self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute, only_reads=True)
-        self._writes = self.new_batches(partial(writes.execute, self.steps))
+        self._writes = self.new_batches(partial(writes.execute, self.steps, self.quorums, self.contended))
         self._on_workspace = self.new_job_queues(TransactionKind())
         node.transactions = self
 
@@ -166,15 +166,36 @@ class Coordinator:
                 self._start_on_workspace(write)
         elif (outcome := writes.objection(self.node, write)) is not None:
             write.then(outcome)
-        else:
+        elif write.count == write.clients or self._sort_pipelines(write):
             self._start_divided(write)
+
+    def _sort_pipelines(self, write: Transaction) -> bool:
+        """Note whether a write's pipelines need separate outcomes.  Return False if it had to be split."""
+        are_unlike = mixed_writes.has_unlike_operations(self.quorums, write)
+        write.needs_outcomes = any(are_unlike)
+        if write.needs_outcomes and not all(are_unlike):
+            for part in chain(*write.split(are_unlike)):
+                self.start(part)
+            return False
+        if write.needs_outcomes and (
+            min(write.counts) < self.contended.locking_steps_min(write.divided_keys)
+            or self.steps.first_silent(write.branches)
+            or any(
+                SharedCommit(self.quorums).admit(own) < len(own)
+                for own in mixed_writes.operations_by_client(write)
+            )
+        ):
+            assert isinstance(write, BundleTransaction)
+            write.fall_apart()
+            return False
+        return True
 
     def _start_divided(self, write: Transaction) -> None:
         assert write.slot_map is self.node.group_of_slot
         contended = self.contended.among(write.divided_keys) if self.contended.hashes else []
         if write.conflicts and not write.absent:
             self.contended.add(write.divided_keys)
-        elif contended and not self.contended.is_crowded:
+        elif contended and not (self.contended.is_crowded or write.needs_outcomes):
             free, others = mixed_writes.split_off(write, contended)
             if free:
                 for part in (*free, *others):
@@ -185,7 +206,9 @@ class Coordinator:
         if queue.way is Way.SEQUENCED:
             self._sequence(write)
         elif queue.way is Way.ALONE and write.count == 1:
-            self.node.scheduler.spawn(writes.execute, self.steps, [write], may_write=True)
+            self.node.scheduler.spawn(
+                writes.execute, self.steps, self.quorums, self.contended, [write], may_write=True
+            )
         elif queue.way is Way.ALONE or (write.clients > 1 and len(queue.quorums) > 1):
             assert isinstance(write, BundleTransaction)
             write.fall_apart()
@@ -261,6 +284,7 @@ class Coordinator:
             read.conflicts < WRITE_TRIES
             or self.node.semantics < SEQUENCER
             or not ways.fits_sequencer(self.node, read)
+            or any(mixed_writes.has_unlike_operations(self.quorums, read))
         ):
             return False
         if read.waits_for_locks:

@@ -239,6 +239,11 @@ SHARED_BATCH_SPARES_OTHERS = Rule(
     "without an error.",
     without_it="Any group that loses its quorum holds up every node's batch.",
 )
+OUTCOME_NEEDS_ONE_SET_OF_QUORUMS = Rule(
+    "Commands, scripts and `MULTI` blocks have the same outcome, or use a common key in one commit, only if "
+    "they need the same quorums.",
+    without_it="A lost group keeps keys locked that no command has used together with it.",
+)
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "
     "never to vote yes.",

@@ -28,6 +28,8 @@ LAYOUTS = {"three leaders": Load((), (1, 2, 3)), "five nodes": Load((), (1, 2, 3
 CLIENTS = 10
 ROUNDS_MAX = 8
 """Beside plain writes, a batch needs three entries.  Each takes two rounds if the disks are busy."""
+FEWEST_KEYS_FACTORS = {"five nodes": 2}
+"""If the groups have different voters, writes with a common key take one commit for each set of quorums."""
 WARM_UP_ROUNDS = 80
 """Until the sequencer has taken over, a plain write may wait for 100 ms, and then bar locks for 50 more."""
 FACTORS = {"MSET and MGET": 3}
@@ -53,6 +55,7 @@ def test_neighbors_differ_at_most_twofold_and_no_client_starves(layout, mix):
     costs = [measure(_load(LAYOUTS[layout], MIXES[mix], keys)) for keys in KEYS]
     rounds = [each.rounds for each in costs]
     print(f"{layout}, {mix}:", *(f"{each:.1f}" for each in rounds))
+    rounds[0] /= FEWEST_KEYS_FACTORS.get(layout, 1)
     assert max(rounds) <= ROUNDS_MAX
     assert all(max(pair) <= FACTORS.get(mix, 2) * min(pair) for pair in pairwise(rounds))
     assert max(each.slowest_rounds for each in costs) <= 2 * ROUNDS_MAX

@@ -395,7 +395,7 @@ HEURISTICS = {
     ),
     "sequencer": Heuristic(
         setting(delegation, SEQUENCER=inf),
-        crowded(BOTH, 1, 1)._replace(nodes=(1, 2, 3, 4, 5, 6), warm_up_rounds=100),
+        crowded(BOTH, 1, 4)._replace(nodes=(1, 2, 3, 4, 5, 6), warm_up_rounds=100),
         "rounds",
         1.3,
     ),

@@ -38,6 +38,7 @@ def without_replicas(site):
 def site():
     with Site() as site:
         site.client().ask("SET", "a", "1")
+        site.front.coordinator.quorums.review()
         without_replicas(site)
         yield site
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.replica.proposals import CLUSTERDOWN
 from redraft.transactions import coordinator
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import PERIOD_MS, SEQUENCED_KEYS_MAX
@@ -228,3 +229,11 @@ def test_hot_key_that_stays_locked_does_not_fail_the_jobs_of_another(site):
     site.front.coordinator.contended.add([b"{b}1", b"{b}2"])
     _stuck, spared = send_together(site, script("{b}1 {c}1"), script("{b}2 {c}2"))
     assert reply_within(site, spared, 6000) == ONE
+
+
+def test_reader_does_not_fail_with_another_whose_group_is_lost_before_its_validation(site):
+    lost = fail_group(site, 1)
+    reads = (request("EVAL_RO", f"return redis.call('exists', 'b', '{key}')", "0") for key in "ac")
+    stuck, spared = send_together(site, *reads)
+    lost.pop().fail(CLUSTERDOWN)
+    assert (stuck.reply(), spared.reply()) == (CLUSTERDOWN, b":0\r\n")

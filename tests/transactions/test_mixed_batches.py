@@ -120,9 +120,9 @@ def last_reply(client, count):
 
 def test_writes_of_different_groups_need_one_vote_per_group(site):
     one, two, three = send_together(
-        site, "MSET a 1 b 1", "DEL b c", "MULTI; INCR a; GET c; LTRIM {b}2 0 1; EXEC"
+        site, "MSET {a}1 1 {b}1 1", "DEL b {c}1", "MULTI; INCR a; GET c; LTRIM {b}2 0 1; EXEC"
     )
-    assert (one.reply(), two.reply()) == (OK, b":1\r\n")
+    assert (one.reply(), two.reply()) == (OK, b":0\r\n")
     assert last_reply(three, 5).endswith(b"$-1\r\n+OK\r\n")
     assert sorted(asked(site, b"PREPARE")) == [1, 2, 3]
 

@@ -4,12 +4,14 @@ The pipeline consists of *steps*, each of which would wait for a round if it ran
 
 - consecutive operations that each need one group, with the messages among them, as long as the blocks that
   publish all need the same group;
-- consecutive script calls;
+- consecutive script calls that need the same quorums;
 - an operation on several groups.
 
 Consecutive steps share a *batch*.  It is divided among the groups if it has only short writes or only light
 reads (`redraft.transactions.requests.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step
-runs alone if that is quicker, if it needs a lost group, or if a batch has returned it.
+runs alone if that is quicker, if it needs a lost group, or if a batch has returned it.  A batch whose
+operations need different quorums must lock its keys to give them separate outcomes.  If it can't, or is too
+short for that, it ends before the first such operation (`redraft.transactions.batching.quorums`).
 
 Invariants: one batch or step is in flight, and it has the first unanswered operations.  A message is
 published only after all earlier operations have ended.  After large replies, nothing more is executed until
@@ -19,8 +21,9 @@ the client has read them.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from math import inf
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -33,7 +36,7 @@ from redraft.base.long_reply import Reply, head_of, whole
 from redraft.base.resp import error, split_replies
 from redraft.commands.acl.permissions import User
 from redraft.commands.errors import NOT_EXECUTED, READ_ONLY, exec_aborted
-from redraft.commands.gates import PIPELINES_AS_JOBS
+from redraft.commands.gates import PIPELINES_AS_JOBS, SEQUENCER
 from redraft.commands.reply import array
 from redraft.commands.table.all_commands import ids_of
 from redraft.node.runtime.light_task import LightTask, Pausing
@@ -47,6 +50,8 @@ from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
+from redraft.transactions.batching.quorums import SharedCommit
+from redraft.transactions.jobs.shared_batch import may_split_pipelines
 from redraft.transactions.requests.outcomes import Outcome
 from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
 
@@ -122,6 +127,7 @@ class JoinedPipeline(LightTask):
         )
         self._kept_apart: set[int] = set()
         """The commands that may no longer share a batch."""
+        self._scripts_max: int = SHARED_OUTCOME_OPERATIONS_MAX
         self._has_met_large = self._has_waited_in_vain = False
         self._stamped: deque[StampedExec] = deque()
         """The publications of the blocks in flight."""
@@ -171,10 +177,10 @@ class JoinedPipeline(LightTask):
         operations = [each for _ in range(count) for each in steps.popleft()]
         if is_divided:
             yield from self._send(operations, is_divided=True)
-        elif count > 1 or operations[0].group == SCRIPTS:
-            yield from self._run_jobs(operations, is_shared=count > 1)
-        elif operations[0].group == JOINED:
-            yield from self._transact(*operations)
+        elif count > 1:
+            yield from self._run_jobs(operations, is_shared=True)
+        elif operations[0].group in {SCRIPTS, JOINED}:
+            yield from self._run_alone(operations)
         else:
             yield from self._send(operations, is_divided=False)
         return operations
@@ -203,13 +209,18 @@ class JoinedPipeline(LightTask):
         """Cut the operations that have no reply yet into steps."""
         is_ordered = self._connection.clients.config.ordered_pipelines
         steps: list[Step] = []
-        last, publishing = JOINED, 0
+        last, publishing, quorums = JOINED, 0, self._coordinator.quorums
+        scripts = SharedCommit(quorums)
         for each in operations:
             if each.reply is not None:
                 continue
             group = each.group
             if group in {SCRIPTS, JOINED} or last in {SCRIPTS, JOINED}:
-                continues = group == last == SCRIPTS and len(steps[-1]) < SHARED_OUTCOME_OPERATIONS_MAX
+                continues = group == last == SCRIPTS and len(steps[-1]) < self._scripts_max
+                if group == SCRIPTS and quorums.differ:
+                    keys = [keys_of(each)]
+                    if not (continues := continues and scripts.admit(keys, outcome=True) == 1):
+                        (scripts := SharedCommit(quorums)).admit(keys, outcome=True)
             else:
                 continues = not is_ordered or group == last or LOCAL in {group, last}
             # Blocks must commit in the order of their messages, or two pipelines could contradict each other.
@@ -247,18 +258,39 @@ class JoinedPipeline(LightTask):
 
     def _count_leading(self, steps: deque[Step], kind: _BatchKind) -> int:
         """Return how many of the leading steps may share a batch of one kind."""
+        if not self._coordinator.quorums.differ:
+            return sum(1 for _ in self._fitting(steps, kind))
+        quorums, keys = self._coordinator.quorums, list[bytes]()
+        together, apart = SharedCommit(quorums), SharedCommit(quorums)
+        may_lock = (
+            may_split_pipelines(self._node) if kind.uses_workspace else self._node.semantics >= SEQUENCER
+        )
+        alike = separable = reading = 0
+        for count, step in enumerate(self._fitting(steps, kind)):
+            own = list(map(keys_of, step))
+            reading += reading == count and not any(each.writes or each.group == SCRIPTS for each in step)
+            alike += alike == count and together.admit(own, outcome=True) == len(own)
+            separable += may_lock and separable == count and apart.admit(own) == len(own)
+            if max(reading, alike, separable) == count:
+                break
+            keys += chain.from_iterable(own)
+        steps_min = self._coordinator.contended.locking_steps_min(keys)
+        return max(reading, alike, separable if separable >= steps_min else 0)
+
+    def _fitting(self, steps: deque[Step], kind: _BatchKind) -> Iterator[Step]:
+        """Yield the leading steps whose commands a batch of one kind can take."""
         has_lost_group = self._coordinator.steps.has_lost_group or self._coordinator.steps.overdue
         allowed = kind.commands - self._kept_apart if self._kept_apart else kind.commands
         room = kind.operations_max
-        for count, step in enumerate(steps):
+        for step in steps:
             room -= len(step)
             if room < 0 or not all(map(allowed.issuperset, map(_NUMBERS, step))):
-                return count
+                return
             if has_lost_group and any(map(self._silent_group_of, step)):
-                return count
+                return
             if self._is_cheaper_alone(step) if kind.uses_workspace else any(map(self._is_stamped, step)):
-                return count
-        return len(steps)
+                return
+            yield step
 
     def _is_cheaper_alone(self, step: Step) -> bool:
         front = self._connection.front
@@ -322,12 +354,23 @@ class JoinedPipeline(LightTask):
         while self._stamped:
             self._stamped.pop().end()
 
-    def _transact(self, operation: Operation) -> Pausing[None]:
-        """Execute an operation on several groups.  Only one of a pipeline waits until its time is up."""
-        proto, began_ms = self._connection.proto, self._node.request_clock_ms()
-        if self._has_waited_in_vain and (failure := self._obstacle(operation)):
-            operation.reply = failure
+    def _run_alone(self, step: Step) -> Pausing[None]:
+        """Execute scripts or an operation on several groups.  Only one step waits until its time is up."""
+        for each in step if self._has_waited_in_vain else ():
+            each.reply = self._obstacle(each) or None
+        if not (step := [each for each in step if each.reply is None]):
             return
+        began_ms = self._node.request_clock_ms()
+        yield from (
+            self._run_jobs(step, is_shared=False) if step[0].group == SCRIPTS else self._transact(*step)
+        )
+        if self._node.request_clock_ms() - began_ms >= self._node.config.capped_leader_wait_ms:
+            self._has_waited_in_vain |= any(
+                head_of(each.reply or b"").startswith(NOT_EXECUTED) for each in step
+            )
+
+    def _transact(self, operation: Operation) -> Pausing[None]:
+        proto = self._connection.proto
         commands = [
             ClientCommand(request, proto)
             for number, request in zip(operation.numbers, operation.commands, strict=True)
@@ -335,11 +378,7 @@ class JoinedPipeline(LightTask):
         ]
         ended: list[Outcome] = []
         self._coordinator.execute(commands, partial(self._receive, ended))
-        reply = reply_to(operation, (yield from self._result(ended)), proto)
-        waited_ms = self._node.request_clock_ms() - began_ms
-        if reply.startswith(NOT_EXECUTED) and waited_ms >= self._node.config.capped_leader_wait_ms:
-            self._has_waited_in_vain = True
-        self._answer(operation, reply)
+        self._answer(operation, reply_to(operation, (yield from self._result(ended)), proto))
 
     def _run_jobs(self, operations: list[Operation], *, is_shared: bool) -> Pausing[None]:
         """Run operations on a workspace, and keep what has caused any to be returned out of later batches."""
@@ -358,6 +397,7 @@ class JoinedPipeline(LightTask):
         self._has_met_large = bool(jobs.too_large)
         if jobs.is_stuck:
             self._may_divide = self._may_use_workspace = False
+            self._scripts_max = self._scripts_max if is_shared else 1
         if not is_shared:
             connection.expect_scripts(len(operations), has_input=connection.reader.readable)
 

@@ -5,6 +5,8 @@ The jobs run in order, but each may fail alone.  These rules keep the pipeline's
 1. An operation is *returned* if it had no effect, and might succeed in a step of its own.
 2. Once one is returned, or the replies are large, the later jobs are withdrawn and returned too.
 3. No operation is returned if a later one may have taken effect.  It keeps its error instead.
+
+The scripts of a single step are returned only while a group is lost, which may keep one script's key locked.
 """
 
 from __future__ import annotations
@@ -12,11 +14,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import count
 
-from redraft.accel.multiplexer import SCRIPTS
+from redraft.accel.multiplexer import LOCAL, SCRIPTS
 from redraft.base.limits import REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import LEADER_WENT_SILENT, NOT_EXECUTED
 from redraft.commands.reply import array
+from redraft.server.execution import local_calls
 from redraft.server.execution.operations import Operation
 from redraft.server.execution.script_calls import LocalCaller, make_call, make_transaction
 from redraft.server.scripts.calls import Job, PlainCommands
@@ -56,12 +59,14 @@ class PipelineJobs:
         self._connection.front.scripts.submit(self._jobs.copy(), answer, size)
 
     def _take(self, positions: list[int], outcomes: Sequence[Outcome]) -> None:
-        first_unwanted = self._first_withdrawn
+        first_unwanted, steps = self._first_withdrawn, self._connection.front.coordinator.steps
         for at, outcome in zip(positions, outcomes, strict=True):
             job = self._jobs[at]
             if job.is_withdrawn:
                 assert not isinstance(outcome, Executed), "a job is withdrawn only between runs"
-            elif self._may_return and _might_succeed_alone(job, outcome):
+            elif _might_succeed_alone(job, outcome) and (
+                self._may_return or (len(self._jobs) > 1 and steps.has_lost_group)
+            ):
                 self._returned[at] = outcome
                 first_unwanted = min(first_unwanted, at)
             else:
@@ -75,6 +80,8 @@ class PipelineJobs:
     def _answer(self, at: int, outcome: Outcome) -> None:
         operation = self._operations[at]
         operation.reply = reply = reply_to(operation, outcome, self._connection.proto)
+        if operation.group == LOCAL and not isinstance(outcome, Executed):  # A message needs no group.
+            operation.reply = local_calls.execute_late(self._connection, operation.request)
         self._reply_bytes += len(reply)
         if isinstance(outcome, Executed) or reply.startswith(b"-TIMEOUT"):
             self._last_with_effect = max(self._last_with_effect, at)

@@ -3,7 +3,8 @@
 A group that refuses a command also refuses the rest of that request.  The refused commands are resent in
 rounds, each routed by the node's current slot map.  While the map still names the group that refused them,
 they wait for a new map, for the end of the lock or reservation, or for a growing backoff.  After
-`leader_wait_ms`, the client gets an error that says why they weren't executed.
+`leader_wait_ms`, the client gets an error that says why they weren't executed.  If a lost group may be the
+cause, the commands that don't need the locked keys go on instead.
 
 A command whose keys now span several groups gets a round of its own, and is executed like a new command.
 
@@ -184,8 +185,10 @@ class _Redirection(LightTask):
         waited_ms = 0 if first.reply == POSTPONED else self._waited_ms()
         if waited_ms > node.config.capped_leader_wait_ms:
             cause = self._locks.cause(first.group, slots, keys) if is_locked else TRYAGAIN
+            is_lasting = is_locked and self._redirects.coordinator.steps.has_lost_group
             for command in pending:
-                command.reply = cause
+                command.reply = _UNSENT if is_lasting and not self._meets_lock(command, keys or ()) else cause
+            self._request.submitted_ms = node.request_clock_ms()
             return
         if is_locked and waited_ms > LOCKS_MS_MAX and self._locks.owns(first.group, slots):
             self._redirects.keep_free(first.group, slots)
@@ -202,6 +205,16 @@ class _Redirection(LightTask):
                 self._failed_ms += self._waited_ms()
                 self._failure = first.reply if self._failed_ms >= node.config.capped_leader_wait_ms else b""
             self._request.submitted_ms = node.request_clock_ms()
+
+    def _meets_lock(self, command: _Command, locked: Collection[bytes]) -> bool:
+        """Return whether a command has all these keys, or one that a lost group is known to keep locked."""
+        number, words, slots = command.parse()
+        keys = keys_of_request(number, words)
+        return (
+            keys is None
+            or set(keys).issuperset(locked)
+            or bool(self._locks.stalled_by(command.group, slots, keys))
+        )
 
     def _may_wait_at(self, group: int, slots: Collection[int]) -> bool:
         """Return whether the leader should keep a refused write.  A lagging replica may not show the lock."""

@@ -161,7 +161,7 @@ def lost_sequencer_awaited() -> Iterator[None]:
 
 @mutation("the sequencer's jobs have separate outcomes if they need different quorums")
 def sequenced_jobs_commit_together() -> Iterator[None]:
-    with replaced(SharedBatch, _tracks=_nothing):
+    with replaced(SharedBatch, _commit=Batch._commit):
         yield
 
 

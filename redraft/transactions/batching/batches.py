@@ -55,6 +55,8 @@ class QueueHistory(Struct):
     backoff: int = 0
     has_rivals: bool = False
     """Whether the last batch that began with locks had to wait for them."""
+    has_spanned_quorums: bool = False
+    """Whether the last jobs have together needed several quorums, so that each one's keys matter."""
     keys_by_origin: dict[int, set[bytes]] = {}
     """The keys that each node's jobs have declared in the last batch on contended keys."""
     guessing_debt_ms: float = 0.0

@@ -22,6 +22,9 @@ SEQUENCED_KEYS_MAX: Final = 512
 """With more keys than this, a node's writes gain more from running in C than they lose in the lock queues."""
 CROWDED_MS: Final = 5000.0
 """How long all its divided writes then use the lock queues."""
+LOCKING_STEPS_MIN: Final = 4
+CONTENDED_STEPS_MIN: Final = 16
+"""Fewer steps are quicker one by one than in a batch that first takes free locks, or queues for them."""
 
 
 class ContendedKeys:
@@ -51,6 +54,10 @@ class ContendedKeys:
             self.hashes, self._recent = self._recent, set()
         self.hashes |= added
         self._recent |= added
+
+    def locking_steps_min(self, keys: list[bytes]) -> int:
+        """Return how many steps a pipeline on these keys needs for a batch that locks them first."""
+        return CONTENDED_STEPS_MIN if self.among(keys) else LOCKING_STEPS_MIN
 
     def among(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, each once."""

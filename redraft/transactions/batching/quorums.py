@@ -1,7 +1,9 @@
 """Decides which requests may share an outcome, so that a lost group holds up only those that need it.
 
-Groups with the same voters lose their quorums together, so they count as one *quorum*.  Requests may share an
-outcome if they need the same quorums.  Jobs that use a common key must, because one sees the other's writes.
+Groups with the same voters lose their quorums together, so they count as one *quorum*.  A commit that waits
+for a lost group keeps its keys locked, and so do those that have seen its writes.  One rule therefore holds
+for all *operations*, which are commands, scripts and MULTI blocks: those that have the same outcome, or that
+use a common key in one commit, need the same quorums.
 """
 
 from __future__ import annotations
@@ -19,6 +21,8 @@ class Quorums:
         self._node = node
         self._names: dict[int, int] = {}
         """Maps each group to the first one with the same voters."""
+        self.differ = True
+        """Whether there may be several quorums.  Otherwise, any operations may share an outcome."""
 
     def review(self) -> None:
         """Catch up with the topology.  Until then, a new group counts as a quorum of its own."""
@@ -27,6 +31,7 @@ class Quorums:
             group.group_id: firsts.setdefault(frozenset(group.voters), group.group_id)
             for group in self._node.groups
         }
+        self.differ = len(firsts) > 1
 
     def of_groups(self, groups: Iterable[int]) -> frozenset[int]:
         return frozenset([self._names.get(group, group) for group in groups])
@@ -34,18 +39,44 @@ class Quorums:
     def of_keys(self, keys: Sequence[bytes]) -> frozenset[int]:
         return self.of_groups(groups_of(self._node, keys))
 
+    def are_spanned_by(self, keys: Sequence[bytes]) -> bool:
+        return self.differ and len(self.of_keys(keys)) > 1
+
+    def are_alike(self, operations: Sequence[Sequence[bytes]]) -> bool:
+        """Return whether operations with these keys may have one outcome."""
+        return not self.differ or SharedCommit(self).admit(operations, outcome=True) == len(operations)
+
     def partition(self, requests: Sequence[Sequence[bytes]]) -> list[list[int]]:
         """Return the positions of the requests that may share each outcome, given every request's keys."""
-        if len(requests) == 1 or len(self.of_keys(list(chain.from_iterable(requests)))) <= 1:
+        if not self.are_spanned_by(list(chain.from_iterable(requests))):
             return [list(range(len(requests)))]
-        firsts, keys = connected(requests), defaultdict[int, list[bytes]](list)
-        for first, own in zip(firsts, requests, strict=True):
-            keys[first] += own
-        needed = {first: self.of_keys(own) for first, own in keys.items()}
         parts = defaultdict(list)
-        for at, first in enumerate(firsts):
-            parts[needed[first]].append(at)
+        for at, keys in enumerate(requests):
+            parts[self.of_keys(keys)].append(at)
         return list(parts.values())
+
+
+class SharedCommit:
+    """Collects the operations that may be in one commit."""
+
+    def __init__(self, quorums: Quorums) -> None:
+        self._quorums = quorums
+        self._needs: dict[Hashable, frozenset[int]] = {}
+        """Maps each key and each outcome to the quorums that its operations need."""
+
+    def admit(self, operations: Sequence[Sequence[bytes]], outcome: Hashable = None) -> int:
+        """Return how many of the leading operations fit, given their keys.  They join only if all do.
+
+        `outcome` names the one that they share, or is None if each has its own.
+        """
+        own: dict[Hashable, frozenset[int]] = {}
+        for at, keys in enumerate(operations):
+            needed = self._quorums.of_keys(keys)
+            for link in (*keys, outcome) if keys and outcome else keys:
+                if own.setdefault(link, self._needs.get(link, needed)) != needed:
+                    return at
+        self._needs |= own
+        return len(operations)
 
 
 def groups_of(node: NodeApi, keys: Sequence[bytes]) -> frozenset[int]:

@@ -57,6 +57,10 @@ class Steps:
     def has_lost_group(self) -> bool:
         return not all(self.node.has_leader(each.group_id) for each in self.node.groups)
 
+    def may_meet_lasting_locks(self, groups: Collection[int]) -> bool:
+        """Return whether these groups answer, while a lost one may keep some of their keys locked."""
+        return self.has_lost_group and not self.first_silent(groups)
+
     def lock_patience_ms(self) -> float:
         """Return how long a batch of many clients waits for locks, before it looks for the one that lasts."""
         slowdown = min(self.node.overload.slowdown, STARVED_SLOWDOWN)

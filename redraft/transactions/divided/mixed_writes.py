@@ -4,8 +4,11 @@ Each client has one write: its command, MULTI block or pipeline.  One native cal
 another merges the replies.  A bundle is split only by outcome, so no Python code runs per client.
 
 A batch that has locked its keys meets no conflicts, and needs no retry that could change a pipeline's order.
-Each operation of a long pipeline is then a write of its own.  If a lease is lost after all, its writes get
--TRYAGAIN.
+Each operation of a pipeline can then be a write of its own, as it must if they need different quorums.  If a
+lease is lost after all, its writes get -TRYAGAIN.  Without locks, the pipeline goes back to its connection.
+
+A write follows the earlier ones with which it shares a key.  Unless these need the same quorums, it waits for
+the next batch (`redraft.transactions.batching.quorums`).
 
 A write takes no locks while one of its groups has no leader or is overdue with an answer, because it might
 have to keep them for long.  Nor does it once its time is up.
@@ -24,10 +27,12 @@ from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import Done, RunningBatch
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.batching.quorums import Quorums, SharedCommit
 from redraft.transactions.commit.mixed_commit import MixedCommit
 from redraft.transactions.commit.protocol import Commit, locks_on
 from redraft.transactions.commit.steps import Steps
-from redraft.transactions.divided.ways import Way, has_long_pipeline, is_cheap, needs_all_locks
+from redraft.transactions.divided.ways import Way, is_cheap, needs_all_locks
 from redraft.transactions.requests.outcomes import AbortError, Executed, Refused, outcome_of_error
 from redraft.transactions.requests.plan import Plan, plan_writes
 from redraft.transactions.requests.transaction import (
@@ -54,12 +59,31 @@ def keys_by_client(request: Transaction) -> list[list[bytes]]:
     """Return the keys of each client of a divided request."""
     if request.clients == 1:
         return [request.divided_keys]
-    keys: list[list[bytes]] = [[] for _ in range(request.clients)]
-    for branch in _plan_of([request])[0].by_group.values():
+    return _keys_by_write(_plan_of([request])[0])
+
+
+def _keys_by_write(plan: Plan) -> list[list[bytes]]:
+    keys: list[list[bytes]] = [[] for _ in plan.needs]
+    for branch in plan.by_group.values():
         assert branch.owners is not None
-        for client, key in zip(branch.owners.keys, branch.keys, strict=True):
-            keys[client].append(key)
+        for write, key in zip(branch.owners.keys, branch.keys, strict=True):
+            keys[write].append(key)
     return keys
+
+
+def operations_by_client(request: Transaction) -> list[list[list[bytes]]]:
+    """Return the keys of each operation of each client of a divided request."""
+    if request.count == request.clients:
+        return [[keys] for keys in keys_by_client(request)]
+    keys = iter(_keys_by_write(_plan_of([], [request])[0]))
+    return [list(islice(keys, count)) for count in request.counts]
+
+
+def has_unlike_operations(quorums: Quorums, request: Transaction) -> list[bool]:
+    """Return for each client whether its pipeline's operations need different quorums."""
+    if request.count == request.clients or len(quorums.of_groups(request.branches)) == 1:
+        return [False] * request.clients
+    return [not quorums.are_alike(own) for own in operations_by_client(request)]
 
 
 def split_off(request: Transaction, keys: list[bytes]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:
@@ -108,29 +132,55 @@ def _may_begin(steps: Steps, write: Transaction) -> bool:
 class MixedWrites:
     """One attempt of a batch, whose keys must be latched."""
 
-    def __init__(self, steps: Steps, latch: Latch, running: RunningBatch[Transaction]) -> None:
-        self._steps, self._node, self._running = steps, steps.node, running
-        self._commit = Commit(steps, Retries(steps.node), latch)
+    def __init__(
+        self,
+        steps: Steps,
+        quorums: Quorums,
+        contended: ContendedKeys,
+        latch: Latch,
+        running: RunningBatch[Transaction],
+    ) -> None:
+        self._steps, self._node, self._quorums, self._running = steps, steps.node, quorums, running
+        self._contended, self._commit = contended, Commit(steps, Retries(steps.node), latch)
 
     def execute(self, batch: list[Transaction]) -> None:
         """Answer or retry each client."""
-        batch, pipelines = self._ready(batch), []
+        batch = self._sharing(self._ready(batch))
         if batch and self._running.name.way is Way.QUEUED:
             batch = self._queue_up(batch)
+        pipelines = [client for each in batch if each.needs_outcomes for client in each.by_client()]
         # A group that lacks memory or budget refuses all its writes, and they must then be retried in order.
-        if self._commit.leased and not self._node.denial and all(map(is_cheap, batch)):
-            pipelines = [client for each in filter(has_long_pipeline, batch) for client in each.by_client()]
-            batch = [each for each in batch if not has_long_pipeline(each)]
+        if pipelines and (not self._commit.leased or self._node.denial or not all(map(is_cheap, batch))):
+            while pipelines:
+                pipelines.pop(0).start_alone()
+        batch = [each for each in batch if not each.needs_outcomes]
         if self._running.name.watches:
             batch = _independent(batch)
         if batch or pipelines:
             _commit(self._commit, batch, pipelines, self._running)
         else:
-            self._commit.give_up_turn()
+            (self._commit.release if self._commit.leased else self._commit.give_up_turn)()
             self._running(0)
 
     def _ready(self, batch: list[Transaction]) -> list[Transaction]:
         return [each for each in batch if _may_begin(self._steps, each)]
+
+    def _sharing(self, batch: list[Transaction]) -> list[Transaction]:
+        """Return the writes that may be in one commit, and queue the others again."""
+        keys = (
+            list(chain.from_iterable([each.divided_keys for each in batch])) if self._quorums.differ else []
+        )
+        if len(set(keys)) == len(keys) or not self._quorums.are_spanned_by(keys):
+            return batch
+        commit, kept = SharedCommit(self._quorums), list[Transaction]()
+        for each in batch:
+            own, later = each.split([commit.admit(own) < len(own) for own in operations_by_client(each)])
+            for part in own if later else ():
+                part.plan_like(each)
+            kept += own
+            for part in later:
+                part.start(part)
+        return kept
 
     def _queue_up(self, batch: list[Transaction]) -> list[Transaction]:
         """Wait for the batch's turn or for all its locks, and return the writes that can then go ahead."""
@@ -152,6 +202,8 @@ class MixedWrites:
             commit.take_turn(locks)
             batch = self._ready(batch)
         history.has_rivals = commit.has_rivals
+        for each in batch if commit.has_rivals else ():
+            self._contended.add(each.divided_keys if each.needs_outcomes else ())
         return batch
 
 

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import DELEGATED_BYTES_MAX, SHARED_OUTCOME_OPERATIONS_MAX
+from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.commands.gates import MIXED_WRITES, SEQUENCER
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
@@ -72,7 +72,7 @@ def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: T
         )
     is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
     needed = quorums.of_groups(write.branches)
-    way = _best_way(node, contended, write, spans_quorums=len(needed) > 1)
+    way = _best_way(node, contended, write)
     # Separate outcomes cost each replica more work, and matter only for conflicts and lost quorums.
     needs_own_outcome = len(needed) > 1 or contended.hashes or write.watched
     if way is Way.OPTIMISTIC and not needs_own_outcome and plan.names <= SHORT_WRITES:
@@ -87,11 +87,13 @@ def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: T
     return WriteQueue(way, is_awaited, bool(write.watched))
 
 
-def _best_way(node: NodeApi, contended: ContendedKeys, write: Transaction, *, spans_quorums: bool) -> Way:
-    can_lock = node.semantics >= SEQUENCER
-    must_queue = (can_lock and spans_quorums and has_long_pipeline(write)) or (
-        contended.is_crowded and not write.watched
-    )
+def _best_way(node: NodeApi, contended: ContendedKeys, write: Transaction) -> Way:
+    can_lock, must_queue = node.semantics >= SEQUENCER, contended.is_crowded and not write.watched
+    if write.needs_outcomes:
+        is_possible = (
+            can_lock and write.sharing < Sharing.SAME_QUORUMS and is_cheap(write) and not node.denial
+        )
+        return Way.QUEUED if is_possible else Way.ALONE
     if write.waits_for_locks and not must_queue and fits_sequencer(node, write):
         return Way.SEQUENCED
     if write.sharing >= Sharing.SAME_QUORUMS or write.has_priority or node.semantics < MIXED_WRITES:
@@ -107,12 +109,7 @@ def _has_lost_turns(write: Transaction) -> bool:
 
 def needs_all_locks(write: Transaction) -> bool:
     """Return whether a queued write must not be left out, so that a turn in one group is not enough."""
-    return _has_lost_turns(write) or has_long_pipeline(write)
-
-
-def has_long_pipeline(write: Transaction) -> bool:
-    """Return whether a client has sent so many operations that they must have separate outcomes."""
-    return write.count > SHARED_OUTCOME_OPERATIONS_MAX and max(write.counts) > SHARED_OUTCOME_OPERATIONS_MAX
+    return _has_lost_turns(write) or write.needs_outcomes
 
 
 def fits_sequencer(node: NodeApi, request: Transaction) -> bool:

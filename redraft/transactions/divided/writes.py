@@ -27,6 +27,8 @@ from redraft.replica import direct_reads
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.batching.batches import Done, RunningBatch, await_wave
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.divided import mixed_writes
@@ -94,6 +96,8 @@ def objection(node: NodeApi, write: Transaction) -> Outcome | None:
 
 def execute(
     steps: Steps,
+    quorums: Quorums,
+    contended: ContendedKeys,
     batch: list[Transaction],
     running: RunningBatch[Transaction] | None = None,
 ) -> None:
@@ -113,7 +117,7 @@ def execute(
     if first.watched or first.absent:
         batch = [each for each in batch if _may_succeed(node, each)]
     if running is not None and running.name.way is not Way.BY_QUORUMS:
-        mixed_writes.MixedWrites(steps, latch, running).execute(batch)
+        mixed_writes.MixedWrites(steps, quorums, contended, latch, running).execute(batch)
     elif batch:
         _write(latch, steps, batch, running or (lambda _answered: None))
     elif running is not None:

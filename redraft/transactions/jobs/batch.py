@@ -9,6 +9,10 @@ thus have the jobs of all nodes.  After a conflict the keys count as contended. 
 groups then runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  Any other locks
 them.
 
+Jobs that must not share a commit, because they need different quorums, wait for the batch's next one
+(`redraft.transactions.jobs.commit_choice`).  Their declared keys decide that before they run, and the keys
+that they have used decide it again afterwards.
+
 A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
 commit.
 
@@ -53,14 +57,17 @@ from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.batching.quorums import Quorums, groups_of
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs.attempt import Attempt, UnconfirmedError
+from redraft.transactions.jobs.commit_choice import choose, unfit_delegations
 from redraft.transactions.jobs.job import (
     UNWANTED,
     JobKind,
     JobT,
+    by_sender,
     delegations_of,
     is_unwanted,
     keys_of,
     most_share_keys,
+    sender_of,
 )
 from redraft.transactions.jobs.job_runs import JOB_FAILURES, Run
 from redraft.transactions.requests import delegation
@@ -85,6 +92,7 @@ from redraft.transactions.workspace.read_set import SilentGroupError
 from redraft.transactions.workspace.workspace import AllKeysNeededError, Workspace
 
 _DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
+_KEYS, _PIPELINE = attrgetter("keys"), attrgetter("pipeline")
 UNDECLARED_MAX: Final = 64
 """The most keys that one conflict marks as contended although no job has declared them."""
 LOCKING_COMMITS_MAX: Final = 31
@@ -125,19 +133,28 @@ _NEXT_PHASES: Final = {
 }
 
 
+class _RedoError(Exception):
+    """An attempt must be redone with other jobs or locks.  The jobs will use `keys`, as far as is known."""
+
+    def __init__(self, keys: list[bytes]) -> None:
+        self.keys = keys
+
+
 class Tries(Retries):
     """What all attempts to commit the same leading jobs share."""
 
-    __slots__ = ("has_lost_jobs", "jobs_max", "patient_until_ms", "seed")
+    __slots__ = ("has_lost_jobs", "has_relocked", "jobs_max", "patient_until_ms", "seed")
 
     jobs_max: int
-    """The most jobs that this commit may include, for its size or so as not to overtake a blocked client."""
+    """The most jobs that this commit may include, for its size, its quorums or a blocked client's sake."""
     patient_until_ms: float
     """The time on the request clock after which jobs that can run in another way leave the batch."""
     seed: int
     """All attempts share it, so that a retry picks the same random keys that were locked for it."""
     has_lost_jobs: bool
     """Whether a mixed commit has left out jobs for a conflict."""
+    has_relocked: bool
+    """Whether an attempt was redone to lock exactly the keys that the jobs have used."""
 
     @property
     def elapsed_ms(self) -> float:
@@ -174,7 +191,7 @@ class Batch(Generic[JobT]):
         """The delegation from which contended jobs have come back, without having done the delegate harm."""
 
         # What the batch has learned.  Each of these changes at most once.
-        self._has_begun = False
+        self._has_begun = self._must_track = False
         self._has_conflicted = jobs[0].conflicts > 0
         self._expects_writes = False
         """Whether a job is likely to write, so that an attempt may skip the initial linearizable read."""
@@ -182,6 +199,8 @@ class Batch(Generic[JobT]):
         """Whether an attempt skipped that read and saw a stale view (`transactions.workspace.read_set`)."""
         self._jobs_max = sys.maxsize
         """The most jobs in any commit.  It drops to 1 if a commit was too large."""
+        self._run_max = sys.maxsize
+        """The most jobs in the next commit's first run, so that short commits don't each run all jobs."""
 
     def _enter(self, phase: BatchPhase) -> None:
         assert phase in _NEXT_PHASES[self._phase], f"{phase} can't follow {self._phase}"
@@ -228,6 +247,8 @@ class Batch(Generic[JobT]):
             return None
         if self._split_for_delegate():
             return self._message()
+        if any(map(_PIPELINE, jobs)) and not self._context.quorums.are_alike([job.keys for job in jobs]):
+            return None
         kind.prepare_to_send(jobs)
         if (destination := find_destination()) is None:  # The route has changed during a wait.
             return None
@@ -329,8 +350,9 @@ class Batch(Generic[JobT]):
         node, steps, kind = self._node, self._steps, self._kind
         self._expects_writes |= kind.prepare(self._jobs)
         tries = Tries(node, self._optimistic_tries, self._has_priority)
-        tries.jobs_max, tries.seed = self._jobs_max, random.getrandbits(63)
-        tries.patient_until_ms, tries.has_lost_jobs = inf, False
+        tries.jobs_max, tries.seed = min(self._jobs_max, self._run_max), random.getrandbits(63)
+        tries.patient_until_ms, tries.has_lost_jobs, tries.has_relocked = inf, False, False
+        self._run_max = min(2 * self._run_max, sys.maxsize)
         # A dict keeps the keys in a deterministic order.  None means all keys.
         to_lock: dict[bytes, None] | None = {}
         read: list[bytes] = []
@@ -342,16 +364,20 @@ class Batch(Generic[JobT]):
             steps.lined_up -= 1
             count, takes_locks = len(self._jobs), to_lock is None or tries.waits_for_locks
             attempt = self._begin_attempt(tries, has_barrier=has_barrier, takes_locks=takes_locks)
-            if to_lock is not None and len(self._jobs) < count:
+            is_cut = not self._plan_commit(tries)
+            if to_lock is not None and (is_cut or len(self._jobs) < count):
                 to_lock, read = {}, []
             if to_lock is not None and tries.waits_for_locks:
-                to_lock |= dict.fromkeys(read + keys_of(self._jobs) + self._found_earlier())
+                found = [] if tries.has_relocked else self._found_earlier()
+                to_lock |= dict.fromkeys(read + keys_of(self._jobs[: tries.jobs_max]) + found)
             reads = self._new_reads(tries, attempt, to_lock)
             try:
                 with self._publication():  # Jobs that only read take effect with their first read.
                     has_ended = not self._jobs or self._try(tries, attempt, reads)
             except AllKeysNeededError:
                 to_lock = None
+            except _RedoError as other:
+                to_lock, read = {}, other.keys
             except UnconfirmedError:
                 self._needs_round = True
             except ConflictError as conflict:
@@ -360,13 +386,16 @@ class Batch(Generic[JobT]):
                 if has_barrier and self._contended and reads.has_guessed:  # Every fetch ends the barrier.
                     tries.optimistic_tries = 0
                 count = len(self._jobs)
-                self._conflict(tries, conflict, read)
+                has_given_up = self._conflict(tries, conflict, read)
                 if to_lock is not None and len(self._jobs) < count:  # The others may not need the locked key.
                     to_lock, read = {}, []
                 may_go = tries.conflicts == 1 or self._returned is not None
-                has_ended = not self._jobs or (may_go and self._message() is not None)
+                has_ended = has_given_up or not self._jobs or (may_go and self._message() is not None)
             except AbortError as failure:
-                self._abort(failure)
+                self._abort(tries, failure)
+                has_ended = True
+            if to_lock is None and len(self._jobs) < count and self._context.quorums.differ:
+                has_ended = True  # The next job may not need all keys.
             assert has_ended or attempt.decided is None, "committed jobs must not run again"
             attempt.release()
         if self._contended:
@@ -444,8 +473,8 @@ class Batch(Generic[JobT]):
             history=self._running.history,
         )
 
-    def _conflict(self, tries: Tries, conflict: ConflictError, read: list[bytes]) -> None:
-        """Answer the jobs that won't be retried after a conflict, and wait until the next attempt is due."""
+    def _conflict(self, tries: Tries, conflict: ConflictError, read: list[bytes]) -> bool:
+        """Answer the jobs that won't be retried, and wait until the next attempt is due, or return True."""
         self._kind.conflicts += 1
         self._has_conflicted = True
         node = self._node
@@ -459,19 +488,27 @@ class Batch(Generic[JobT]):
         self._hand_back(delegations_of(self._jobs if is_recalled else unwanted))
         self._refuse(unwanted)
         is_overdue = isinstance(conflict, LockedError) and node.request_clock_ms() >= tries.patient_until_ms
-        if (outcome := tries.give_up(conflict)) is not None:
-            self._fail_all(outcome)
+        is_of_one_group = not (self.is_shared or self._running.name.quorums) and all(
+            job.sharing < Sharing.SAME_QUORUMS for job in self._jobs
+        )
+        if is_of_one_group and self._steps.may_meet_lasting_locks(groups_of(node, keys_of(self._jobs))):
+            self._running(0)
+            self._pass_on()
+        elif (outcome := tries.give_up(conflict)) is not None:
+            self._fail_first(tries, outcome)
+            return True
         elif is_overdue or isinstance(conflict, SilentGroupError):
             self._stop_waiting()
         if self._jobs and tries.should_pause:
             sleep()
+        return False
 
     def _stop_waiting(self) -> None:
         """Let go of the jobs that can run in another way, because the batch is stuck."""
-        leaving = {job.pipeline or job for job in self._jobs if job.has_fallback}
+        leaving = {sender_of(job) for job in self._jobs if job.has_fallback}
         self._running(0)
         self._hand_back(delegations_of(self._jobs))
-        self._refuse([job for job in self._jobs if (job.pipeline or job) in leaving])
+        self._refuse([job for job in self._jobs if sender_of(job) in leaving])
 
     def _mark_contended(self, read: list[bytes]) -> bool:
         """Mark the keys of a conflict as contended.  Return True unless a declared key already was."""
@@ -502,8 +539,8 @@ class Batch(Generic[JobT]):
     def _lock(self, attempt: Attempt, keys: Collection[bytes] | None) -> None:
         attempt.lock(keys)
 
-    def _fetch_declared(self, reads: GuessingReads) -> None:
-        keys = list(dict.fromkeys(keys_of(self._jobs[: self._jobs_max])))
+    def _fetch_declared(self, reads: GuessingReads, count: int) -> None:
+        keys = list(dict.fromkeys(keys_of(self._jobs[:count])))
         del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
         reads.prefetch(keys, needs_all=not self.is_shared)
 
@@ -511,12 +548,20 @@ class Batch(Generic[JobT]):
         """Take in the jobs that have come during the first reads, and return whether there were any."""
         return False
 
-    def _abort(self, failure: AbortError, /) -> None:
+    def _abort(self, tries: Tries, failure: AbortError, /) -> None:
         """Deal with a group's error, which has come before the commit."""
-        self._fail_all(outcome_of_error(failure.reply))
+        self._fail_first(tries, outcome_of_error(failure.reply))
 
-    def _tracks(self, _jobs: list[JobT], /) -> bool:
-        """Return whether a run must record each job's keys, so that the jobs can have separate outcomes."""
+    def _tracks(self, jobs: list[JobT], /) -> bool:
+        """Return whether a run must record each job's keys, because the jobs may need different quorums."""
+        return len(jobs) > 1 and (self._must_track or self._running.history.has_spanned_quorums)
+
+    def _may_mix(self, _workspace: Workspace, /) -> bool:
+        """Return whether the jobs that have run can have separate outcomes."""
+        return False
+
+    def _splits_pipelines(self, _reads: GuessingReads | None, /) -> bool:
+        """Return whether those of one pipeline can too.  Before the run, there are no reads."""
         return False
 
     def _goes_on_without(self, _job: JobT, _conflict: ConflictError, _reruns: int, /) -> bool:
@@ -532,7 +577,7 @@ class Batch(Generic[JobT]):
         assert 0 < count <= self._jobs_max
         if reads.locked is None or reads.locked:
             self._lock(attempt, reads.locked)
-        self._fetch_declared(reads)
+        self._fetch_declared(reads, count)
         if reads.fetches and self._grows(tries):  # The jobs that have joined need views from after they came.
             return False
         while jobs := self._jobs[:count]:
@@ -554,7 +599,7 @@ class Batch(Generic[JobT]):
                     reruns += 1
                     continue
                 except JOB_FAILURES as failure:
-                    self._set_aside(len(run.outcomes), failure)
+                    self._set_aside(tries, len(run.outcomes), failure)
                     return False
                 finally:
                     tries.ran(node.now_ms() - began_ms, is_rerun=reads.runs > 1)
@@ -568,21 +613,45 @@ class Batch(Generic[JobT]):
                 if self._contended:
                     self._report_shared_keys()
                 attempt.expect_messages(workspace)
-                fits = self._fill_receipts(tries, workspace, run.outcomes)
-                # The attempt's publication is overdue after a long script.
-                with self._publication() if attempt.is_stamped else nullcontext():
-                    return fits and self._commit(tries, attempt, workspace, run.outcomes)
+                return self._end_run(tries, attempt, workspace, run.outcomes)
         return True
 
-    def _set_aside(self, position: int, failure: Exception) -> None:
+    def _end_run(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
+        """Commit the jobs that have run, or return False if others must run instead."""
+        jobs, scheduler, differ = (
+            self._jobs[: len(outcomes)],
+            self._node.scheduler,
+            self._context.quorums.differ,
+        )
+        if differ:
+            self._check_commit(tries, attempt, workspace, jobs)
+        if not self._fill_receipts(tries, workspace, outcomes):
+            return False
+        timer = None
+        if differ and len(jobs) < len(self._jobs):  # The other jobs may not need a group that is late.
+            timer = scheduler.call_later(partial(self._pass_on, jobs), self._node.overload.late_ms)
+        try:
+            # The attempt's publication is overdue after a long script.
+            with self._publication() if attempt.is_stamped else nullcontext():
+                return self._commit(tries, attempt, workspace, outcomes)
+        finally:
+            if timer is not None:
+                scheduler.cancel_timer(timer)
+
+    def _set_aside(self, tries: Tries, position: int, failure: Exception) -> None:
         """Remove a job that has failed, or other nodes' jobs if a local one needs much time or all keys."""
         if (own := self._jobs[position].delegation) is not None:
             self._hand_back([own])
         elif isinstance(failure, AbortError):
             self._answer(position, [outcome_of_error(failure.reply)])
         else:
+            job = self._jobs[position]
             self._hand_back(delegations_of(self._jobs))
-            if isinstance(failure, AllKeysNeededError):
+            if not isinstance(failure, AllKeysNeededError):
+                return
+            if self._context.quorums.differ:  # The job needs all quorums, and so has a commit of its own.
+                tries.jobs_max = self._jobs.index(job) or 1
+            if self._jobs.index(job) < tries.jobs_max:
                 raise failure
 
     def _fill_receipts(self, tries: Tries, workspace: Workspace, outcomes: list[Outcome]) -> bool:
@@ -604,15 +673,19 @@ class Batch(Generic[JobT]):
         return True
 
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
-        """Commit and answer the jobs that have run.  Return False if they must run again, but fewer."""
+        """Commit and answer the jobs that have run.  Return False if they must run again."""
         delegations = delegations_of(self._jobs[: len(outcomes)])
+        if workspace.reads.locked and self._context.quorums.differ and _may_vote(attempt, workspace):
+            self._check_locks(tries, workspace.reads, len(outcomes))
         own = list(compress(outcomes, map(not_, map(_DELEGATION, self._jobs))))
         self._enter(BatchPhase.COMMITTING)
-        sent_ms = self._node.now_ms()
+        sent_ms, failed_groups = self._node.now_ms(), len(self._failures)
         try:
             attempt.commit(workspace, self._jobs[0].author if len(outcomes) == 1 else 0, delegations)
         except AbortError as failure:
             self._hand_back(delegations, Delegation.ask_for_recall)
+            if len(self._failures) > failed_groups and len(outcomes) > 1:
+                return False  # A group hasn't confirmed the reads.  The next run fails only its own jobs.
             # Retry the jobs one by one to find out which is too large.
             if failure.reply == self._kind.too_large and len(outcomes) > 1:
                 self._jobs_max = tries.jobs_max = 1
@@ -635,7 +708,69 @@ class Batch(Generic[JobT]):
         self._answer(0, own, next_may_start=decided is None or attempt.delays_commit)
         return True
 
+    # ---- which jobs share a commit ----
+
+    def _plan_commit(self, tries: Tries) -> bool:
+        """Choose the next commit's jobs by their declared keys.  Return whether all leading ones remain."""
+        jobs, quorums = self._jobs[: tries.jobs_max], self._context.quorums
+        if len(jobs) <= 1 or not quorums.differ or not quorums.are_spanned_by(keys_of(jobs)):
+            return True
+        if self.is_shared and self._kind.seem_to_read(jobs):
+            return True
+        return self._choose(tries, list(map(_KEYS, jobs)), None, is_mixed=self.is_shared)
+
+    def _check_commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, jobs: list[JobT]) -> None:
+        """Raise _RedoError unless jobs may commit together, given the keys that they have used."""
+        reads, quorums, history = workspace.reads, self._context.quorums, self._running.history
+        used = keys_of(jobs) + _keys_read(reads)
+        sessions = [each.payload.session_key for each in delegations_of(jobs) if each.payload.session_key]
+        history.has_spanned_quorums = quorums.are_spanned_by(used + sessions)
+        if not history.has_spanned_quorums or not _may_vote(attempt, workspace):
+            return
+        if workspace.footprints is not None:
+            uses = [[*job.keys, *each.keys] for job, each in zip(jobs, workspace.footprints, strict=True)]
+        elif len(jobs) == 1:
+            uses = [used]
+        else:
+            self._must_track = True
+            raise _RedoError(used)
+        if unfit := unfit_delegations(quorums, self._jobs, uses):
+            self._hand_back(unfit)
+            raise _RedoError([])
+        if self._splits_pipelines(None) and not (self._splits_pipelines(reads) or tries.has_relocked):
+            tries.has_relocked = True
+            raise _RedoError(used)
+        if not self._choose(tries, uses, reads, is_mixed=self._may_mix(workspace) and _writes(workspace)):
+            self._run_max, keys = 2 * tries.jobs_max, dict(zip(jobs, uses, strict=True))
+            raise _RedoError([key for job in self._jobs[: tries.jobs_max] for key in keys[job]])
+
+    def _choose(
+        self, tries: Tries, uses: list[list[bytes]], reads: GuessingReads | None, *, is_mixed: bool
+    ) -> bool:
+        quorums, splits = self._context.quorums, self._splits_pipelines(reads)
+        jobs, count = choose(quorums, self._jobs, uses, is_mixed=is_mixed, splits_pipelines=splits)
+        if count < len(uses):
+            self._jobs, tries.jobs_max = jobs, count
+        return count == len(uses)
+
+    def _check_locks(self, tries: Tries, reads: GuessingReads, count: int) -> None:
+        """An ordinary vote covers all leases, so these must not include other jobs' keys or quorums."""
+        used, locked = keys_of(self._jobs[:count]) + _keys_read(reads), list(reads.locked or ())
+        if tries.has_relocked or set(used).issuperset(locked):
+            return
+        if self._context.quorums.are_spanned_by(used + locked):
+            tries.jobs_max, tries.has_relocked = count, True
+            raise _RedoError(used)
+
     # ---- answers ----
+
+    def _pass_on(self, running: Sequence[JobT] = ()) -> None:
+        """Queue all jobs for another batch, except those with the same senders as the `running` ones."""
+        staying = set(map(sender_of, running))
+        jobs, self._jobs = self._jobs, [job for job in self._jobs if sender_of(job) in staying]
+        for own in by_sender(jobs):
+            if sender_of(own[0]) not in staying:
+                self._requeue(own)
 
     def _hand_back(
         self, delegations: Sequence[Delegation], reply: Callable[[Delegation], None] | None = None
@@ -661,6 +796,21 @@ class Batch(Generic[JobT]):
             self._running(len(jobs))
         self._kind.deliver(jobs, outcomes)
 
-    def _fail_all(self, outcome: Outcome) -> None:
-        self._hand_back(delegations_of(self._jobs))
-        self._answer(0, [outcome] * len(self._jobs))
+    def _fail_first(self, tries: Tries, outcome: Outcome) -> None:
+        """Fail the jobs of this commit.  Later ones may need other quorums, and get a commit of their own."""
+        failed = self._jobs[: tries.jobs_max] if self._context.quorums.differ else self._jobs
+        count = sum(job.delegation is None for job in failed)
+        self._hand_back(delegations_of(failed))
+        self._answer(0, [outcome] * count)
+
+
+def _keys_read(reads: GuessingReads) -> list[bytes]:
+    return [key for view in reads.views.values() for key in view.records]
+
+
+def _writes(workspace: Workspace) -> bool:
+    return workspace.has_written and bool(workspace.engine.written_bytes or workspace.events)
+
+
+def _may_vote(attempt: Attempt, workspace: Workspace) -> bool:
+    return attempt.is_stamped or _writes(workspace)

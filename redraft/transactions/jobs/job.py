@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Sequence
-from itertools import chain
+from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -201,6 +201,15 @@ class TransactionKind:
 
 def keys_of(jobs: Sequence[Job]) -> list[bytes]:
     return list(chain.from_iterable(map(_KEYS, jobs)))
+
+
+def sender_of(job: Job) -> object:
+    """Return what a job has in common with the others of its pipeline or delegation."""
+    return job.pipeline or job
+
+
+def by_sender(jobs: Sequence[JobT]) -> list[list[JobT]]:
+    return [list(own) for _, own in groupby(jobs, sender_of)]
 
 
 def delegations_of(jobs: Sequence[Job]) -> list[Delegation]:

@@ -2,7 +2,8 @@
 
 Jobs on one group wait in that group's queue.  Jobs on several groups wait in one of three queues whose
 batches are *shared*, whichever groups they need (`redraft.transactions.jobs.shared_batch`).  A job that has
-had to leave those waits with the others that need the same quorums.
+had to leave those waits with the others that need the same quorums.  While a group is lost, the other groups'
+batches are shared too, so that a key that stays locked fails only its own jobs.
 """
 
 from __future__ import annotations
@@ -12,13 +13,18 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, Final, Generic, NamedTuple
 
-from redraft.base.limits import SHARED_OUTCOME_OPERATIONS_MAX
-from redraft.commands.gates import MIXED_WRITES, SEQUENCER
+from redraft.commands.gates import MIXED_WRITES
 from redraft.transactions.batching.batches import Batches, RunningBatch
 from redraft.transactions.batching.quorums import groups_of
 from redraft.transactions.jobs.batch import Batch, JobContext
 from redraft.transactions.jobs.job import JobKind, JobT, keys_of
-from redraft.transactions.jobs.shared_batch import LockingBatch, OptimisticBatch, SequencedBatch
+from redraft.transactions.jobs.shared_batch import (
+    LockingBatch,
+    OptimisticBatch,
+    SequencedBatch,
+    SharedBatch,
+    may_split_pipelines,
+)
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import TOO_LATE
 from redraft.transactions.requests.transaction import WRITE_TRIES, Sharing
@@ -93,11 +99,12 @@ class JobQueues(Generic[JobT]):
     def _queue_of(self, jobs: Sequence[JobT], keys: list[bytes]) -> _JobQueue:
         context, job, groups = self._context, jobs[0], groups_of(self._node, keys)
         if len(groups) <= 1 and job.sharing < Sharing.SAME_QUORUMS:
-            return _JobQueue(Batch, job.writes, job.has_priority, min(groups, default=0))
+            batch = SharedBatch if context.steps.may_meet_lasting_locks(groups) else Batch
+            return _JobQueue(batch, job.writes, job.has_priority, min(groups, default=0))
         contended = context.contended.among(keys)
         may_share = job.sharing < Sharing.SAME_QUORUMS and not context.steps.first_silent(groups)
         if may_share and self._node.semantics >= MIXED_WRITES:
-            if self._needs_separate_outcomes(jobs, is_contended=bool(contended)):
+            if self._needs_separate_outcomes(jobs):
                 return _JobQueue(LockingBatch, job.writes, job.has_priority)
             was_sent = job.delegation is not None and job.delegation.payload.contended
             if job.writes and (was_sent or (contended and not 0 < job.conflicts < WRITE_TRIES)):
@@ -107,17 +114,15 @@ class JobQueues(Generic[JobT]):
         suspects = frozenset(contended if context.steps.has_lost_group else ())
         return _JobQueue(Batch, job.writes, job.has_priority, 0, context.quorums.of_groups(groups), suspects)
 
-    def _needs_separate_outcomes(self, jobs: Sequence[JobT], *, is_contended: bool) -> bool:
+    def _needs_separate_outcomes(self, jobs: Sequence[JobT]) -> bool:
         """Return whether jobs are a client's pipeline, of which a lost group may fail only a part."""
-        if len(jobs) == 1 or jobs[0].delegation or self._node.semantics < SEQUENCER:
+        if (
+            len(jobs) == 1
+            or jobs[0].delegation
+            or self._context.quorums.are_alike([job.keys for job in jobs])
+        ):
             return False
-        is_short = len(jobs) <= SHARED_OUTCOME_OPERATIONS_MAX
-        # In the lock queues, a short pipeline would take longer than its steps do one by one.
-        if is_short and (is_contended or not any(job.has_fallback for job in jobs)):
-            return False
-        if self._kind.seem_to_read(list(jobs)):
-            return False
-        return len(self._context.quorums.partition([job.keys for job in jobs if job.keys])) > 1
+        return may_split_pipelines(self._node) and not self._kind.seem_to_read(list(jobs))
 
     def _run(self, jobs: list[JobT], running: RunningBatch[JobT]) -> None:
         running.name.batch(self._context, self._kind, jobs, running, self.add).run()

@@ -8,12 +8,12 @@ group, it gets a batch that waits for its locks and its groups.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from functools import cache
-from itertools import groupby
 from typing import Final
 
 from redraft.commands.gates import SEQUENCER
+from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Stamp
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import await_wave
@@ -21,9 +21,8 @@ from redraft.transactions.batching.quorums import groups_of
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.jobs.attempt import Attempt
 from redraft.transactions.jobs.batch import Batch, BatchPhase, Tries
-from redraft.transactions.jobs.job import UNWANTED, Job, JobT, delegations_of, keys_of
+from redraft.transactions.jobs.job import UNWANTED, JobT, by_sender, delegations_of, keys_of, sender_of
 from redraft.transactions.jobs.mixed_jobs import NO_WRITE, MixedJobs
-from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import AbortError, Outcome, outcome_of_error
 from redraft.transactions.requests.transaction import WRITE_TRIES, LockedError, Sharing, may_be_retried
 from redraft.transactions.workspace.guesses import GuessingReads
@@ -39,15 +38,6 @@ RERUNS_MAX: Final = 2
 _Failure = LockedError | AbortError | None
 
 
-def _sender_of(job: Job) -> object:
-    """Return what a job has in common with the others of its pipeline or delegation."""
-    return job.pipeline or job
-
-
-def _by_sender(jobs: Sequence[JobT]) -> list[list[JobT]]:
-    return [list(own) for _, own in groupby(jobs, _sender_of)]
-
-
 class SharedBatch(Batch[JobT]):
     is_shared = True
 
@@ -55,7 +45,7 @@ class SharedBatch(Batch[JobT]):
 
     def _split_for_delegate(self) -> bool:
         """Delegated jobs share their outcome, so those that need other quorums go in batches of their own."""
-        senders = _by_sender(self._jobs)
+        senders = by_sender(self._jobs)
         parts = self._context.quorums.partition(list(map(keys_of, senders)))
         self._jobs, *others = ([job for at in part for job in senders[at]] for part in parts)
         for jobs in others:
@@ -71,8 +61,8 @@ class SharedBatch(Batch[JobT]):
             )
         return attempt
 
-    def _fetch_declared(self, reads: GuessingReads) -> None:
-        super()._fetch_declared(reads)
+    def _fetch_declared(self, reads: GuessingReads, count: int) -> None:
+        super()._fetch_declared(reads, count)
         if lost := reads.silent | self._failures.keys():
             self._leave([job for job in self._jobs if not lost.isdisjoint(groups_of(self._node, job.keys))])
         has_others = len(self._jobs) > 1  # A single job learns of a lock when it reads.
@@ -98,20 +88,22 @@ class SharedBatch(Batch[JobT]):
         self._running(0)
         self._leave(self._jobs)
 
-    def _abort(self, _failure: AbortError) -> None:
+    def _abort(self, _tries: Tries, _failure: AbortError) -> None:
         self._leave(self._jobs)  # Not all jobs may need the group that has failed.
 
     def _tracks(self, jobs: list[JobT]) -> bool:
-        return len(jobs) > 1 and len(self._context.quorums.of_keys(keys_of(jobs))) > 1
+        return len(jobs) > 1 and (
+            self._context.quorums.are_spanned_by(keys_of(jobs)) or super()._tracks(jobs)
+        )
 
     # ---- jobs that have had no effect ----
 
     def _leave(self, jobs: list[JobT], *, is_conflict: bool = False) -> None:
         """Take jobs out of the batch, together with the others of their pipelines."""
-        senders = set(map(_sender_of, jobs))
-        leaving = [job for job in self._jobs if _sender_of(job) in senders]
-        self._jobs = [job for job in self._jobs if _sender_of(job) not in senders]
-        for own in _by_sender(leaving):
+        senders = set(map(sender_of, jobs))
+        leaving = [job for job in self._jobs if sender_of(job) in senders]
+        self._jobs = [job for job in self._jobs if sender_of(job) not in senders]
+        for own in by_sender(leaving):
             self._retry(own, is_conflict=is_conflict)
 
     def _retry(self, jobs: list[JobT], *, is_conflict: bool) -> None:
@@ -132,20 +124,15 @@ class SharedBatch(Batch[JobT]):
                 job.sharing = Sharing.SAME_QUORUMS
             self._requeue(jobs)
 
-    def _pass_on(self) -> None:
-        """Give the jobs that have not run to the next batch, because this one waits for a late group."""
-        jobs, self._jobs = self._jobs, []
+    def _give_way(self) -> None:
+        """Let the next batch begin, because this one waits for a late group."""
         self._running(0)
-        for own in _by_sender(jobs):
-            self._requeue(own)
+        self._pass_on()
 
     # ---- the commit ----
 
-    def _splits_pipelines(self, _workspace: Workspace) -> bool:
-        return False
-
-    def _may_mix(self, workspace: Workspace, delegations: Sequence[Delegation]) -> bool:
-        reads = workspace.reads
+    def _may_mix(self, workspace: Workspace) -> bool:
+        reads, delegations = workspace.reads, delegations_of(self._jobs)
         if workspace.footprints is None or reads.locked is None or reads.leased:
             return False
         if (reads.locked or delegations) and self._node.semantics < SEQUENCER:
@@ -155,17 +142,17 @@ class SharedBatch(Batch[JobT]):
         return sum(bool(view.records) for view in reads.views.values()) > 1
 
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
-        if not self._may_mix(workspace, delegations_of(self._jobs)):
+        if not self._may_mix(workspace):
             return super()._commit(tries, attempt, workspace, outcomes)
         reads = workspace.reads
-        mixed = MixedJobs(workspace, self._jobs, splits_pipelines=self._splits_pipelines(workspace))
+        mixed = MixedJobs(workspace, self._jobs, splits_pipelines=self._splits_pipelines(reads))
         try:
             stored = workspace.write_sets() if mixed.count > 1 else None
         except AbortError:
             stored = None
         if stored and workspace.has_written:
             commit = MixedCommit(attempt.open_commit(), *mixed.plan(stored), reads.latest_clocks_ms())
-            verdicts = commit.verdicts(self._done, reply_ok=True, when_late=self._pass_on)
+            verdicts = commit.verdicts(self._done, reply_ok=True, when_late=self._give_way)
         elif stored == {} and not (reads.locked or attempt.is_stamped):
             verdicts = mixed.validate(self._done)
         else:
@@ -193,7 +180,7 @@ class SharedBatch(Batch[JobT]):
         """End each pipeline once all its writes have verdicts.  Return whether any has met a conflict."""
         waiting, end, footprints = [], 0, workspace.footprints
         assert footprints is not None
-        for own in _by_sender(self._jobs):
+        for own in by_sender(self._jobs):
             if end < len(outcomes):
                 waiting.append((end, own))
                 end += len(own)
@@ -256,15 +243,16 @@ class OptimisticBatch(SharedBatch[JobT]):
     def _contended_among(self, _keys: list[bytes]) -> list[bytes]:
         return []
 
-    def _fetch_declared(self, reads: GuessingReads) -> None:
+    def _fetch_declared(self, reads: GuessingReads, count: int) -> None:
         reads.waits_for_late_groups = False
-        super()._fetch_declared(reads)
+        super()._fetch_declared(reads, count)
 
     def _tracks(self, jobs: list[JobT]) -> bool:
         return len(jobs) > 1
 
-    def _conflict(self, _tries: Tries, _conflict: ConflictError, _read: list[bytes]) -> None:
+    def _conflict(self, _tries: Tries, _conflict: ConflictError, _read: list[bytes]) -> bool:
         self._leave(self._jobs, is_conflict=True)
+        return True
 
 
 class SequencedBatch(SharedBatch[JobT]):
@@ -300,8 +288,14 @@ class LockingBatch(SharedBatch[JobT]):
         if history.has_rivals:
             self._context.contended.add(keys or ())
 
-    def _splits_pipelines(self, workspace: Workspace) -> bool:
-        """Events must keep their order, and a group that lacks memory refuses even the writes that delete."""
-        reads = workspace.reads
-        has_all_locks = not any(reads.unlocked(view.records) for view in reads.views.values())
-        return has_all_locks and not (workspace.records_events or self._node.denial)
+    def _splits_pipelines(self, reads: GuessingReads | None) -> bool:
+        has_all_locks = reads is None or not any(
+            reads.unlocked(view.records) for view in reads.views.values()
+        )
+        return has_all_locks and may_split_pipelines(self._node)
+
+
+def may_split_pipelines(node: NodeApi) -> bool:
+    """Events must keep their order, and a group that lacks memory refuses even the writes that delete."""
+    has_events = node.config.entry_settings.event_classes or node.change_rules.in_force.rules
+    return node.semantics >= SEQUENCER and not (has_events or node.denial)

@@ -10,7 +10,8 @@ command: one native call divides them by group, and another merges the replies
 - A client's request goes back to its connection, which executes it in another way
   (`redraft.server.execution.joined_pipeline`).  This happens only if the request has failed or can't be
   batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
-  return stored values (LPOP, GETDEL), or it could take an element from a blocked client.
+  return stored values (LPOP, GETDEL), it could take an element from a blocked client, or its operations need
+  different quorums and can't have separate outcomes.
 """
 
 from __future__ import annotations
@@ -92,10 +93,7 @@ class BundleTransaction(Transaction):
             return [self]
         parts = list(map(self._continue_with, self._request.partition(bool)[1]))
         for part in parts if self.plan is not None else ():
-            part.slot_map, part.is_early = self.slot_map, self.is_early
-            part.plan = part.make_plan()
-            assert part.plan is not None
-            part.branches = part.plan.by_group
+            part.plan_like(self)
         return parts
 
     def split(self, is_apart: list[bool]) -> tuple[Sequence[Transaction], Sequence[Transaction]]:

@@ -165,6 +165,7 @@ class Transaction(Retries):
         "is_early",
         "is_keyspace_read",
         "is_wanted",
+        "needs_outcomes",
         "pipeline",
         "plan",
         "queued_ms",
@@ -211,6 +212,8 @@ class Transaction(Retries):
         self.plan: Plan | None = None
         self.is_early = False
         """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
+        self.needs_outcomes = False
+        """Whether the write has pipelines whose operations need different quorums, and so an outcome each."""
         self.sharing = Sharing.ANYWHERE
         self.delegation: Delegation | None = None
         """The delegation with which another node has sent the transaction, or None if the client is local."""
@@ -247,6 +250,17 @@ class Transaction(Retries):
     def make_plan(self) -> Plan | None:
         """Divide the commands among groups by `slot_map`, or return None if they can't be divided."""
         return make_plan(self.commands, self.slot_map)
+
+    def plan_like(self, whole: Transaction) -> None:
+        """Divide some clients of a divided request as that was divided."""
+        self.slot_map, self.is_early, self.needs_outcomes = (
+            whole.slot_map,
+            whole.is_early,
+            whole.needs_outcomes,
+        )
+        self.plan = self.make_plan()
+        assert self.plan is not None
+        self.branches = self.plan.by_group
 
     def as_commands(self) -> tuple[Sequence[ClientCommand], Then]:
         """Return the commands for a workspace, and the callback for their outcome."""

@@ -245,11 +245,6 @@ class Workspace:
         kinds = (COMMANDS_BY_NAME[name].kind for name in self._calls_in_c)
         return self._has_written or CommandKind.WRITE in kinds
 
-    @property
-    def records_events(self) -> bool:
-        """Whether the writes may come with keyspace notifications, or with changes for change streams."""
-        return self._keyspace.changes is not None or self._keyspace.capture is not None
-
     def count_writes(self) -> int:
         """Return the number of write commands that scripts have called so far."""
         calls = [*self._calls_in_c.items(), *((name, count) for (name, _), count in self.calls.items())]

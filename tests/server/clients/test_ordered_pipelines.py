@@ -71,6 +71,7 @@ def test_pipeline_that_keeps_changing_its_group_is_one_transaction(before: str, 
     with Site(ordered_pipelines=True) as site:
         client = site.client()
         client.ask(*before.split())
+        site.front.coordinator.quorums.review()
         site.node.held = True
         client.send(pipeline("INCR b", "INCR c", "INCR a", "INCR c", last))
         site.cycle()

@@ -257,6 +257,7 @@ def test_counts_of_a_pipeline_fail_for_themselves(site: Site) -> None:
     client = site.client()
     good, bad = request("EXISTS", one, two), request("EXISTS", one, three)
     client.send(good + bad + good + bad + good)
+    site.tick()  # The failures have used up a time slice, after which a batch pauses.
     client.expect(b":0\r\n" + CLUSTERDOWN + b":0\r\n" + CLUSTERDOWN + b":0\r\n")
     assert client.ask("PING") == b"+PONG\r\n"
 

@@ -1,0 +1,93 @@
+"""Group 3 is lost under random pipelines, and only what one operation has used together with it suffers.
+
+Every group counts as a quorum of its own.  The tags "b", "c" and "a" are in the groups 1, 2 and 3.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from redraft.base.resp import split_replies
+from redraft.commands.semantics import NEWEST, RELEASE_0_7
+from redraft.replica.proposals import CLUSTERDOWN, TIMEOUT
+from redraft.transactions.batching.quorums import Quorums
+from tests.rules import checks, transaction_rules
+from tests.support.campaign import seeds
+from tests.support.server.harness import Site, request
+from tests.support.server.lost_quorum import fail_group, locks
+
+TIMEOUT_MS = 5000
+INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
+DECLARED, UNDECLARED = INCREMENT % "KEYS", INCREMENT % "ARGV"
+SHORT_WRITES = ("SET $ 1", "MSET $ 1 $ 2", "DEL $ $", "MULTI; INCR $; INCR $; EXEC")
+SCRIPTS = (f"{DECLARED} 1 $", f"{DECLARED} 2 $ $", f"{UNDECLARED} 1 $ $", f"{UNDECLARED} 0 $")
+OTHERS = (
+    "GET $", "MGET $ $", "MSETNX $ 1 $ 1", "PUBLISH news 1", "MULTI; GET $; PUBLISH news 1; INCR $; EXEC",
+    "EVAL_RO return(redis.call('mget',unpack(ARGV))) 0 $ $",
+    "EVAL redis.call('keys','{a}')redis.call('incr',KEYS[1]) 1 $",
+)  # fmt: skip
+
+
+@checks(transaction_rules.OUTCOME_NEEDS_ONE_SET_OF_QUORUMS)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(60, 1000))
+def test_lost_group_holds_only_the_keys_that_were_used_with_it(seed, monkeypatch):
+    monkeypatch.setattr(Quorums, "review", lambda _quorums: None)
+    rng = Random(seed)
+    forms = rng.choice((SHORT_WRITES, SCRIPTS, rng.sample(SHORT_WRITES + SCRIPTS + OTHERS, 4)))
+    keys = [f"{{{rng.choice('abbcc')}}}{at}" for at in range(rng.choice((6, 30, 500)))]
+    with Site(
+        notify_keyspace_events=rng.choice(("", "", "KA")), ordered_pipelines=rng.random() < 0.2
+    ) as site:
+        site.node.semantics = rng.choice((NEWEST, NEWEST, NEWEST, RELEASE_0_7))
+        if seed % 3 == 0:
+            del site.node.replicas[1]
+        if rng.random() < 0.3:
+            site.front.coordinator.contended.add([key.encode() for key in keys])
+        lengths = rng.choice(([1] * 12, [2, 3, 5], [20], [70, 1, 1]))
+        pipelines = {
+            site.client(): [_filled(rng, rng.choice(forms), keys) for _ in range(each)] for each in lengths
+        }
+        lost = fail_group(site, rng.choice((b"PREPARE", b"PREPARE", b"COMMIT", rng.randrange(6))))
+        for client, operations in pipelines.items():
+            client.sock.sendall(b"".join(request(*words) for each in operations for words in each))
+        replies = _replies(site, pipelines, lost)
+        needing = [each for each, _reply in replies if _needs_lost_group(each)]
+        tied = {key for each in needing for key in _keys_of(each)}
+        locked = {key.decode() for group in (1, 2) for own in locks(site, group) for key in own}
+        assert locked <= tied
+        for operation, reply in replies:
+            assert operation in needing or tied & _keys_of(operation) or not reply.startswith(b"-"), operation
+
+
+def _filled(rng, form, keys):
+    return [
+        [rng.choice(keys) if word == "$" else word for word in line.split(" ")] for line in form.split("; ")
+    ]
+
+
+def _keys_of(operation):
+    return {word for words in operation for word in words if word.startswith("{")}
+
+
+def _needs_lost_group(operation):
+    return any("{a}" in word for words in operation for word in words)
+
+
+def _replies(site, pipelines, lost):
+    """Let time pass until all operations have ended, and return each with its last reply."""
+    site.tick(site.node.overload.late_ms)
+    site.node.led_by[3] = 0
+    found, answered = [], 0
+    for client, operations in pipelines.items():
+        while len(split_replies(client.read())) < sum(map(len, operations)):
+            site.node.unix_ms += 200
+            site.tick(200)
+            assert site.node.clock_ms < 600_000
+            while answered < len(lost) and site.node.clock_ms > lost[answered].submitted_ms + TIMEOUT_MS:
+                lost[answered].fail(TIMEOUT if lost[answered].write else CLUSTERDOWN)
+                answered += 1
+        found += [(each, [client.reply() for _ in each][-1]) for each in operations]
+    return found
