@@ -45,7 +45,7 @@ from redraft.transactions.commit.lock_waits import LockWaits
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.divided import ways, writes
-from redraft.transactions.jobs import batch, job_queues, shared_batch
+from redraft.transactions.jobs import batch, job_queues
 from redraft.transactions.reads import lookups
 from redraft.transactions.reads.lookups import Lookups
 from redraft.transactions.requests import delegation
@@ -157,7 +157,6 @@ def crowded(command: str, keys: int, clients: int) -> Load:
 
 NO_DELEGATION = returning(delegation, "is_possible", False)
 UNMIXED = setting(ways, MIXED_WRITES=inf)
-QUEUE_PER_GROUPS = returning(Quorums, "review")
 
 INCR_2 = "INCR count{2}"
 MULTI_2 = "MULTI; INCR count{1}; INCR count{2}; EXEC"
@@ -170,11 +169,9 @@ MOVE = "RPUSH a{1} x | LMOVE a{1} b{2} LEFT LEFT | LREM b{2} 1 x"
 BLOCKING_MOVE = "BLMOVE a{1} b{2} LEFT LEFT 1 | LREM b{2} 1 x"
 CELERY = "MULTI; HSET jobs{1} job{own} 1; ZADD times{2} 1 job{own}; EXEC"
 STALE_WATCH = f"WATCH count{{1}} | {INCR} | {MULTI_2}; PING"
-CONSUME = (
-    "XGROUP CREATE s{1} g 0 MKSTREAM; "
-    + "XADD s{1} * f v; " * 8
-    + "EVAL return(redis.call('XREADGROUP','GROUP','g','c','STREAMS',KEYS[1],'>')) 1 s{1}"
-)
+GET_ITEMS = ",".join(f"redis.call('GET','item{at}{{{at % 4 + 1}}}')" for at in range(12))
+UNDECLARED_ITEMS = "EVAL return({{" + GET_ITEMS + "}}) 0"
+SHARED_PIPELINE = "; ".join(f"MSET a{at}{{1}} 1 a{at}{{{at % 3 + 2}}} 1" for at in range(16))
 OVERLAPPING = tuple(
     f"MULTI; {INCR}; {each}; EXEC" for each in ("INCR a{2}", "INCR b{3}", "INCR c{2}; INCR c{3}")
 )
@@ -297,14 +294,7 @@ HEURISTICS = {
         setting(batch, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
     ),
     "queue-for-all-groups": Heuristic(
-        QUEUE_PER_GROUPS, at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2, given=UNMIXED
-    ),
-    "jobs-join-after-first-reads": Heuristic(
-        setting(shared_batch, JOINING_SHARE=inf),
-        on_six_nodes((BOTH + "count{1} count{4}",), nodes=(1, 2, 3, 4), pause_us=200, measured_rounds=150),
-        "entries",
-        1.15,
-        setting(Commit, may_answer_early=False),
+        returning(Quorums, "review"), at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2
     ),
     "locks-from-the-start": Heuristic(
         setting(batch, LOCKING_COMMITS_MAX=0),
@@ -360,13 +350,7 @@ HEURISTICS = {
     "leader-skips-read": Heuristic(
         returning(ReadSet, "_view_without_round", False), SCRIPTS_AND_WRITES, "rounds", 2
     ),
-    "guesses": Heuristic(
-        setting(guesses, RUNS_MAX=0),
-        Load((CONSUME,), (1,), nodes=(4,), size=4),
-        "rounds",
-        1.2,
-        NO_DELEGATION,
-    ),
+    "guesses": Heuristic(setting(guesses, RUNS_MAX=0), on_six_nodes((UNDECLARED_ITEMS,)), "rounds", 2),
     # Nodes without a replica
     "shared-reads": Heuristic(
         fixed(Transaction, "sharing", Sharing.SAME_QUORUMS),
@@ -406,11 +390,7 @@ HEURISTICS = {
         setting(Redirects, __init__=no_prompt_resending), MULTIS_AND_WRITES, "slowest_rounds", 2
     ),
     "lock-notices": Heuristic(
-        returning(LockWaits, "_tell_others"),
-        on_six_nodes((MULTI_2,), nodes=(4, 5, 6)),
-        "rounds",
-        1.3,
-        NO_DELEGATION,
+        returning(LockWaits, "_tell_others"), on_six_nodes((SHARED_PIPELINE,), nodes=(4, 5, 6)), "rounds", 2
     ),
     "known-indexes": Heuristic(
         no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3

@@ -96,11 +96,6 @@ class RunningBatch(Generic[Item]):
             queue.clients, queue.size = queue.clients - clients, queue.size - size
         return items
 
-    @property
-    def waiting(self) -> int:
-        """The number of pipelines and messages that wait for the next batch."""
-        return len(self._queue.items)
-
     def keep_turn(self) -> None:
         """Note that the batch has made progress on contended keys, so that a rival would only hinder it."""
         self.is_contended = True

@@ -544,10 +544,6 @@ class Batch(Generic[JobT]):
         del keys[bisect_right(list(accumulate(map(len, keys))), SCRIPT_BATCH_BYTES) :]
         reads.prefetch(keys, needs_all=not self.is_shared)
 
-    def _grows(self, _tries: Tries, /) -> bool:
-        """Take in the jobs that have come during the first reads, and return whether there were any."""
-        return False
-
     def _abort(self, tries: Tries, failure: AbortError, /) -> None:
         """Deal with a group's error, which has come before the commit."""
         self._fail_first(tries, outcome_of_error(failure.reply))
@@ -578,8 +574,6 @@ class Batch(Generic[JobT]):
         if reads.locked is None or reads.locked:
             self._lock(attempt, reads.locked)
         self._fetch_declared(reads, count)
-        if reads.fetches and self._grows(tries):  # The jobs that have joined need views from after they came.
-            return False
         while jobs := self._jobs[:count]:
             for each in set(filter(None, map(_DELEGATION, jobs))):
                 each.effects.clear()

@@ -30,8 +30,6 @@ from redraft.transactions.workspace.read_set import SilentGroupError
 from redraft.transactions.workspace.workspace import Workspace
 
 SHARED_TRIES: Final = 5
-JOINING_SHARE: Final = 0.25
-"""A sequenced batch begins anew if it can grow by this share after its first reads."""
 RERUNS_MAX: Final = 2
 """How often an optimistic batch runs again without a job that has met a conflict, before all jobs leave."""
 
@@ -257,16 +255,6 @@ class OptimisticBatch(SharedBatch[JobT]):
 
 class SequencedBatch(SharedBatch[JobT]):
     """Contended jobs, which go to the sequencer.  Its own batches have the jobs of all nodes."""
-
-    _has_grown = False
-
-    def _grows(self, tries: Tries) -> bool:
-        """Otherwise the clients would alternate in two sets."""
-        is_worthwhile = JOINING_SHARE * len(self._jobs) <= self._running.waiting
-        if self._has_grown or tries.conflicts or tries.waits_for_locks or not is_worthwhile:
-            return False
-        self._has_grown = True
-        return bool(self._take_waiting())
 
     def _contended_among(self, keys: list[bytes]) -> list[bytes]:
         return super()._contended_among(keys) or keys[:1]  # The keys may have been forgotten meanwhile.
