@@ -398,12 +398,22 @@ def _concentrate(
     fields["leader"] = leader = (leaders and _shared_leader(cluster, demand)) or layout.leader
     may_gather = (_may_gather(cluster) and not _will_fill(cluster, demand)) or _may_merge_all(cluster)
     if slots and layout.home not in cluster.by_id and may_gather:
-        home = max(cluster.main_groups, key=lambda each: (leader in each.voters, -each.group_id)).group_id
+        home = _home_for(cluster, leader)
         reason = f"{why}: gather the slots in group {home}"
         return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, **fields)
-    if leader != layout.leader:
-        return _change(cluster, DecisionKind.FOLLOW, f"{why}: let node {leader} lead", **fields)
-    return None
+    if leader == layout.leader:
+        return None
+    reason = f"{why}: let node {leader} lead"
+    if cluster.is_gathered and not layout.spreading and leader not in cluster.by_id[layout.home].voters:
+        # Gathering into the present home group would leave this node nothing to lead.
+        fields["home"] = home = _home_for(cluster, leader)
+        reason = f"{reason}, and gather the slots in group {home}"
+    return _change(cluster, DecisionKind.FOLLOW, reason, **fields)
+
+
+def _home_for(cluster: ClusterState, leader: object) -> int:
+    """Return the group in which to gather the slots, preferring one of which the leader has a replica."""
+    return max(cluster.main_groups, key=lambda each: (leader in each.voters, -each.group_id)).group_id
 
 
 def _shared_leader(cluster: ClusterState, demand: Demand) -> int:

@@ -6,7 +6,7 @@ import math
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping
-from itertools import groupby, pairwise
+from itertools import dropwhile, groupby, pairwise
 
 import pytest
 from msgspec import UNSET
@@ -464,6 +464,16 @@ def test_loads_that_take_turns_are_followed_more_and_more_slowly(other: Clients)
     assert (model.leaders()[0], model.topology.gathering.changes) == (3, 1)
 
 
+@checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
+def test_home_group_changes_if_a_new_leader_has_no_replica_of_it() -> None:
+    model = Model(5, 5)
+    model.do(SetGathering(Gathering(home=1, leader=1)))
+    model.run(300, at(5), step_s=10)
+    home = model.topology.group(model.topology.gathering.home)
+    assert (model.topology.gathering.leader, slot_count(home.slots)) == (5, SLOTS - 4)
+    assert 5 in home.voters
+
+
 def random_load(rng: random.Random, model: Model) -> None:
     cluster = rng.choice((0, 0, 0, 0.1, 0.3, 0.5, 1))
     rates = {each.node_id: rng.choice((0, 10, 1000, 2000, 3000, 30_000)) for each in model.topology.nodes}
@@ -489,10 +499,16 @@ def test_any_steady_load_comes_to_rest(seed: int, nodes: int) -> None:
         model.run(6, {})
         random_load(rng, model)
         steady, layouts = model.clients, [model.topology.gathering]
+        # A leader that the earlier loads have left without data must resign, and may return once it has some.
+        with_data = {
+            voter for each in model.topology.groups if slot_count(each.slots) > 1 for voter in each.voters
+        }
+        resigning = {layouts[0].leader} - with_data - {0}
         for _ in range(30):
             model.run(30, {node: scaled(each, rng.uniform(0.9, 1.1)) for node, each in steady.items()}, 30)
             layouts.append(model.topology.gathering)
-        for values in ([each.home for each in layouts], [each.leader or 0 for each in layouts]):
+        leaders = dropwhile(resigning.__contains__, (each.leader or 0 for each in layouts))
+        for values in ([each.home for each in layouts], leaders):
             visited = [value for value, _ in groupby(values)]
             assert len(visited) == len(set(visited)), layouts
 
