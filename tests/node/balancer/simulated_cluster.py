@@ -209,7 +209,7 @@ class SimulatedCluster:
     def _told(self, group: GroupRecord) -> GroupFacts:
         held, requests, keys = self.loads.get(group.group_id, (0.0, 0.0, 0.0))
         voters = self.configuration[group.group_id]
-        leader = next((node for node in group.voters if node in voters and self.alive(node)), 0)
+        leader = next((node for node in (*group.voters, *voters) if node in voters and self.alive(node)), 0)
         if self.noise is not None:
             requests *= self.noise.uniform(1 - self.noise_share, 1 + self.noise_share)
             held *= self.noise.uniform(1 - self.noise_share, 1 + self.noise_share)

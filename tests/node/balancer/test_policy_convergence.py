@@ -166,7 +166,7 @@ def test_slots_move_until_groups_are_balanced(seed: int) -> None:
     cluster.check_slots()
     assert cluster.log, "there was something to do"
     sizes = [load[0] for load in cluster.loads.values()]
-    limits = cluster.thresholds
+    limits, mean = cluster.thresholds, sum(sizes) / len(sizes)  # Splits may have added groups.
     assert max(sizes) <= limits.surplus * mean * 1.02 + limits.least_bytes
     assert min(sizes) >= limits.deficit * mean * 0.98 - limits.least_bytes
     assert cluster.bytes_moved <= surplus * 1.1
