@@ -107,6 +107,8 @@ def test_reads_are_of_one_instant(site: Site, keys: tuple[str, str], seed: int, 
                 written += 1
                 site.node.release(last_first=True, count=1)
                 assert writer.reply() == b":%d\r\n" % ((written + 1) // 2)
+                if not site.node.waiting:  # After many conflicts, the read pauses until the next tick.
+                    site.tick(1)
             else:
                 site.node.release(count=1)
         _, _, behind, _, ahead, _ = reader.reply().split(b"\r\n")

@@ -10,7 +10,7 @@ import pytest
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.reply import bulk
-from redraft.node.requests.prefetcher import Prefetch, Prefetcher
+from redraft.node.requests.prefetcher import KEPT_MS, Prefetch, Prefetcher
 from redraft.node.runtime.scheduler import Scheduler
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.group_reads import decode_found, encode_lookup
@@ -66,8 +66,8 @@ def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int | None) 
 def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     """In replies and contents, with evictions and checkpoints between them."""
     print("seed", seed)
-    rng, worker = Random(seed), Worker(threaded=False)
-    prefetcher, commands = Prefetcher(worker, Scheduler(lambda: 1.0)), twins.Commands(rng)
+    rng, worker, now_ms = Random(seed), Worker(threaded=False), 1.0
+    prefetcher, commands = Prefetcher(worker, Scheduler(lambda: now_ms)), twins.Commands(rng)
     engines = [kind(WatchedStore()) for kind in (DiskEngine, PythonDiskEngine)]
     in_memory, *on_disk = [Context(Keyspace(engine, twins.SLOTS)) for engine in (HashEngine(), *engines)]
     step = 0
@@ -94,6 +94,10 @@ def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogC
                 for kind in Cached:
                     engine.evict(kind, 0)
             step += 1
+    while worker.step():
+        worker.take_done()
+    now_ms += KEPT_MS  # What a read has fetched in the background stays for so long.
+    prefetcher.scheduler.tick()
     worker.close()
     assert (prefetcher.bytes, caplog.text) == (0, "")
     assert prefetcher.fetched
