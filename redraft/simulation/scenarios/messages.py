@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import permutations
 
 from redraft.node.peers.publications import ORDER_WAIT_MS
 from redraft.node.transport.client_messages import PeerAnswer
@@ -16,6 +17,9 @@ SPREAD = Shape(nodes=4, groups=2, front_ends=True, settings={"request_timeout_ms
 
 
 def _begin(stage: Stage) -> None:
+    links, pairs = stage.network.links, list(permutations(stage.cluster.machines, 2))
+    # No order is promised between nodes that lack a link, and the leaders are found before all links are up.
+    stage.until(lambda: all(pair in links and links[pair].is_up for pair in pairs), "all links")
     stage.messages.excuses_lapses = False
     stage.messages.subscribe()
     stage.wait(20)
