@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from redraft.replica.group_clock import STEP_MS
+from redraft.simulation.checkers.progress import check_slots
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.workloads.caches import SMALL_CACHE
@@ -47,7 +48,10 @@ def password_changes_behind_partition(stage: Stage) -> None:
 def documents_and_filters_fill_the_cache(stage: Stage) -> None:
     """JSON documents and Bloom filters grow until they are evicted."""
     stage.caches.start(mean_ms=2, congestions=(0,))
-    stage.wait(800)
+    for _ in range(16):  # An eviction removes the evidence, and can make a wrong size negative.
+        stage.wait(50)
+        keyspace = stage.replica(1).applier.keyspace
+        check_slots(1, keyspace, set(keyspace.slots))
 
 
 @scenario(TWO_GROUPS, is_swept=False)
