@@ -35,6 +35,8 @@ LIMITS = {
 }
 # The calls that a forwarded message adds on twelve nodes, with its reply and the entries or rounds it causes.
 FORWARDING_LIMITS = {"set": 247, "get": 250}
+SOCKETS_MAX = 2 * 96 * 96
+"""Both ends of all connections are in one process, and some machines allow it only 20,000 open files."""
 
 
 @pytest.fixture
@@ -68,7 +70,8 @@ def test_calls_per_forwarded_message_do_not_grow(count, load):
 @pytest.mark.parametrize("nodes", [24, pytest.param(96, marks=pytest.mark.campaign)])
 @pytest.mark.parametrize("load", ["set", "get"])
 def test_cluster_clients_scale_linearly(count, load, nodes):
-    cases = [Case(load, "cluster", connections=2 * nodes, nodes=size) for size in (3, nodes)]  # Equal shares.
+    connections = min(2 * nodes, SOCKETS_MAX // (2 * nodes))
+    cases = [Case(load, "cluster", connections=connections, nodes=size) for size in (3, nodes)]
     small, large = (count(case, 20)["busiest"] for case in cases)
     assert large["calls"] > 0
     for measure in small:
