@@ -88,7 +88,7 @@ class Filler:
                 time.sleep(USUAL_RETRY_S)
             if step in self._passed or step.endswith(".snap") or not order_of(self._disk).exists():
                 return run()
-            with self._lock:
+            with self._lock, self._disk.keeping_files():
                 return run() if self._is_in_step else self._attempt(step, run)
 
         return wrapped

@@ -180,10 +180,12 @@ def test_split_that_is_asked_for_on_full_disks_ends_when_they_have_room(
             cluster.check()
             return "No space left on device" in logged(node)
 
-        for disk in disks:
-            disk.fill(unit)
-        split(cluster)
-        wait_until(lambda: any(map(has_noticed, cluster.nodes)), timeout_s=LATE_S, what="a full disk")
+        with ExitStack() as full:
+            for disk in disks:
+                full.enter_context(disk.keeping_files())
+                disk.fill(unit)
+            split(cluster)
+            wait_until(lambda: any(map(has_noticed, cluster.nodes)), timeout_s=LATE_S, what="a full disk")
         for disk in disks:
             disk.make_room()
         until_split(cluster)

@@ -10,9 +10,11 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+from redraft.node.startup.data_directory import RESERVE
 
 UNITS = BLOCKS, INODES = "blocks", "inodes"
 BYTES_MAX, INODES_MAX = 512 << 20, 10_000
@@ -44,6 +46,19 @@ class SmallDisk:
             if not refusal:
                 return
         raise AssertionError(refusal)
+
+    @contextmanager
+    def keeping_files(self) -> Iterator[None]:
+        """Let no deletion of a present file free any room, except that of a node's reserve.
+
+        Nodes delete old snapshots, segments and tables in the background, also just after `fill`.
+        """
+        with ExitStack() as held:
+            for folder, folders, files in os.walk(self.path):
+                for name in {*folders, *files} - {RESERVE}:
+                    with suppress(FileNotFoundError):  # Closing an O_PATH descriptor releases no lock.
+                        held.callback(os.close, os.open(Path(folder, name), os.O_PATH))
+            yield
 
     def make_room(self) -> None:
         refusal = self._remount(WHOLE)
