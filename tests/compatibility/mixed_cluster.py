@@ -7,6 +7,7 @@ after SIGTERM or kill -9, while slots migrate.  It checks all replies at the end
 from __future__ import annotations
 
 import random
+import re
 import tempfile
 import time
 from collections.abc import Sequence
@@ -21,12 +22,12 @@ from tests.support.cluster.digests import check_digests, groups
 from tests.support.cluster.harness import Cluster, Node, redraft_command, server_environment
 from tests.support.cluster.parameters import SEED
 from tests.support.cluster.slot_moves import begin_move, until_no_moves
-from tests.support.cluster.wait import wait_until
+from tests.support.cluster.wait import DeadlineError, wait_until
 from tests.support.cluster.workload import Workload
 
 SETTINGS = {"REDRAFT_SNAPSHOT_LOG_BYTES": "64kb", "REDRAFT_LOG_TAIL_BYTES": "1kb"}
 FILL_KEYS, FILL_BYTES_MAX = 300, 2000
-SNAPSHOT_S = 30.0
+SNAPSHOT_S, FOUNDING_S = 30.0, 20.0
 SENT, INSTALLED = "has the snapshot of entry", "installed the snapshot of entry"
 """The log messages of all releases about snapshots."""
 
@@ -43,6 +44,18 @@ class MixedCluster(Cluster):
         self._filled: dict[str, bytes] = {}
         settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
         super().__init__(directory, size=size, command=partial(_command, groups), settings=settings)
+
+    def start(self) -> None:
+        """Start all nodes.  Before 0.3, two founders could fail to connect until one was restarted."""
+        if re.search(r'(?m)^version = "0\.[12]\.', (self.installed / "pyproject.toml").read_text("utf-8")):
+            founders = [node for node in self.nodes if not node.directory.exists()]
+            for node in founders:
+                node.process.start()
+            try:
+                self.wait_ready(founders, timeout_s=FOUNDING_S)
+            except DeadlineError:
+                self.kill_all()
+        super().start()
 
     def restart_with(self, node: Node, *, today: bool) -> None:
         """Start a stopped node again on its directory, with today's code or the release's."""
