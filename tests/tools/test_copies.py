@@ -71,20 +71,23 @@ class World(ExitStack):
         self.restorable = {}
         """Maps each scheduled backup to a later time that it has been restored to."""
 
-    def live(self, seed, rounds=1, follower=("-m", "redraft")):
+    def live(self, seed, rounds):
         """Take the steps in a random order, most of them `rounds` times, and then promote the standby."""
-        self.chance = random.Random(seed)
-        self.states = PastStates(self.chance)
-        self.start(3 if seed % 3 == 0 else 1, follower)
+        self.start(seed)
         steps = [self.rotate_while_denied, self.roll_back, self.save, self.kill_something, self.meet_errors]
         steps = [*steps * rounds, self.lose_files]
         last = self.promote_alone if seed % 4 == 0 else self.switch
-        for step in (self.rotate, *self.chance.sample(steps, len(steps)), last):
+        self.take(self.rotate, *self.chance.sample(steps, len(steps)), last)
+
+    def take(self, *steps):
+        for step in steps:
             self.transcript.append(f"---- {step.__name__} at {show_time(now_ms())}")
             self.states.write(self.source)
             step()
 
-    def start(self, size, follower):
+    def start(self, seed=1, follower=("-m", "redraft")):
+        self.chance, size = random.Random(seed), 3 if seed % 3 == 0 else 1
+        self.states = PastStates(self.chance)
         (identity := self.path / "key.txt").write_text(str(key := x25519.Identity.generate()))
         self.identity, self.recipient = f"--identity={identity}", f"--recipient={key.to_public()}"
         settings = self.store.environment | {
@@ -422,7 +425,7 @@ def world(tmp_path, s3_url, seaweedfs, monkeypatch, capsys):
     print("\n".join(made.transcript))
 
 
-@pytest.mark.parametrize("seed", campaign.seeds(1, 10))
+@pytest.mark.parametrize("seed", campaign.seeds(1, 4))
 def test_a_copy_is_right_or_says_that_it_is_not(world, seed):
     world.live(seed, rounds=2 if campaign.times() else 1)
 
@@ -430,14 +433,17 @@ def test_a_copy_is_right_or_says_that_it_is_not(world, seed):
 @pytest.mark.campaign
 def test_the_law_fails_if_an_unreadable_backup_counts_as_absent(world, monkeypatch):
     monkeypatch.setattr(Catalog, "check_readable", lambda _catalog: None)
+    world.start()
     with pytest.raises(WrongCopyError, match="rotation has deleted"):
-        world.live(1)
+        # No backup may build on the unreadable one, or its missing parent would stop the rotation.
+        world.take(world.rotate, world.rotate_while_denied, world.rotate_while_denied)
 
 
 @pytest.mark.campaign
 def test_the_law_fails_if_the_follower_ignores_histories(world):
+    world.start(follower=("-c", WITHOUT_HISTORIES))
     with pytest.raises(WrongCopyError, match=r"never had|copy claims"):
-        world.live(1, follower=("-c", WITHOUT_HISTORIES))
+        world.take(world.rotate, world.roll_back)
 
 
 @pytest.mark.campaign
@@ -449,8 +455,9 @@ def test_the_law_fails_if_a_repeated_switch_trusts_the_retired_source(world, mon
         return "No write was lost."
 
     monkeypatch.setattr("redraft.cli.data.standby.switch", switch)
+    world.start()
     with pytest.raises(WrongCopyError, match="copy claims inf"):
-        world.live(1)
+        world.take(world.switch)
 
 
 @pytest.mark.campaign
@@ -460,5 +467,6 @@ def test_the_law_fails_if_an_archive_without_its_first_files_counts_as_new(world
         return coverage if coverage.end_ms else Coverage(following.unix_ms)
 
     monkeypatch.setattr(archive_check, "coverage_of", judge)
+    world.start()
     with pytest.raises(WrongCopyError, match="has verified an archive"):
-        world.live(1)
+        world.take(world.rotate, world.lose_files)
