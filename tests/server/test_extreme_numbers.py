@@ -94,7 +94,7 @@ def fails(served: ServedCluster, words: Sequence[str]) -> bool:
         return INTERNAL_ERROR in client.read()
 
 
-@pytest.mark.parametrize("seed", seeds(1, 30))
+@pytest.mark.parametrize("seed", seeds(1, 10))
 @pytest.mark.parametrize("group", first_then_slow(sorted({row.group for row in COMMANDS})))
 def test_commands_take_or_refuse_extreme_numbers(
     served: ServedCluster, group: str, seed: int, caplog

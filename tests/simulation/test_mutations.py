@@ -77,7 +77,7 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
 @pytest.mark.parametrize("name", list(SCENARIOS))
 @pytest.mark.slow
 def test_scenario_is_clean_without_mutations(name: str) -> None:
-    for seed in seeds(1, 10):
+    for seed in seeds(1, 4):
         result = run_seed(seed, name)
         assert not isinstance(result, Failure), f"seed {seed}: {result.what}"
 

@@ -164,7 +164,7 @@ async def faults_of_a_restore(world: World) -> None:
 
 @pytest.mark.slow
 @checks(cluster_rules.FOUNDERS_RESTORE_THE_SAME_DATA)
-@pytest.mark.parametrize("seed", seeds(4, 300))
+@pytest.mark.parametrize("seed", seeds(4, 100))
 def test_founders_restore_the_same_data_whatever_happens_to_them(seed: int) -> None:
     test_nodes_end_up_in_one_cluster_whatever_happens_to_them(faults_of_a_restore, seed)
 

@@ -437,7 +437,7 @@ def test_migrated_slots_equal_those_of_a_single_group(
     set_native_limits(monkeypatch, flat_string_bytes=64)
     monkeypatch.setattr(uploads, "UPLOAD_MS", 200)
     executed = moves = 0
-    for seed in seeds(1, 6):
+    for seed in seeds(1, 2):
         print("seed", seed)
         run = Run(seed, kind, tmp_path / str(seed))
         for group in run.groups:

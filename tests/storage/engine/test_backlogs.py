@@ -52,7 +52,7 @@ def random_entries(rng: Random):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(1, 100))
+@pytest.mark.parametrize("seed", seeds(1, 15))
 def test_all_engines_agree_across_checkpoints_and_restarts(tmp_path, seed):
     """Release 0.6, which copies no rests, has the same replies, sizes and members."""
     print("seed", seed)

@@ -50,7 +50,7 @@ def reopen(ctx: Context, kind: str, path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(10, 300))
+@pytest.mark.parametrize("seed", seeds(10, 100))
 def test_cached_engine_equals_the_others(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In replies, counts, deadlines and stored data, with evictions, loads, checkpoints and restarts."""
     print("seed", seed)

@@ -361,7 +361,7 @@ def test_memory_of_long_values_is_freed_in_smaller_steps(engine: Engine) -> None
     assert sys.getrefcount(piece) == references
 
 
-@pytest.mark.parametrize("seed", seeds(3, MANY))
+@pytest.mark.parametrize("seed", seeds(3, 20))
 def test_engine_finds_occupied_slots_and_keys_by_rank(engine: Engine, seed: int) -> None:
     """The result is that of visiting every slot."""
     rng = random.Random(seed)

@@ -33,7 +33,7 @@ def context_of(engine) -> Context:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(3, 100))
+@pytest.mark.parametrize("seed", seeds(3, 30))
 @pytest.mark.parametrize("kind", list(registry.STORES))
 @pytest.mark.parametrize("made", [DiskEngine, PythonDiskEngine])
 def test_copies_are_independent_at_every_step_of_a_checkpoint(

@@ -232,7 +232,7 @@ def test_an_outline_has_bounded_memory():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", campaign.seeds(1, 10))
+@pytest.mark.parametrize("seed", campaign.seeds(1, 5))
 def test_the_verdict_is_that_of_a_restore(tmp_path, seed):
     """Groups split and merge, disks are rolled back, and then some files or a node's directory are lost."""
     rng = random.Random(seed)

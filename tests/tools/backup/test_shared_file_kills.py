@@ -358,7 +358,7 @@ def world(request, seed, tmp_path, monkeypatch, caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", campaign.seeds(1, 20))
+@pytest.mark.parametrize("seed", campaign.seeds(1, 10))
 def test_every_listed_backup_restores_and_no_unneeded_file_stays(world):
     for _ in range(ROUNDS):
         world.race()

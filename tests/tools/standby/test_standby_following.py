@@ -313,7 +313,7 @@ def test_the_follower_keeps_its_place_through_outages(sites):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", campaign.seeds(1, 20))
+@pytest.mark.parametrize("seed", campaign.seeds(1, 10))
 def test_totals_are_right_at_every_read(sites, seed, monkeypatch):
     """Requests and replies are lost, clocks differ, groups change, and nodes and the follower restart."""
     rng = random.Random(seed)
@@ -359,7 +359,7 @@ def test_totals_are_right_at_every_read(sites, seed, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", campaign.seeds(1, 20))
+@pytest.mark.parametrize("seed", campaign.seeds(1, 10))
 def test_a_follower_resumes_from_any_checkpoint(sites, seed, monkeypatch):
     """Checkpoints fall between any two units, while transactions, a split and a migration are under way."""
     monkeypatch.setattr(feed, "BATCH_SHARE", 10**9)

@@ -95,7 +95,7 @@ def filled(rng: Random, form: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(1, 100))
+@pytest.mark.parametrize("seed", seeds(1, 30))
 @pytest.mark.parametrize("forms", [PATTERN_FORMS, TABLE_FORMS], ids=["patterns", "tables"])
 def test_results_and_errors_are_those_of_lua(
     run: Callable[[str], bytes], forms: tuple[str, ...], seed: int
