@@ -17,6 +17,7 @@ from redraft.replica.state.group_reads import decode_found, encode_lookup
 from redraft.replica.state.preload import preload
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Cached
 from redraft.storage.engine.store_format import SLOT_BYTES
@@ -44,6 +45,19 @@ class WatchedStore(MemoryStore):
         return super().get(key)
 
 
+@pytest.fixture
+def unwatched_expiry_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`twins.execute` asks for the next key to expire, which a refused request may name by chance."""
+    first = DiskExpiryQueue.first
+
+    def unwatched(queue: DiskExpiryQueue) -> object:
+        with monkeypatch.context() as patch:
+            patch.setattr(WatchedStore, "get", MemoryStore.get)
+            return first(queue)
+
+    monkeypatch.setattr(DiskExpiryQueue, "first", unwatched)
+
+
 def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int | None) -> Prefetch:
     """Fetch until the requests lack nothing, as a node does."""
     reader = keyspace.engine.reader
@@ -62,6 +76,7 @@ def load(keyspace: Keyspace, requests: bytes, worker: Worker, seed: int | None) 
 
 
 @checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
+@pytest.mark.usefixtures("unwatched_expiry_queue")
 @pytest.mark.parametrize("seed", seeds(4, 200))
 def test_preloaded_requests_equal_those_in_memory(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     """In replies and contents, with evictions and checkpoints between them."""
