@@ -37,6 +37,11 @@ def strings_of(path):
     return {each.key.decode(): PayloadReader(each.payload[1:]).string().decode() for each in records}
 
 
+def restored_list(line):
+    reader = PayloadReader(line.split(" ", 3)[3].encode("latin-1")[1:])
+    return [reader.string().decode() for _ in range(reader.length())]
+
+
 def test_commands_are_sent_as_redis_would(site):
     """Reads and writes without an effect are left out; a transaction over all groups is one."""
     client = site.client()
@@ -134,7 +139,8 @@ def test_every_write_comes_once_and_no_half_of_a_transaction(tmp_path, seed):
 
             def follow():
                 for unit in units_of(stream):
-                    for verb, *words in map(str.split, unit):
+                    for line in unit:
+                        verb, *words = line.split()
                         if verb in {"INCRBY", "DECRBY"}:
                             amount = int(words[1]) * (1 if verb == "INCRBY" else -1)
                             strings[words[0]] = str(int(strings.get(words[0], 0)) + amount)
@@ -145,6 +151,11 @@ def test_every_write_comes_once_and_no_half_of_a_transaction(tmp_path, seed):
                             strings[words[0]] = ""
                         elif verb == "RPUSH":
                             pushed.append(words)
+                        elif verb == "RESTORE":  # Likewise, the effect on a small list is its new value.
+                            before = [each for each in pushed if each[0] == words[0]]
+                            after = [[words[0], each] for each in restored_list(line)]
+                            assert after[: len(before)] == before != after
+                            pushed.extend(after[len(before) :])
                     bank.check(dict(strings))
 
             sent = []
