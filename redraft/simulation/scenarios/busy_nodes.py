@@ -107,6 +107,7 @@ def transfer_to_busy_node(stage: Stage) -> None:
 @scenario(BUSY)
 def preferred_leader_is_busy(stage: Stage) -> None:
     """A group's preferred leader is busy while another node leads."""
+    stage.wait(500)  # A new node says that it lags until it has first measured, and is then offered nothing.
     stage.transfer(2)
     stage.wait(100)
     stage.keep_busy(1, 6000)
