@@ -188,7 +188,7 @@ def test_node_keeps_sessions_in_snapshots() -> None:
 
 def remove_snapshots(cluster: Cluster, number: int) -> None:
     for name in cluster.snapshot_files[number].names(DIRECTORY):
-        cluster.snapshot_files[number]._names.pop(name)
+        cluster.snapshot_files[number].overwrite(str(DIRECTORY / name), None)
 
 
 def flip_a_bit(cluster: Cluster, number: int) -> None:

@@ -118,7 +118,7 @@ def test_store_has_a_complete_snapshot_after_a_power_cut(keep: str) -> None:
         write(store, worker, 10)
         files.calls, files.fails_at = 0, step
         done = write(store, worker, 20) == [None]
-        files.crash(keep)
+        files.cut_power(keep)
         files.fails_at = 0
         after = SnapshotStore(DIRECTORY, files, worker)
         assert after.newest[1].index in ((20,) if done else (10, 20))

@@ -54,7 +54,7 @@ def test_mark_outlasts_a_kill_at_once_and_a_power_failure_after_its_sync(loses_p
             log.step()
     let_go(log)
     if loses_power:
-        files.crash("nothing")
+        files.cut_power("nothing")
     assert read_mark(files, MARK).sequence == sequence
 
 
@@ -74,7 +74,7 @@ def test_write_waits_for_no_sync_of_the_mark():
 def test_power_failure_at_any_step_is_not_taken_for_a_loss(seed):
     files, acknowledged = FaultyFileSystem(seed), 0
     for steps in range(40):
-        files.before_change = iter(range(steps)).__next__
+        files.effect = iter(range(steps)).__next__
         with suppress(StopIteration):
             log = WriteAheadLog.open(DIRECTORY, SMALL, files, mark=MARK)
             try:
@@ -86,7 +86,7 @@ def test_power_failure_at_any_step_is_not_taken_for_a_loss(seed):
                     acknowledged = log.group(1).last_index
             finally:
                 let_go(log)
-        files.crash()
+        files.cut_power()
     assert acknowledged > 10
 
 

@@ -53,7 +53,7 @@ def test_bit_flipped_in_a_collected_log_is_refused_or_harmless() -> None:
         log.sync()
     log.close()
     names = files.names(DIRECTORY)
-    saved = {name: files.content(name) for name in names}
+    saved = {name: files.read_file(name) for name in names}
     flips = runs(50, 150)
     for _ in range(flips):
         for name in files.names(DIRECTORY):

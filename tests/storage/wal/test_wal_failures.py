@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from redraft.base.errors import DirectoryError, StorageFailedError
 from redraft.raft.entry import HardState
 from redraft.simulation.checkers.group_log_model import contents
+from redraft.simulation.world.disk import FailingCalls
 from redraft.storage.wal import OsFileSystem, WriteAheadLog
 from redraft.storage.wal.file_system import EXHAUSTED
 from tests.rules import checks, request_rules, storage_rules
@@ -92,7 +93,7 @@ def test_log_continues_once_a_call_has_what_it_needs(
     log.take_durable()
     assert write(300) == 300
     log.close()
-    files.crash("nothing")
+    files.cut_power("nothing")
     assert opened(files).group(1).last_index == before + 300
 
 
@@ -123,7 +124,7 @@ def test_full_disk_refuses_entries_while_terms_and_votes_still_fit() -> None:
     append(log, 1, term=30)  # a new leader's NOOP
     log.sync()
     log.close()
-    files.crash("nothing")
+    files.cut_power("nothing")
     log = opened(files)
     assert (log.group(1).last_index, log.group(2).hard_state) == (count + 1, HardState(29, 2))
 
@@ -231,21 +232,12 @@ def test_start_without_any_space_is_refused(tmp_path: Path) -> None:
 
 def test_failed_read_is_named() -> None:
     """An EIO raises StorageFailedError during recovery, and names the file when an entry is read."""
-
-    class Unreadable(FaultyFileSystem):
-        failing = False
-
-        def read(self, fd: int, length: int, offset: int) -> bytes:
-            if self.failing:
-                raise OSError(errno.EIO, os.strerror(errno.EIO))
-            return super().read(fd, length, offset)
-
-    files = Unreadable()
+    files = FaultyFileSystem()
     log = opened(files)
     append(log, 1, 3)
     log.close()
     log = opened(files)
-    files.failing = True
+    files.failing = FailingCalls(frozenset({"read"}), errno.EIO, 1.0)
     with pytest.raises(StorageFailedError, match=r"0000000000000001.log failed: Input/output error"):
         log.group(1).slice(1, 3, 1000)
     with pytest.raises(StorageFailedError, match="can't be opened: Input/output error"):

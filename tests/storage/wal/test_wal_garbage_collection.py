@@ -46,7 +46,7 @@ def numbers(files: FaultyFileSystem) -> list[int]:
 
 def disk_bytes(files: FaultyFileSystem) -> int:
     """Return the size of all files."""
-    return sum(len(files.content(name)) for name in files.names(DIRECTORY))
+    return sum(len(files.read_file(name)) for name in files.names(DIRECTORY))
 
 
 def test_dead_segments_are_removed() -> None:
@@ -125,7 +125,7 @@ def test_overwritten_suffix_does_not_come_back() -> None:
     assert contents(log.group(1)) == expected
     busy(log)
     settle(log)
-    files.crash("nothing")
+    files.cut_power("nothing")
     assert contents(opened(files).group(1)) == expected
 
 
@@ -140,7 +140,7 @@ def test_old_vote_does_not_win() -> None:
         settle(log)
         log.group(1).save(HardState(term, 3))
         log.sync()
-        files.crash("nothing")
+        files.cut_power("nothing")
         log = opened(files)
         assert log.group(1).hard_state == HardState(term, 3)
 
@@ -279,7 +279,7 @@ def test_full_segment_is_truncated_to_its_used_size() -> None:
         log.step()
         log.take_durable()
     log.step()
-    sizes = [len(files.content(name)) for name in files.names(DIRECTORY)]
+    sizes = [len(files.read_file(name)) for name in files.names(DIRECTORY)]
     assert sizes[1] < 41_000 + DATA_START
     assert log.disk_bytes == sum(sizes)
     log.close()
@@ -361,7 +361,7 @@ def test_idle_log_is_sealed() -> None:
     log.maintain(5000.0)
     log.step()
     assert files.writes == writes, "once is enough"
-    files.crash("nothing")
+    files.cut_power("nothing")
     files.flip(segment_name(1), DATA_START + 100, 1)
     with pytest.raises(CorruptionError, match=segment_name(1)):
         opened(files)
@@ -388,7 +388,7 @@ def test_removed_files_that_reappear_are_removed_again() -> None:
         log.step()
         for _ in range(round_of):
             let_go(log)
-            files.crash()
+            files.cut_power()
             log = opened(files)
         while log._segments.newest.number < 3 * round_of:
             append(log, 2, size=3000)
@@ -396,12 +396,12 @@ def test_removed_files_that_reappear_are_removed_again() -> None:
                 log.step()
     log.sync()
     expected = [contents(log.group(group)) for group in (1, 3)]
-    old = {name: files._names[name] for name in files.names(DIRECTORY)}
+    old = dict(sorted(files._names.items()))
     log.group(2).compact(log.group(2).last_index)
     log.flush()
     settle(log)
     log.close()
-    gone = [name for name in old if name not in files.names(DIRECTORY)]
+    gone = [name for name in old if name not in files.paths()]
     assert len(gone) > 10
     kept = files._names
     for attempt in range(60):
@@ -410,7 +410,7 @@ def test_removed_files_that_reappear_are_removed_again() -> None:
             back = [name for name in gone if chance.random() < 0.7]
         files._names = copy.deepcopy(kept | {name: old[name] for name in back})
         log = opened(files)
-        assert not set(files.names(DIRECTORY)) & set(gone)
+        assert not set(files.paths()) & set(gone)
         assert [contents(log.group(group)) for group in (1, 3)] == expected
         log.close()
 
@@ -427,10 +427,10 @@ def test_oldest_segment_without_its_first_batch_is_refused() -> None:
     log.close()
     assert len(numbers(files)) > 3
     for name in files.names(DIRECTORY)[1:]:
-        header = SegmentHeader.decode(files.content(name), DIRECTORY / name)
+        header = SegmentHeader.decode(files.read_file(name), DIRECTORY / name)
         files.damage(name, 0, header._replace(oldest=1, oldest_sequence=1).encode())
     name = files.names(DIRECTORY)[0]
-    size = len(files.content(name))
+    size = len(files.read_file(name))
     files.damage(name, DATA_START, bytes(size - DATA_START))
     with pytest.raises(CorruptionError, match=f"{name} is missing or damaged"):
         opened(files)
@@ -444,20 +444,20 @@ def test_removal_undone_up_to_an_empty_segment_is_accepted() -> None:
         if index % 4 == 0:
             append(log, 1)
             log.sync()
-        old = {name: files._names[name] for name in files.names(DIRECTORY)}
+        old = dict(sorted(files._names.items()))
         if index == 40:
             log.group(1).compact(9)
             settle(log)
             log.close()
         files.kill()
-    gone = [name for name in old if name not in files.names(DIRECTORY)]
+    gone = [name for name in old if name not in files.paths()]
     assert len(gone) >= 8
     for first in range(len(gone)):
         after = copy.deepcopy(files)
         for name in gone[first:]:
             after._names[name] = copy.deepcopy(old[name])
         log = opened(after)
-        assert not set(after.names(DIRECTORY)) & set(gone)
+        assert not set(after.paths()) & set(gone)
         assert (log.group(1).first_index, log.group(1).last_index) == (10, 10)
         log.close()
 
@@ -469,7 +469,7 @@ def test_header_after_an_interrupted_removal_names_the_start_of_the_log() -> Non
     busy(log)
     append(log, 1, 5)
     log.sync()
-    old = {name: files._names[name] for name in files.names(DIRECTORY)}
+    old = dict(sorted(files._names.items()))
     first = numbers(files)[0]
     while (oldest := numbers(files)[0]) == first:
         settle(log, 1)
@@ -477,7 +477,7 @@ def test_header_after_an_interrupted_removal_names_the_start_of_the_log() -> Non
     files._names |= old
     log = opened(files)
     name = segment_name(log._segments.newest.number)
-    assert SegmentHeader.decode(files.content(name), DIRECTORY / name).oldest == numbers(files)[0] == oldest
+    assert SegmentHeader.decode(files.read_file(name), DIRECTORY / name).oldest == numbers(files)[0] == oldest
     log.close()
     log = opened(files)
     assert log.group(1).last_index == 5
@@ -507,7 +507,7 @@ def test_damage_found_by_the_collection_is_reported() -> None:
     log = opened(files, replace(SMALL, cache_bytes=0))
     append(log, 1, 5)
     log.sync()
-    at = files.content(segment_name(1)).index(entry(4).data)
+    at = files.read_file(segment_name(1)).index(entry(4).data)
     busy(log)
     files.flip(segment_name(1), at + 30, 2)
     with pytest.raises(
@@ -525,7 +525,7 @@ def test_damage_of_a_copy_is_refused() -> None:
     settle(log)
     log.close()
     name = files.names(DIRECTORY)[0]
-    at = files.content(name).index(entry(4).data)
+    at = files.read_file(name).index(entry(4).data)
     files.flip(name, at + 3, 2)
     with pytest.raises(
         CorruptionError, match=rf"{name} is damaged at offset {at - 40}, in a record of group 1"

@@ -20,7 +20,7 @@ SIZE = 3000
 
 def spare_bytes(files: FaultyFileSystem) -> int:
     """Return the size of the last file."""
-    return len(files.content(files.names(DIRECTORY)[-1]))
+    return len(files.read_file(files.names(DIRECTORY)[-1]))
 
 
 def write(log: WriteAheadLog, size: int = SIZE) -> None:
@@ -67,7 +67,7 @@ def test_growing_log_survives_a_power_cut_in_each_segment(kept: str, size: int) 
         while len(files.names(DIRECTORY)) < segments + 2:
             write(log, size)
             count += 1
-        files.crash(kept)
+        files.cut_power(kept)
         let_go(log)
     log = opened(files, GROWING)
     assert contents(log.group(1)) == [entry(index, size=size) for index in range(1, count + 1)]
@@ -103,7 +103,7 @@ def test_young_log_preallocates_the_room_that_it_promises_to_a_large_entry(capac
     write(log, 100_000)
     log.group(1).save(HardState(2, 1))
     log.sync()
-    files.crash("nothing")
+    files.cut_power("nothing")
     let_go(log)
     files.capacity = 2 * MIB
     log = opened(files, GROWING)

@@ -15,20 +15,21 @@ from redraft.accel.record import BATCH_HEADER, BATCH_HEADER_BYTES, batch_seal, c
 from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
 from redraft.raft.entry import Entry, HardState
 from redraft.simulation.checkers.group_log_model import contents
+from redraft.simulation.world.disk import SECTOR
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.pending_batch import encode_batch
 from redraft.storage.wal.segment_format import DATA_START, SegmentHeader, segment_name
 from tests.rules import checks, storage_rules
 from tests.storage.wal.small_log import DIRECTORY, SMALL, append, entry, opened
 from tests.support.campaign import runs, seeds, stride
-from tests.support.storage.faulty_file_system import SECTOR, FaultyFileSystem
+from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 FIRST = segment_name(1)
 
 
 def batches(files: FaultyFileSystem, name: str) -> list[int]:
     """Return the offsets of the batches in a segment."""
-    content, at, found = files.content(name), DATA_START, []
+    content, at, found = files.read_file(name), DATA_START, []
     while at + BATCH_HEADER_BYTES <= len(content) and any(content[at : at + BATCH_HEADER_BYTES]):
         found.append(at)
         at += BATCH_HEADER_BYTES + BATCH_HEADER.unpack_from(content, at)[4]
@@ -42,7 +43,7 @@ def written(count: int, size: int = 300) -> FaultyFileSystem:
     for index in range(count):
         append(log, 1 + index % 2, size=size)
         log.sync()
-    files.crash("nothing")
+    files.cut_power("nothing")
     return files
 
 
@@ -50,7 +51,7 @@ def test_first_start_creates_an_empty_log() -> None:
     """The first segment is durable when open returns."""
     files = FaultyFileSystem()
     WriteAheadLog.open(DIRECTORY, SMALL, files)
-    files.crash("nothing")
+    files.cut_power("nothing")
     assert files.names(DIRECTORY) == [FIRST]
     assert opened(files).groups() == []
 
@@ -68,7 +69,7 @@ def test_unsynced_batch_is_truncated_at_every_length() -> None:
     size = len(encode_batch(1, b"", 0)) + 40 + 304
     for length in range(0, size, 7):
         files = written(3)
-        content = files.content(FIRST)
+        content = files.read_file(FIRST)
         last = batches(files, FIRST)[-1]
         assert BATCH_HEADER_BYTES + BATCH_HEADER.unpack_from(content, last)[4] == size
         files.damage(FIRST, last + length, bytes(size - length))
@@ -104,7 +105,7 @@ def test_batch_after_a_lost_one_is_truncated() -> None:
     for _ in range(3):
         append(log, 1, size=3 * SECTOR)
     log.step()  # three batches in one sync ...
-    files.crash("all")
+    files.cut_power("all")
     second = batches(files, FIRST)[1]
     files.damage(FIRST, second, bytes(SECTOR))  # ... of which the first sector was lost
     log = opened(files)
@@ -174,7 +175,7 @@ def test_damage_of_the_last_batch_is_refused_after_a_seal() -> None:
     append(log, 1, 3)
     log.sync()
     assert log.seal() == log.seal() == log.sync()
-    files.crash("nothing")
+    files.cut_power("nothing")
     files.flip(FIRST, DATA_START + 100, 1)
     with pytest.raises(CorruptionError):
         opened(files)
@@ -202,7 +203,7 @@ def test_missing_segment_is_refused() -> None:
 def test_segment_of_another_log_is_refused() -> None:
     """A file of another node is detected by its log id, a renamed one by its number."""
     files, other = written(2), written(2)
-    header = SegmentHeader.decode(other.content(FIRST), Path(FIRST))
+    header = SegmentHeader.decode(other.read_file(FIRST), Path(FIRST))
     foreign = header._replace(number=2, log_id=header.log_id ^ 1)
     fd = files.create(DIRECTORY / segment_name(2))
     files.write(fd, foreign.encode(), 0)
@@ -216,14 +217,14 @@ def test_segment_of_another_log_is_refused() -> None:
 def test_newer_format_is_refused_without_touching_it() -> None:
     """An unknown format version is named, and the file stays unchanged."""
     files = written(2)
-    block = bytearray(files.content(FIRST)[:DATA_START])
+    block = bytearray(files.read_file(FIRST)[:DATA_START])
     block[12] = 2
     block[8:12] = crc32c(bytes(block[12:56])).to_bytes(4, "little")
     files.damage(FIRST, 0, bytes(block))
-    before = files.content(FIRST)
+    before = files.read_file(FIRST)
     with pytest.raises(DirectoryError, match="log format 2"):
         opened(files)
-    assert files.content(FIRST) == before
+    assert files.read_file(FIRST) == before
 
 
 @checks(storage_rules.ONLY_TORN_TAIL_TRUNCATED)
@@ -244,7 +245,7 @@ def test_flipped_bits_are_refused_or_harmless() -> None:
         expected = [contents(log.group(group)) for group in (1, 2, 3)]
         log.close()
         name = chance.choice(files.names(DIRECTORY))
-        files.flip(name, chance.randrange(len(files.content(name))), chance.randrange(8))
+        files.flip(name, chance.randrange(len(files.read_file(name))), chance.randrange(8))
         try:
             log = opened(files)
         except CorruptionError as error:
@@ -267,14 +268,14 @@ def test_stale_records_after_the_end_do_not_become_valid_again() -> None:
     for _ in range(3):
         append(log, 1, size=SECTOR)  # 2, 3, 4 in one sync
     log.step()
-    files.crash("all")
+    files.cut_power("all")
     places = batches(files, FIRST)
     files.damage(FIRST, places[1], bytes(places[2] - places[1]))  # 2 is lost, 3 and 4 are stale
     log = opened(files)
     assert log.group(1).last_index == 1
     append(log, 1, size=SECTOR)  # the same 2 again: 3 would fit behind it
     log.sync()
-    files.crash("all")
+    files.cut_power("all")
     log = opened(files)
     assert log.group(1).last_index == 2
     files.kill()
@@ -285,9 +286,9 @@ def test_stale_records_after_the_end_do_not_become_valid_again() -> None:
 def test_a_batch_is_valid_only_after_its_original_predecessor() -> None:
     """The checksum chain detects a batch with another predecessor, despite equal seed and sequence."""
     files = written(3)
-    header = SegmentHeader.decode(files.content(FIRST), DIRECTORY / FIRST)
+    header = SegmentHeader.decode(files.read_file(FIRST), DIRECTORY / FIRST)
     places = batches(files, FIRST)
-    second = bytearray(files.content(FIRST)[places[1] : places[2]])
+    second = bytearray(files.read_file(FIRST)[places[1] : places[2]])
     chain = int.from_bytes(second[4:8], "little")
     batch_seal(second, header.seed, chain ^ 1, 1)  # valid by itself
     files.damage(FIRST, places[1], bytes(second))
@@ -314,7 +315,7 @@ def test_recovery_makes_the_log_durable_before_it_returns() -> None:
     files.kill()
     log = WriteAheadLog.open(DIRECTORY, SMALL, files)
     assert (log.group(1).last_index, log.group(1).hard_state) == (2, HardState(4, 2))
-    files.crash("nothing")
+    files.cut_power("nothing")
     log = opened(files)
     assert (log.group(1).last_index, log.group(1).hard_state) == (2, HardState(4, 2))
 
@@ -334,7 +335,7 @@ def test_recovery_after_a_failed_fdatasync_rewrites_the_tail() -> None:
     files.kill()
     log = WriteAheadLog.open(DIRECTORY, SMALL, files)
     assert contents(log.group(1)) == [entry(1), entry(2)]
-    files.crash("nothing")
+    files.cut_power("nothing")
     assert contents(opened(files).group(1)) == [entry(1), entry(2)]
 
 
@@ -345,7 +346,7 @@ def test_repeated_restarts_use_little_disk() -> None:
         log = opened(files)
         assert log.group(1).last_index == 2
         files.kill()
-    sizes = [len(files.content(name)) for name in files.names(DIRECTORY)]
+    sizes = [len(files.read_file(name)) for name in files.names(DIRECTORY)]
     assert sum(sizes[:-2]) < 20 * 4096
     assert len(sizes) == 12
 
@@ -375,7 +376,7 @@ def test_copied_tail_is_sealed_before_open_returns() -> None:
     """Otherwise a later batch could survive that records the lost seal as durable."""
     files = written(3)
     opened(files)
-    files.crash("nothing")
+    files.cut_power("nothing")
     assert len(batches(files, segment_name(2))) == 2
 
 
@@ -451,7 +452,7 @@ def test_random_crashes_leave_a_state_after_some_flush(seed: int) -> None:
             durable = log.flush()
             history[durable] = state_of(log)
             log.close()
-        chance.choice([files.crash, files.crash, files.kill])()
+        chance.choice([files.cut_power, files.cut_power, files.kill])()
         if not log._closed:
             os.close(log.fileno())
         if chance.random() < 0.4:
@@ -460,7 +461,7 @@ def test_random_crashes_leave_a_state_after_some_flush(seed: int) -> None:
             with contextlib.suppress(KeyboardInterrupt):
                 os.close(WriteAheadLog.open(DIRECTORY, SMALL, files).fileno())
             files.before_sync = lambda: None
-            files.crash()
+            files.cut_power()
         log = opened(files)
         allowed = [after for sequence, after in history.items() if sequence >= durable]
         assert state_of(log) in allowed, f"not a state since batch {durable}"

@@ -254,7 +254,7 @@ def test_damage_found_when_reading_an_entry_is_reported() -> None:
     append(log, 3, 5)
     log.sync()
     name = files.names(DIRECTORY)[0]
-    at = files.content(name).index(entry(4).data)
+    at = files.read_file(name).index(entry(4).data)
     files.flip(name, at + 30, 2)
     assert log.group(3).slice(1, 4, 10**6) == [entry(1), entry(2), entry(3)]
     with pytest.raises(

@@ -428,7 +428,7 @@ class Cluster:
         """kill -9 and a power cut: what was not synced is gone, links break."""
         self.nodes.pop(number).close()
         self.disks[number].crash()
-        self.snapshot_files[number].crash()
+        self.snapshot_files[number].cut_power()
         for other in list(self.nodes):
             self.disconnect(number, other)
 

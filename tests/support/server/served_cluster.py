@@ -62,7 +62,7 @@ class ServedCluster:
         cluster.disks, cluster.memories, cluster.snapshot_files, cluster.incarnations = copy.deepcopy(disks)
         for number in self.fronts:
             cluster.disks[number].crash()
-            cluster.snapshot_files[number].crash()
+            cluster.snapshot_files[number].cut_power()
             self.start_rolled_back(number)
         cluster.elect()
         self.run(500)
