@@ -66,6 +66,10 @@ def one_group_is_ahead(stage: Stage) -> None:
 @scenario(TWO_GROUPS, is_swept=False)
 def groups_have_different_offsets(stage: Stage) -> None:
     """A key is renamed into a group whose clock has another offset from Unix time, and back."""
+    # No offset grows before the steady time has settled, and that gains less than a simulated clock can lose.
+    for machine in stage.cluster.machines.values():
+        machine.clock.drift(1.0)
+    stage.wait(60_000, lambda: stage.process(1).node.context.cluster_time.is_settled)
     stage.faults.machines.advance_group_clock(stage.replica(1), 10 * STEP_MS)
     stage.write(1)
     stage.until(lambda: stage.replica(1).applier.clock_offset_ms, "the new offset")

@@ -14,6 +14,7 @@ from redraft.topology.slots import slot_count
 from redraft.topology.state import Remove, SetGathering
 
 CONTROLLED = {"controller": True, "controller_interval_ms": 100}
+"""These scenarios have exact clocks, because each migration may wait 15 seconds for one that is off."""
 
 
 def _add_processes(stage: Stage, *beside: int) -> None:
@@ -62,7 +63,7 @@ def _expect_equal_shares(stage: Stage, nodes: int) -> None:
     Checker.LAYOUT.require(stage.wait(30_000, are_equal), f"{nodes} processes don't lead equal shares")
 
 
-@scenario(Shape(nodes=1, groups=3, all_slots=True, settings=CONTROLLED), is_swept=False)
+@scenario(Shape(nodes=1, groups=3, all_slots=True, settings=CONTROLLED, wrong_clocks={}), is_swept=False)
 def one_machine(stage: Stage) -> None:
     """A single machine grows from one process to four, loses power, and shrinks to the last two processes."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
@@ -77,7 +78,7 @@ def one_machine(stage: Stage) -> None:
         _expect_equal_shares(stage, 2)
 
 
-@scenario(Shape(groups=3, all_slots=True, settings=CONTROLLED), is_swept=False)
+@scenario(Shape(groups=3, all_slots=True, settings=CONTROLLED, wrong_clocks={}), is_swept=False)
 def three_machines(stage: Stage) -> None:
     """Three machines each get a second process.  All groups must stay available while one machine is down."""
     stage.clients.start(count=2, think_ms=100, pauses=False)
