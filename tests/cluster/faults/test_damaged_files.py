@@ -1,6 +1,7 @@
 """Whatever happens to one kind of file on one node, clients get all the data or the node clearly refuses.
 
-`--campaign` tries every kind of file with every damage and engine, and `-rP` prints the outcomes.
+`--campaign` tries every kind of file with every damage and engine, and `-rP` prints the outcomes.  A file
+that is the same with every engine is tried with one, which the seed chooses.
 """
 
 from __future__ import annotations
@@ -18,7 +19,15 @@ import redis
 
 from tests.rules import checks, storage_rules
 from tests.support import campaign
-from tests.support.cluster.damaged_files import DAMAGES, FOLDERS, KINDS, NEWEST_SEGMENT, damage, files_of
+from tests.support.cluster.damaged_files import (
+    DAMAGES,
+    FOLDERS,
+    KINDS,
+    METADATA,
+    NEWEST_SEGMENT,
+    damage,
+    files_of,
+)
 from tests.support.cluster.harness import READY_S, Cluster
 from tests.support.cluster.wait import wait_until
 
@@ -31,13 +40,14 @@ SETTINGS = {
     "REDRAFT_ENGINE_MEMORY_BYTES": "64kb",
     "REDRAFT_LEADER_WAIT_MS": "3000",
 }
+ENGINE_OF = {kind: list(KINDS)[(campaign.first_seed() + at) % len(KINDS)] for at, kind in enumerate(METADATA)}
 ALL_CASES = [
     (size, engine, kind, how)
     for size in (3, 1)
     for engine, kinds in KINDS.items()
     for kind in kinds
     for how in (DAMAGES[2:] if kind in FOLDERS else DAMAGES)
-    if (size, kind) != (1, "peers")
+    if (size, kind) != (1, "peers") and ENGINE_OF.get(kind, engine) == engine
 ]
 SELECTION = [
     (3, "hash", NEWEST_SEGMENT, "cut"),

@@ -11,11 +11,12 @@ from redraft.storage.wal.segment_format import DATA_START
 
 OLDEST_SEGMENT, NEWEST_SEGMENT = "oldest segment", "newest segment"
 FOLDERS = ("log", "snapshots", "engine")
-COMMON = (
-    *("identity", "revision", "log-end", "topology", "topology-changes", "peers", "clock", "semantics"),
-    *("witness", "password", "lock", "reserve", "log", OLDEST_SEGMENT, NEWEST_SEGMENT),
-    *("snapshots", "*.snap", "*.index"),
+METADATA = (
+    *("identity", "revision", "topology", "topology-changes", "peers", "clock", "semantics"),
+    *("witness", "password", "lock", "reserve"),
 )
+"""These files say nothing about the keys, and are the same with every engine."""
+COMMON = (*METADATA, "log-end", "log", OLDEST_SEGMENT, NEWEST_SEGMENT, "snapshots", "*.snap", "*.index")
 KINDS = {
     "hash": COMMON,
     "btree": (*COMMON, "engine", "data.mdb", "data-end", "lock.mdb"),
