@@ -15,14 +15,17 @@ import logging
 import os
 import random
 import resource
+import signal
 import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator
 from contextlib import closing
+from itertools import filterfalse
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, Phase, is_hypothesis_test, settings
+from pytest_timeout import Settings as Timeout
 
 from redraft.accel.native import OUTDATED, PURE_REASON
 from redraft.storage.stores import registry
@@ -36,6 +39,7 @@ from tests.support.commands.oracle import Oracle
 from tests.support.object_store import SeaweedFS
 from tests.support.recordings import recorder
 from tests.support.server.three_groups import Ours
+from tests.support.varying import varying_names
 
 TESTS = Path(__file__).parent
 LIVE = ("cli", "cluster", "testing")
@@ -50,6 +54,9 @@ OPEN_FILES_MIN = 8192
 """Some tests open thousands of connections."""
 YOUNG_OBJECTS_MAX = 20_000
 """New objects between two runs of the garbage collector; by default they are 700."""
+CAMPAIGN_TIMEOUT_S = 600
+"""For each test of a campaign that has no timeout of its own.  `--times` multiplies it."""
+TIMEOUT = pytest.StashKey[Timeout]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -57,6 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("redraft")
     group.addoption("--slow", action="store_true", help="also run the tests marked `slow`, as CI does")
     group.addoption("--campaign", action="store_true", help="run many seeds and the tests marked `campaign`")
+    group.addoption("--part", choices=campaign.PARTS, help="run one part of a campaign")
     group.addoption("--times", type=int, default=1, metavar="N", help="make a campaign N times as long")
     group.addoption("--seed", type=int, metavar="N", help="first seed of a campaign, to repeat it")
     group.addoption("--rule", metavar="NAME", help="run the tests of one rule of docs/internals/rules.md")
@@ -75,8 +83,12 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(OUTDATED)
     if (rule := config.getoption("rule")) and rule not in RULES:
         raise pytest.UsageError(f"there is no rule {rule}; docs/internals/rules.md lists the names")
+    if config.getoption("part") and not config.getoption("campaign"):
+        raise pytest.UsageError("--part needs --campaign")
     if not hasattr(config, "workerinput"):
         _configure_environment(config)
+    if campaign.times() and config.option.timeout is None:
+        config.option.timeout = CAMPAIGN_TIMEOUT_S * campaign.times()
     recorder.is_recording = config.getoption("record")
     if recorder.is_recording and campaign.times():
         raise pytest.UsageError("a campaign has other seeds each time, so it can't be recorded")
@@ -104,7 +116,6 @@ def _configure_environment(config: pytest.Config) -> None:
     if config.getoption("campaign"):
         os.environ[campaign.TIMES] = str(config.getoption("times"))
         os.environ[campaign.SEED] = str(config.getoption("seed") or random.randrange(1 << 32))
-        config.option.timeout = 0
     if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
         # Nodes start twice as fast from compiled modules: keep these, but not in the source tree.
         cache = tempfile.TemporaryDirectory(prefix="redraft-tests-")
@@ -124,9 +135,11 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """With `--rule`, import only the files that contain the rule's tests."""
-    rule = config.getoption("rule")
+    """With `--rule` or `--part`, import only the files that contain its tests."""
+    rule, part = config.getoption("rule"), config.getoption("part")
     if rule and collection_path.is_file() and collection_path.resolve() not in files_by_rule()[rule]:
+        return True
+    if part and collection_path.match("test_*.py") and campaign.part_of(collection_path) != part:
         return True
     return None
 
@@ -155,8 +168,10 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker("oracle")
     if ORACLES.intersection(fixtures) - {"redis_7_0"}:
         item.add_marker("any_oracle")
-    shares_cluster = SHARED in fixtures
-    item.add_marker(pytest.mark.xdist_group(SHARED if shares_cluster else module))
+    if SHARED in fixtures:
+        item.add_marker(pytest.mark.xdist_group(SHARED))
+    elif not campaign.times():  # In a campaign, one module can be most of a part.
+        item.add_marker(pytest.mark.xdist_group(module))
 
 
 @functools.cache
@@ -166,16 +181,31 @@ def _module_of(path: Path) -> str:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Select all tests of `--rule`, or leave out those of longer runs.  Naming files implies `--slow`."""
+    """Select all tests of `--rule`, or leave out those of other runs.  Naming files implies `--slow`."""
     _leave_combinations_to_campaigns(items)
     if rule := config.getoption("rule"):
         mark = checks(RULES[rule]).mark
         _deselect(config, items, {item for item in items if mark not in item.iter_markers("rule")})
-    if rule or campaign.times():
         return
-    with_slow = config.getoption("slow") or config.args_source is pytest.Config.ArgsSource.ARGS
-    marks = ("campaign",) if with_slow else ("campaign", "slow")
-    _deselect(config, items, {item for item in items if any(map(item.get_closest_marker, marks))})
+    are_named = config.args_source is pytest.Config.ArgsSource.ARGS
+    if not campaign.times():
+        marks = ("campaign",) if config.getoption("slow") or are_named else ("campaign", "slow")
+        _deselect(config, items, {item for item in items if any(map(item.get_closest_marker, marks))})
+    elif not are_named:
+        _deselect(config, items, set(filterfalse(_differs_from_ci, items)))
+
+
+def _differs_from_ci(item: pytest.Function) -> bool:
+    """Return whether a test does anything in a campaign that it doesn't do in CI."""
+    if item.get_closest_marker("campaign") or is_hypothesis_test(item.function):
+        return True
+    names = {item.originalname, "pytestmark", *item.fixturenames}
+    return any(names & varying_names(path) for path in (item.path, *_conftests_of(item.path.parent)))
+
+
+@functools.cache
+def _conftests_of(folder: Path) -> list[Path]:
+    return [*folder.glob("conftest.py"), *(() if folder == TESTS else _conftests_of(folder.parent))]
 
 
 def _leave_combinations_to_campaigns(items: list[pytest.Item]) -> None:
@@ -205,6 +235,24 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Choose the test's recording; what Hypothesis generates depends on its version."""
     is_generated = is_hypothesis_test(getattr(item, "function", None))
     recorder.begin(_module_of(item.path), None if is_generated else item.name)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer(item: pytest.Item, settings: Timeout) -> Generator[None, bool, bool]:
+    """Repeat the alarm, because a test can hang again: Hypothesis replays an example that has failed."""
+    item.stash[TIMEOUT] = settings
+    is_set = yield
+    if signal.getitimer(signal.ITIMER_REAL)[0]:
+        signal.setitimer(signal.ITIMER_REAL, settings.timeout, settings.timeout)
+    return is_set
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    """Set the alarm again if a failure has cancelled it, because a fixture can hang too."""
+    timeout = item.stash.get(TIMEOUT, None)
+    if timeout and timeout.method == "signal" and not signal.getitimer(signal.ITIMER_REAL)[0]:
+        item.ihook.pytest_timeout_set_timer(item=item, settings=timeout)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

@@ -19,7 +19,8 @@ def run(folder: Path, *arguments: str, **steps: str) -> tuple[int, list[str]]:
     """Run a copy that installs nothing and has other steps.  Return its status and the completed stages."""
     stubs = [f"{name}() {{ :; }}" for name in re.findall(r"(?m)^(need_\w+)\(\)", SCRIPT)]
     stubs += [f"stage_{name}() {{ {steps.get(name, ':')}; echo completed {name}; }}" for name in STAGES]
-    start = SCRIPT.index('\nselect_stages "$@"')
+    stubs.append(f"pytest() {{ {steps.get('pytest', ':')}; }}")
+    start = SCRIPT.index('\nif [ "${1:-}" = --campaign ]')
     copy = folder / ".ci/run"
     copy.parent.mkdir(exist_ok=True)
     copy.write_text("\n".join([SCRIPT[:start], *stubs, SCRIPT[start:]]), encoding="utf-8")
@@ -42,6 +43,12 @@ def test_the_workflow_has_a_job_for_each_stage() -> None:
 def test_only_the_named_stages_run(tmp_path: Path) -> None:
     assert run(tmp_path, "lint", "image") == (0, ["image", "lint"])
     assert run(tmp_path, "lint", "imgae") == (2, [])
+
+
+def test_a_campaign_runs_instead_of_the_stages(tmp_path: Path) -> None:
+    assert run(tmp_path, "--campaign", "--part", "nodes", pytest='echo "$*" >called') == (0, [])
+    assert (tmp_path / "called").read_text().endswith(" --campaign --part nodes\n")
+    assert run(tmp_path, "--campaign", pytest="false") == (1, [])
 
 
 @pytest.mark.parametrize("stage", ["tests", "image", "drills"])

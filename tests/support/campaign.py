@@ -37,9 +37,31 @@ from __future__ import annotations
 
 import os
 from collections.abc import Hashable, Iterable, Sequence, Set
+from pathlib import Path
 
 TIMES = "TEST_CAMPAIGN_TIMES"
 SEED = "TEST_CAMPAIGN_SEED"
+TESTS = Path(__file__).resolve().parents[1]
+
+PARTS = {
+    "commands": ("accel", "base", "commands", "search", "server", "storage", "transactions"),
+    "nodes": ("node", "raft", "replica", "rules", "topology"),
+    "simulator": ("simulation",),
+    "faults": ("cluster/faults",),
+    "clusters": ("cli", "cluster", "deploy", "project", "testing"),
+    "copies": ("cluster/transfer", "tools"),
+    "upgrades": ("compatibility",),
+    # These keep all cores busy, and would disturb the tests that count elections or measure pauses.
+    "programs": ("cluster/operation/test_tutorial.py", "cluster/test_benchmarks.py"),
+}
+"""The folders and files of each part of a campaign.  A part takes at most 40 minutes on two cores."""
+
+
+def part_of(file: Path) -> str | None:
+    """Return the part that names a file of tests, or else the nearest folder around it."""
+    path = file.resolve().relative_to(TESTS)
+    parts = {each: name for name, paths in PARTS.items() for each in paths}
+    return next((parts[str(each)] for each in (path, *path.parents) if str(each) in parts), None)
 
 
 def times() -> int:
