@@ -23,6 +23,7 @@ from redraft.commands.semantics import (
     RELEASE_0_6,
     RELEASE_0_7,
     RELEASE_0_8,
+    RELEASE_0_9,
 )
 
 Replay: TypeAlias = int
@@ -364,3 +365,6 @@ FILE_BACKUPS: Final[Peers] = RELEASE_0_8
 """Nodes supply the files of their stores to a backup."""
 
 # ---- release 0.9 ----
+
+LOG_HANDOVER: Final[Peers] = RELEASE_0_9
+"""A replica that may not campaign sends OfferEntries.  Only the receiver needs the version."""

@@ -73,10 +73,12 @@ from redraft.raft.messages import (
     LeaderClaims,
     LeaseGrant,
     LeaseRequest,
+    OfferEntries,
     Ping,
     Pong,
     Received,
     ReleaseLease,
+    RequestEntries,
     RequestVote,
     RevokeLease,
     Support,
@@ -129,7 +131,8 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
     return {
         **dict.fromkeys((AppendEntries, RequestVote, VoteReply, TimeoutNow), raft.on_message),
         AppendReply: raft.on_append_reply,
-        **dict.fromkeys((LeaseGrant, Received, RevokeLease, ReleaseLease), raft.on_lease_message),
+        **dict.fromkeys((LeaseGrant, Received, RevokeLease, ReleaseLease), raft.on_side_message),
+        **dict.fromkeys((OfferEntries, RequestEntries), raft.on_side_message),
         LeaseRequest: lambda peer, group, message: gateways[group].reads.on_lease_request(peer, message),
         InstallSnapshot: raft.on_install_snapshot,
         InstallSnapshotReply: raft.on_install_snapshot_reply,
@@ -253,8 +256,8 @@ class RaftMessages:
                 index,
             )
 
-    def on_lease_message(self, peer: int, group: int, message: Any) -> None:
-        """Pass a message about a read lease to the group's replica.  It must not wait for one to appear."""
+    def on_side_message(self, peer: int, group: int, message: Any) -> None:
+        """Pass on a message about a read lease or a log handover.  It must not wait for a replica."""
         if (replica := self._replicas.get(group)) is not None:
             replica.raft.step(peer, message, self._context.now_ms())
             self._work.stepped(replica)

@@ -13,8 +13,8 @@ It must also:
 - with shared heartbeats (`liveness`): pass `leader_contact_ms`, call `quorum_contact` on each heartbeat, and
   report a new (leader, term) to `Liveness` before sending anything else.
 
-The rules are in `follower`, `election`, `replication`, `membership`, `leader_transfer` and `read_leases`,
-the invariants in `state`.
+The rules are in `follower`, `election`, `replication`, `membership`, `leader_transfer`, `log_handover` and
+`read_leases`, the invariants in `state`.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from redraft.raft import (
     follower,
     install_snapshot,
     leader_transfer,
+    log_handover,
     membership,
     read_leases,
     replication,
@@ -39,9 +40,11 @@ from redraft.raft.messages import (
     InstallSnapshotReply,
     LeaseGrant,
     LeaseRequest,
+    OfferEntries,
     RaftMessage,
     Received,
     ReleaseLease,
+    RequestEntries,
     RequestVote,
     RevokeLease,
     TimeoutNow,
@@ -155,6 +158,10 @@ class Raft(State):
             election.on_vote_reply(self, sender, message, now_ms)
         elif isinstance(message, TimeoutNow):
             election.on_timeout_now(self, message, now_ms)
+        elif type(message) is OfferEntries:
+            log_handover.on_offer(self, sender, message, now_ms)
+        elif type(message) is RequestEntries:
+            log_handover.offer(self, sender, message.hint_index, message.hint_term)
         elif message.term == self.term:
             self._step_lease(sender, message)
 

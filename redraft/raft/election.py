@@ -12,6 +12,7 @@ from __future__ import annotations
 from msgspec.structs import astuple
 
 from redraft.base.rare_states import reached
+from redraft.raft import log_handover
 from redraft.raft.log_view import is_up_to_date
 from redraft.raft.membership import may_campaign
 from redraft.raft.messages import AppendEntries, RequestVote, TimeoutNow, VoteReply
@@ -36,6 +37,8 @@ def tick_election(state: State, now_ms: float) -> None:
     else:
         state.become_follower(state.term, 0, now_ms)
         state.restart_timer(now_ms)
+        if state.is_uninitialized:
+            log_handover.offer_to_voters(state)
 
 
 def on_leader_lost(state: State, now_ms: float) -> None:
@@ -134,9 +137,11 @@ def on_request_vote(state: State, sender: int, message: RequestVote, now_ms: flo
     if term > state.term and not pre_vote:
         state.become_follower(term, 0, now_ms)
     free = term > state.term or (state.voted_for in (0, sender) and state.leader_id in (0, sender))
-    abstains = state.is_uninitialized and not state.votes_uninitialized
-    if abstains or not free or not is_up_to_date(state.log, last_log_index, last_log_term):
+    is_outdated = not is_up_to_date(state.log, last_log_index, last_log_term)
+    if state.abstains or not free or is_outdated:
         _reply(state, sender, VoteReply(state.term, pre_vote, False))
+        if is_outdated:
+            log_handover.offer(state, sender, last_log_index, last_log_term)
         return
     if pre_vote:
         # Give the candidate time to win, or two nodes that lost the leader together would split the vote.

@@ -42,7 +42,7 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
     if entries:
         assert entries[0].index == prev_index + 1
         if prev_index < last_index:
-            entries = _new_entries(state, entries)
+            entries = new_entries(state, entries)
         if entries:
             found = configurations_in(entries)
             log.append(entries)
@@ -61,13 +61,13 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
 def _helps_to_commit(state: State, message: AppendEntries) -> bool:
     """Return whether an uninitialized replica should take an append instead of asking for a snapshot.
 
-    It can use only a snapshot that reaches its log and lists it.  A leader that has restarted may not know
-    that so much is committed, and may need this replica's acknowledgement to find out.
+    It can use only a snapshot that reaches its log, lists it and has at least one entry.  A leader that has
+    restarted may not know that so much is committed, and may need this replica's acknowledgement to find out.
     """
-    return state.votes_uninitialized and message.commit_index < state.configuration_index
+    return state.votes_uninitialized and message.commit_index < max(state.configuration_index, 1)
 
 
-def _new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+def new_entries(state: State, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
     """Return `entries` without the prefix that the log already contains.
 
     A delayed append may end before the log does, so only a conflict may truncate the log (§5.3).

@@ -10,8 +10,8 @@ A replica without room for a snapshot may *discard* its state first.  The driver
 is uninitialized, but has the same log and `votes_uninitialized`.
 
 - It votes as before.  Raft's safety rests on logs, terms and votes, which it has kept.
-- It never campaigns, and no election needs it to.  It discards only if its log lacks a committed entry, so
-  every quorum has a voter with a better log.
+- It discards only if its log lacks a committed entry, so at that moment a quorum has newer data.
+- It never campaigns.  If its log later becomes the best, it passes that on instead (`log_handover`).
 - Its commit_index stays at the start of its log.  It applies nothing, and takes any snapshot from there on,
   however far its uncommitted entries go.
 """

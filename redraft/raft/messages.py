@@ -105,6 +105,30 @@ class InstallSnapshotReply(msgspec.Struct, frozen=True, gc=False):
     done: bool
 
 
+# ---- the log of a replica that may not campaign (log_handover.py), since release 0.9 ----
+
+
+class OfferEntries(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """Carries some entries after `prev_log_index`, of a log that ends at `last_log_index` in `term`."""
+
+    term: int
+    last_log_index: int
+    prev_log_index: int
+    prev_log_term: int
+    entries: tuple[Entry, ...]
+
+
+class RequestEntries(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """Asks for the entries after (`hint_index`, `hint_term`), beyond which the two logs can't match.
+
+    `term` is copied from the offer.
+    """
+
+    term: int
+    hint_index: int
+    hint_term: int
+
+
 # ---- read leases (read_leases.py), since release 0.6 ----
 
 
@@ -148,7 +172,10 @@ class ReleaseLease(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 LeaseMessage: TypeAlias = LeaseRequest | LeaseGrant | Received | RevokeLease | ReleaseLease
-RaftMessage: TypeAlias = RequestVote | VoteReply | AppendEntries | AppendReply | TimeoutNow | LeaseMessage
+HandoverMessage: TypeAlias = OfferEntries | RequestEntries
+RaftMessage: TypeAlias = (
+    RequestVote | VoteReply | AppendEntries | AppendReply | TimeoutNow | HandoverMessage | LeaseMessage
+)
 """Messages handled by `Raft.step`, except for LeaseRequest, which goes to `Raft.offer_lease`."""
 SnapshotMessage: TypeAlias = InstallSnapshot | InstallSnapshotReply
 """The snapshot transfer messages, which the driver handles.

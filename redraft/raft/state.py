@@ -248,6 +248,11 @@ class State:
         self.configuration = configuration if self.is_uninitialized else self.configurations[-1][1]
 
     @property
+    def abstains(self) -> bool:
+        """Whether the replica grants no votes, because it may have lost entries that it acknowledged."""
+        return self.is_uninitialized and not self.votes_uninitialized
+
+    @property
     def is_settled(self) -> bool:
         """Whether `configuration` is committed and no change is in progress, as far as this node knows."""
         return self.configuration_index <= self.commit_index and not self.configuration.is_joint

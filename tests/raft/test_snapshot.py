@@ -22,7 +22,7 @@ from redraft.raft.replication import PADDING_ENTRIES_MAX
 from redraft.simulation.core.memory_log import MemoryLog
 from tests.rules import checks, raft_rules
 from tests.support.raft.figures import terms_of
-from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
+from tests.support.raft.group import TIMEOUT_MS, Group, discarded, raft_of, sent
 
 THREE = Configuration((1, 2, 3))
 
@@ -354,17 +354,9 @@ def test_idle_leader_extends_its_log_to_the_end_of_a_longer_lost_one() -> None:
 # ---- a replica that has discarded its state ----
 
 
-def discarded(*terms: int, compacted: int, node_id: int = 1) -> Raft:
-    """An uninitialized replica that still has the log after `compacted`."""
-    raft = raft_of(*terms, node_id=node_id, voters=0, applied_index=compacted)
-    raft.log.compact(compacted)
-    raft.votes_uninitialized = True
-    return raft
-
-
 @checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
 def test_only_a_replica_that_lacks_a_committed_entry_may_discard_its_state() -> None:
-    """Otherwise it might be the only one that can win an election."""
+    """Otherwise it might be the only one that has the data."""
     raft = raft_of(1, 1, 2)
     assert [raft.may_discard(piece(3, *end)) for end in ((3, 2), (3, 3), (4, 2))] == [False, True, True]
     assert not discarded(1, 1, 2, compacted=1).may_discard(piece(3, 4, 2))
@@ -377,10 +369,11 @@ def test_replica_without_its_state_votes_by_its_log_and_never_campaigns() -> Non
     raft.step(2, AppendEntries(1, 2, 1, 0, (entry,)), 0.0)
     assert sent(raft) == [(2, AppendReply(1, True, 3, 0, 0))]
     raft.tick(10 * TIMEOUT_MS)
-    assert (raft.role, raft.configuration, sent(raft)) == (Role.FOLLOWER, Configuration(), [])
+    assert (raft.role, raft.configuration) == (Role.FOLLOWER, Configuration())
+    assert not any(isinstance(message, RequestVote) for _peer, message in sent(raft))
     for last_index, is_granted in ((2, False), (3, True)):
         raft.step(3, RequestVote(2, False, last_index, 1, False), 10 * TIMEOUT_MS)
-        assert sent(raft) == [(3, VoteReply(2, False, is_granted))]
+        assert sent(raft)[-1] == (3, VoteReply(2, False, is_granted))
 
 
 @checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
@@ -394,3 +387,16 @@ def test_new_leader_refills_the_replica_without_which_it_cannot_commit(known_com
     group.advance(2 * TIMEOUT_MS)
     assert not stale.is_uninitialized
     assert leader.commit_index == stale.commit_index == stale.last_index == 5
+
+
+@checks(raft_rules.DISCARDED_STATE_KEEPS_VOTE)
+def test_leader_that_knows_of_no_commit_refills_a_replica_whose_log_is_whole() -> None:
+    """There is no snapshot of an empty log."""
+    stale = discarded(1, compacted=0, node_id=3)
+    group = Group(raft_of(1, 1, node_id=2), stale)
+    group.disconnected.add(1)
+    leader = group.elect(2)
+    leader.propose(EntryKind.BATCHES, b"")
+    group.advance(2 * TIMEOUT_MS)
+    assert not stale.is_uninitialized
+    assert leader.commit_index == stale.commit_index == 4

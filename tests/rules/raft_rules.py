@@ -65,6 +65,13 @@ DISCARDED_STATE_KEEPS_VOTE = Rule(
     "the other two voters can't elect a leader.",
     mutations=("no-vote-after-discard",),
 )
+BEST_LOG_IS_HANDED_OVER = Rule(
+    "A replica that may not campaign offers its entries to each candidate that it denies because of its log. "
+    "A replica without a leader takes them if they come from a better log.",
+    without_it="A replica without a state, or a learner, has the best log of a majority and blocks every "
+    "election.",
+    mutations=("log-not-handed-over",),
+)
 SNAPSHOT_FOR_LAGGING_FOLLOWER = Rule(
     "A follower that needs entries which are no longer in the log gets a snapshot. The leader keeps the log "
     "after that snapshot while it makes the snapshot.",

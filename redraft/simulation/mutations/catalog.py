@@ -157,6 +157,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "received-file-not-synced": (transfers.power_cut_after_transfer_of_files, Checker.RECOVERY),
     "unfinished-file-kept": (transfers.power_cuts_in_transfer_of_files, Checker.RECOVERY),
     "no-vote-after-discard": (transfers.leader_lost_after_discard, Checker.CONVERGENCE),
+    "log-not-handed-over": (transfers.second_leader_lost_after_discard, Checker.CONVERGENCE),
     "chunk-of-file-unchecked": (transfers.damaged_chunk_of_a_file, Checker.RECOVERY),
     "stream-installed-without-checkpoint": (transfers.power_cut_after_stream_to_disk, Checker.RECOVERY),
     "copy-of-store-kept": (transfers.power_cut_after_transfer_of_files, Checker.LEFTOVERS),

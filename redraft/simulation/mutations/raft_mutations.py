@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.snapshots.snapshot_sender import SnapshotSender
-from redraft.raft import election, follower, membership, replication
+from redraft.raft import election, follower, log_handover, membership, replication
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import HardState
 from redraft.raft.messages import AppendReply
@@ -108,7 +108,7 @@ def leader_counts_unsynced_entries() -> Iterator[None]:
 
 @mutation("only a conflict truncates the log: a shorter append may be an old one (Raft §5.3)")
 def late_append_truncates_log() -> Iterator[None]:
-    with replaced(follower, _new_entries=lambda _state, entries: entries):
+    with replaced(follower, new_entries=lambda _state, entries: entries):
         yield
 
 
@@ -158,6 +158,12 @@ def replica_without_log_takes_part() -> Iterator[None]:
 @mutation("a replica that has discarded its state for a snapshot still votes")
 def no_vote_after_discard() -> Iterator[None]:
     with replaced(ReplicaLoader, _has_discarded=lambda _loader, _group: False):
+        yield
+
+
+@mutation("a replica that may not campaign hands its log to the candidates that it denies")
+def log_not_handed_over() -> Iterator[None]:
+    with replaced(log_handover, offer=lambda *_arguments: None):
         yield
 
 

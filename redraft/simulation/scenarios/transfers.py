@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.snapshots import outgoing_snapshot, snapshot_sender
@@ -20,7 +21,7 @@ from redraft.simulation.workloads.long_operations import LongOperations
 from redraft.simulation.world.disk import BOUNDLESS
 from redraft.simulation.world.network import Link, Message
 from redraft.simulation.world.offline import change_engine
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import replaced, wrapped
 from redraft.simulation.world.violations import Checker
 
 SHAPE = Shape(disk_engines=1.0, long_operations=True)
@@ -186,6 +187,32 @@ def leader_lost_after_discard(stage: Stage) -> None:
         stage.wait(STEP_MS, lambda: stage.leads(2)), "the two other voters elect no leader"
     )
     stage.write(2)
+
+
+@scenario(SHAPE, is_swept=False)
+def second_leader_lost_after_discard(stage: Stage) -> None:
+    """A follower without a state helps a restarted leader to commit, and then has the best log."""
+
+    def begin(method: Callable[..., None], checkpoints: Checkpoints, replica: Replica, *rest: object) -> None:
+        if replica.raft.node_id != 2:  # After its restart, that node must not know what is committed.
+            method(checkpoints, replica, *rest)
+
+    with wrapped(Checkpoints, begin=begin):
+        _discard_state(stage)
+    stage.cluster.kill(SENDER, power=False)
+    stage.hold(Match(SnapshotOffer, group=1))
+    stage.restart(2)
+    stage.until(lambda: stage.leads(2), "the second leader")
+    blank, term = stage.replica(RECEIVER).raft, stage.replica(2).raft.term
+    stage.until(lambda: blank.log.term(blank.last_index) == term, "an entry of the second leader")
+    stage.cluster.kill(2, power=False)
+    stage.release(lose=True)
+    stage.cluster.machines[RECEIVER].files.store_quota = BOUNDLESS
+    stage.restart(SENDER)
+    Checker.CONVERGENCE.require(
+        stage.wait(STEP_MS, lambda: stage.leads(SENDER)), "the two other voters elect no leader"
+    )
+    stage.write(SENDER)
 
 
 def _move_slowly(stage: Stage, file_format: str, disturb: Callable[[], None]) -> None:

@@ -58,6 +58,14 @@ def sent(raft: Raft) -> list[tuple[int, RaftMessage]]:
     return messages
 
 
+def discarded(*terms: int, compacted: int, node_id: int = 1) -> Raft:
+    """An uninitialized replica that still has the log after `compacted`."""
+    raft = raft_of(*terms, node_id=node_id, voters=0, applied_index=compacted)
+    raft.log.compact(compacted)
+    raft.votes_uninitialized = True
+    return raft
+
+
 class Group:
     """The cores 1 to n of one group."""
 
