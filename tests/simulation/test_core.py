@@ -46,6 +46,7 @@ def test_core_is_safe_and_recovers(seed: int) -> None:
         ("replica-without-log-takes-part", Checker.MEMBERSHIP),
         ("vote-despite-lease", Checker.LEASES),
         ("vote-despite-grants", Checker.LEASES),
+        ("log-not-handed-over", Checker.CONVERGENCE),
     ],
 )
 def test_search_finds_mutation(name: str, checker: Checker) -> None:

@@ -17,6 +17,7 @@ from redraft.raft.messages import Busy, LeaderClaims
 from redraft.simulation.core.driver import GROUP, TIMEOUT_MS, Driver
 from redraft.simulation.core.group import Group
 from redraft.simulation.core.leases import check_leases
+from redraft.simulation.core.recovery import has_obstacle, survive
 from redraft.simulation.world.network import LEASE_MESSAGES, UNORDERED_MESSAGES
 from redraft.simulation.world.raft_invariants import is_quorum
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -39,15 +40,23 @@ class Adversary:
         self._loss = rng.choice((0.0, 0.0, 0.03, 0.15))
         self._slow_syncs = rng.choice((0.0, 0.1, 0.4))
         self._lease_loss = rng.choice((0.0, 0.1, 0.3))
-        self._slow_installs = rng.choice((0.0, 0.9))
+        self._slow_installs = rng.choice((0.0, 0.9, 1.0))
         self._load = rng.choice((0.0, 0.0, 0.2))
         """The probability that a leader proposes in a turn, amid whatever else is going on."""
         self._slow_nodes = [node for node in group.nodes if rng.random() < 0.2]
         """The nodes that take one of their leader's messages per turn, and so fall behind."""
+        self._cramped_nodes = [node for node in group.nodes if rng.random() < 0.4]
+        """The nodes that have no room for a snapshot beside their state."""
+        self._compaction = {
+            node: 0.6 if node in self._cramped_nodes else rng.choice((0.0, 0.0, 0.1)) for node in group.nodes
+        }
+        """The probability that a node compacts its log in a turn, as a cramped one often must."""
         self._long_turns = rng.choice((0.0, 0.2, 0.7))
         self._regrouping = rng.choice((0.05, 0.3, 0.7))
         self._haste = rng.choice((0.1, 0.5, 0.9))
         """The probability that a talk is cut short."""
+        self._malice = rng.choice((0.0, 0.3, 0.6))
+        """The probability that a move is replaced with a fault, while the group is short of a state."""
         self._proposals = 0
         self._has_damaged = False
 
@@ -55,14 +64,20 @@ class Adversary:
         """Make `count` moves.  A group can't be expected to recover from destructive ones."""
         group, rng = self._group, self._rng
         weights = self._weights(is_destructive=is_destructive)
-        for move in rng.choices(list(weights), list(weights.values()), k=count):
-            node = rng.choice(group.nodes)
+        if rng.random() < 0.6:
+            self._age()
+        for drawn in rng.choices(list(weights), list(weights.values()), k=count):
+            node, move = rng.choice(group.nodes), drawn
+            if any(each.has_discarded for each in group.nodes) and rng.random() < self._malice:
+                move = rng.choice((self._crash, self._cut_power, self._elect))
             (self._elect if not group.leaders() and rng.random() < 0.5 else move)(node)
             if group.options.lease:
                 check_leases(group, probes=True)
             if rng.random() >= self._long_turns:
                 for each in group.nodes:
                     each.flush()
+            if rng.random() < 0.5 and has_obstacle(group):
+                survive(group)
 
     def _weights(self, *, is_destructive: bool) -> dict[Move, float]:
         group, rng = self._group, self._rng
@@ -72,6 +87,7 @@ class Adversary:
             self._withhold: 2,
             self._sync: 1,
             self._crash: 1,
+            self._cut_power: 0.7,
             self._break_link: 1,
             self._time_out: 1,
             self._wait: 1,
@@ -116,6 +132,18 @@ class Adversary:
         return aimed
 
     # ---- coarse moves ----
+
+    def _age(self) -> None:
+        """Begin with some committed entries, of which each node has compacted another part."""
+        group, rng = self._group, self._rng
+        self._elect(rng.choice(group.nodes))
+        for leader in group.leaders():
+            self._party = list(group.nodes)
+            for _ in range(3):
+                if leader.raft.role is LEADER:
+                    self._propose(leader)
+                    leader.stepped()
+                self._exchange(3)
 
     def _gather(self, node: Driver) -> None:
         """Choose the nodes that talk with `node`, most often a bare majority."""
@@ -165,8 +193,12 @@ class Adversary:
         node.flush()
         if node.awaiting_sync and random() >= self._slow_syncs:
             node.sync(len(node.awaiting_sync))
+        if node.received and node in self._cramped_nodes:
+            node.discard_state()
         if node.received and random() >= self._slow_installs:
             node.install()
+        if random() < self._compaction[node]:
+            self._compact_own(node)
         if node.raft.lease is not None or node.raft.grants:
             check_leases(self._group, probes=False)
         return True
@@ -271,6 +303,7 @@ class Adversary:
         for inbox in node.inboxes.values():
             if inbox and type(inbox[0]) is LeaderClaims:
                 node.trace(f"misses {inbox.popleft()}")
+                node.misses_claims = True
 
     def _signal(self, node: Driver) -> None:
         """Send liveness messages that confirm nothing in this group."""
@@ -295,13 +328,21 @@ class Adversary:
         self._withhold(node)
         node.restart(self._rng.randint(0, node.log.unsynced))
 
+    def _cut_power(self, _node: Driver) -> None:
+        """Crash all nodes at once, so that none knows of commits beyond its snapshot."""
+        for node in self._group.nodes:
+            self._withhold(node)
+            node.restart(self._rng.randint(0, node.log.unsynced))
+
     def _damage(self, node: Driver) -> None:
         if node.snapshot.last_index:
             self._has_damaged = True
             node.restart(self._rng.randint(0, node.log.unsynced), loses_state=True)
 
     def _compact(self, node: Driver) -> None:
-        node = self._rng.choice([node, *self._group.leaders()])
+        self._compact_own(self._rng.choice([node, *self._group.leaders()]))
+
+    def _compact_own(self, node: Driver) -> None:
         node.save_snapshot(node.applied_index - self._rng.choice((0, 0, 1, 3)))
         if (index := node.snapshot.last_index - self._rng.choice((0, 0, 2))) >= node.log.first_index:
             node.log.compact(index)

@@ -88,6 +88,8 @@ class Driver:
         """A snapshot that is being stored, and its sender."""
         self.has_discarded = False
         """Whether the replica has discarded its state for a snapshot, and has kept its log."""
+        self.misses_claims = not group.has_heartbeats
+        """Whether a link may lack liveness messages that only a new link repeats."""
         self._group, self._options = group, group.options
         self._rate = group.rng.choice((1.0, 1.0 - 0.99 * DRIFT))
         self._epoch_ms = group.rng.random() * 10 * TIMEOUT_MS
@@ -97,6 +99,11 @@ class Driver:
     @property
     def now_ms(self) -> float:
         return self.own_ms(self._group.now_ms)
+
+    @property
+    def log_end(self) -> tuple[int, int]:
+        """The term and index of the last entry, which order logs by how up to date they are."""
+        return self.log.term(self.log.last_index), self.log.last_index
 
     def own_ms(self, true_ms: float) -> float:
         return self._epoch_ms + true_ms * self._rate

@@ -11,7 +11,7 @@ from redraft.raft.core import RaftOptions
 from redraft.simulation.core.adversary import ENTRY_BYTES, Adversary
 from redraft.simulation.core.driver import TIMEOUT_MS
 from redraft.simulation.core.group import Group
-from redraft.simulation.core.recovery import recover
+from redraft.simulation.core.recovery import recover, survive
 from redraft.simulation.runs.run import Summary
 
 INPUTS = 27_000
@@ -69,6 +69,7 @@ def run_schedule(seed: int, number: int, trace: Callable[[str], None] | None) ->
         trace("A log is shown as its snapshot's index/term and its entries' terms; c marks a configuration.")
     group = Group(rng, voters, spares, options, trace, has_heartbeats=has_heartbeats)
     Adversary(group).play(rng.choice((30, 60, 120)), is_destructive=not must_recover)
+    survive(group)
     if must_recover:
         if trace is not None:
             trace("all faults end")
