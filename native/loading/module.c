@@ -28,6 +28,7 @@ bool add_score(decoded_key *key, uint64_t bits) {
     char room[DOUBLE_BYTES_MAX];
     double score;
     memcpy(&score, &bits, sizeof score);
+    if (score == 0 && signbit(score)) return false; /* A single ZADD may turn -0 into 0. */
     return !isnan(score) && add_word(key, format_double(room, score, true));
 }
 

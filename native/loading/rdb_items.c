@@ -93,14 +93,16 @@ static bool add_elements(decoded_key *key, const listpack *pack) {
     return true;
 }
 
-/* Return whether a score is a short decimal number without an exponent, which ZADD is certain to accept. */
+/* Return whether a score is a short decimal number without an exponent, which ZADD is certain to accept and keep. */
 static bool is_plain_score(slice text) {
-    size_t digits = 0, points = 0;
-    take_if(&text, '-');
+    size_t digits = 0, points = 0, zeros = 0;
+    bool is_negative = take_if(&text, '-');
     for (size_t i = 0; i < text.size; i++) {
         digits += text.data[i] >= '0' && text.data[i] <= '9';
         points += text.data[i] == '.';
+        zeros += text.data[i] == '0';
     }
+    if (is_negative && zeros == digits) return false;
     return digits && digits <= 2 * DECIMAL_BYTES_MAX && points <= 1 && digits + points == text.size;
 }
 

@@ -115,3 +115,14 @@ def test_reserved_names_and_times_outside_the_rule_are_declined():
     assert encode_records(names, [body] * 4, ExpiryRule()) == [b""] * 4
     requests = encode_records([b"k"] * 3, [with_deadline(body, at) for at in (5, 6, 7)], ExpiryRule(5, 7, 10))
     assert commands_of([EncodedKeys(0, requests)]) == [[b"SET", b"k", b"v", b"PXAT", b"16"]]
+
+
+@pytest.mark.parametrize(
+    ("type_", "value"),
+    [(5, b"\1\1a" + struct.pack("<d", -0.0)), (17, listpack(b"a", b"-0")), (17, listpack(b"a", b"-0.00"))],
+)
+def test_score_of_negative_zero_is_declined_and_kept(type_, value):
+    item = bytes([type_]) + b"\1k" + value
+    assert encode_rdb_items(item, 0, 1, 1, ExpiryRule()) == ([], 0)
+    (record,) = loaded(file_of(item).records())
+    assert record.contents == b"\5\1\1a" + struct.pack("<d", -0.0)

@@ -14,14 +14,14 @@ return rows in the format of the score index.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import chain, compress
+from itertools import compress
 from operator import not_
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
 from redraft.accel.sorted_sets import pack_scores, score_rows, scores_in
 from redraft.accel.words import hashed_names, split_packed
-from redraft.base.apply_format import Format
+from redraft.base.apply_format import Format, Local
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,
     Collection,
@@ -54,6 +54,10 @@ LARGE: Final[Format] = 1
 _ENTRY_BYTES: Final[Format] = SCORE_BYTES + 1
 """The length of a packed entry without its member."""
 _NEGATIVE_ZERO: Final = pack(-0.0)
+NEGATIVE_ZERO_TEXT: Final = b"%r" % -0.0
+_LONG_MEMBER_BYTES: Final[Local] = 4097
+_LONG_MEMBER: Final = b"\0redraft ends the compact encoding".ljust(_LONG_MEMBER_BYTES)
+"""A member that exceeds any usual `zset-max-listpack-value`.  A set that has held it can hold -0."""
 
 Rows = tuple[list[bytes], list[bytes]]
 """Entries of a sorted set's score index, as parallel lists of keys and values."""
@@ -345,9 +349,21 @@ def store_copy(ctx: Context, key: bytes, source: SortedSet) -> None:
     zset.save()
 
 
+def additions(key: bytes, arguments: Words) -> list[Words]:
+    """Return the commands that add (score, member) arguments to a sorted set, and keep each score of -0."""
+    if NEGATIVE_ZERO_TEXT not in arguments[::2]:
+        return [[b"ZADD", key, *arguments]] if arguments else []
+    return [[b"ZADD", key, b"0", _LONG_MEMBER, *arguments], [b"ZREM", key, _LONG_MEMBER]]
+
+
 def edits(_ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words]:
     """Return the ZADD and ZREM commands that apply a sorted set's changes on a Redis replica."""
     at = len(MEMBER_PREFIX) + NAME_HASH_BYTES
     scores = {name: value for name, value in members.items() if name.startswith(MEMBER_PREFIX)}
-    pairs = ((b"%r" % unpack(value), name[at:]) for name, value in scores.items() if value is not None)
-    return change.commands((b"ZADD", [*chain.from_iterable(pairs)]), (b"ZREM", deleted_members(scores, at)))
+    arguments: Words = []
+    for name, value in scores.items():
+        if value is not None:
+            if (old := change.old_members[name]) is not None and unpack(old) == unpack(value):
+                arguments += (b"1", name[at:])  # ZADD ignores a change between 0 and -0.
+            arguments += (b"%r" % unpack(value), name[at:])
+    return additions(change.name, arguments) + change.commands((b"ZREM", deleted_members(scores, at)))

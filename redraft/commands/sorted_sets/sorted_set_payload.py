@@ -19,6 +19,7 @@ from typing import Final
 from redraft.accel.payload import RAW, encode_length, encode_strings
 from redraft.commands.collections.long_read import encoded_slices
 from redraft.commands.collections.member_reader import MemberReader
+from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import SlicedDump, StoreValue
 from redraft.commands.rdb.compact_encodings import distinct, pairs, read_listpack, read_ziplist
@@ -70,6 +71,17 @@ def read_arguments(type_: int, reader: PayloadReader) -> Iterator[tuple[bytes, b
         if math.isnan(score):
             raise FormatError
         yield b"%r" % score, member
+
+
+def corrections(key: bytes, payload: bytes) -> list[Words]:
+    """Return the commands that bring back the scores of -0 which RESTORE loses if it makes a set compact."""
+    arguments: Words = []
+    if _DOUBLE.pack(-0.0) in payload:
+        reader = PayloadReader(payload, room=math.inf)
+        for score, member in read_arguments(reader.byte(), reader):
+            if score == sorted_set.NEGATIVE_ZERO_TEXT:
+                arguments += (b"1", member, score, member)  # ZADD ignores a change from 0 to -0.
+    return sorted_set.additions(key, arguments)
 
 
 def read(type_: int, reader: PayloadReader) -> StoreValue:

@@ -13,9 +13,11 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.dump_restore import payload_of
+from redraft.commands.sorted_sets import sorted_set_payload
 from redraft.commands.strings.string_edits import edits_of_flat
 from redraft.storage.engine.value_record import (
     STRINGS,
+    ZSET,
     body_of,
     collection_id,
     deadline_of,
@@ -41,7 +43,10 @@ def commands_for(ctx: Context, change: KeyDifference) -> list[Words]:
     if type_of(new) in STRINGS:
         return [[b"SET", name, payload(body_of(new)), *((b"PXAT", unix_ms) if unix_ms else ())]]
     value = payload_of(ctx, change.key, new)
-    return [[b"RESTORE", name, unix_ms or b"0", value, b"REPLACE", b"ABSTTL"]]
+    commands = [[b"RESTORE", name, unix_ms or b"0", value, b"REPLACE", b"ABSTTL"]]
+    if type_of(new) == ZSET:
+        commands += sorted_set_payload.corrections(name, value)
+    return commands
 
 
 def _edits(ctx: Context, change: KeyDifference, old: bytes, new: bytes) -> list[Words] | None:

@@ -26,7 +26,7 @@ from redraft.storage.engine.value_record import HASH, LIST, SET, STREAM, ZSET, c
 from redraft.storage.stores.disk_store import prefix_end
 from redraft.tools.client import Command
 from redraft.tools.transfer.records import EncodedKeys, KeyCommands
-from redraft.tools.transfer.values import PART_BYTES, PART_WORDS_MAX, begin_stream, end_stream
+from redraft.tools.transfer.values import PART_BYTES, PART_WORDS_MAX, additions, begin_stream, end_stream
 
 HELD_BYTES_MAX: Final = 8 * MIB
 """The size in memory above which a collection is read only while it is sent."""
@@ -99,7 +99,7 @@ def _fill_collection(
 ) -> Iterator[Command]:
     yield (b"DEL", key)
     for names, values in _parts(members, prefix):
-        yield (verb, key, *arguments(names, values))
+        yield from additions(verb, key, arguments(names, values))
 
 
 def _fill_stream(

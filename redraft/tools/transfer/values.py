@@ -35,6 +35,7 @@ from redraft.commands.rdb.payload import (
     add_footer,
     version_in,
 )
+from redraft.commands.sorted_sets import sorted_set
 from redraft.commands.streams import stream_payload
 from redraft.commands.streams.stream_id import format_id
 from redraft.tools.client import Command, TransferError
@@ -105,11 +106,16 @@ def commands_for(record: KeyRecord, *, checks: bool = True) -> Iterator[Command]
         else:
             yield (b"DEL", key)
             for part in _parts(elements):
-                yield (_data_type(type_).added_by, key, *chain.from_iterable(part))
+                yield from additions(_data_type(type_).added_by, key, [*chain.from_iterable(part)])
     except FormatError as failure:
         raise _unreadable(record, failure) from None
     if deadline:
         yield (b"PEXPIREAT", key, deadline)
+
+
+def additions(verb: bytes, key: bytes, arguments: list[bytes]) -> Iterable[Command]:
+    """Return the commands that add some elements to a collection."""
+    return map(tuple, sorted_set.additions(key, arguments)) if verb == b"ZADD" else [(verb, key, *arguments)]
 
 
 def field_time_commands(key: bytes, times: Iterable[tuple[bytes, int]]) -> list[Command]:

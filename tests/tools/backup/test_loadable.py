@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 
 import pytest
 
@@ -167,3 +168,15 @@ def test_deliveries_in_the_log_extend_the_snapshots_change_stream(site, monkeypa
     with open_backup(site.backup_dir) as opened:
         for records in loaded(opened.loadable()), founded(opened):
             assert records[-1].payload.decode("latin-1") == client.call("DUMP", "log")
+
+
+@pytest.mark.parametrize("others", [0, 200])
+def test_scores_of_negative_zero_are_kept(others):
+    """Only a set that has left the compact encoding holds -0, and it may have shrunk since."""
+    group, long = empty_group(), b"x" * 100
+    members = [word for at in range(1 + others) for word in (b"-0", b"%d" % at)]
+    for words in ([b"ZADD", b"z", b"1", long, *members], [b"ZREM", b"z", long]):
+        group.execute(words)
+    records = list(group.records(range(SLOTS), 0))
+    assert records[0].payload.count(struct.pack("<d", -0.0)) == 1 + others
+    assert loaded(group.loadable(range(SLOTS), 0)) == loaded(records) == records
