@@ -306,7 +306,9 @@ class Archive:
                 self._log_of(writer, each.group).left_ms = each.unix_ms
         scan.latest = watermarks
         for group, index, unix_ms in watermarks:
-            self._log_of(writer, group).add_watermark(index, unix_ms)
+            log = self._log_of(writer, group)
+            log.add_watermark(index, unix_ms)
+            log.left_ms = 0  # The group has at most missed some rounds, as it does during an election.
             scan.is_complete[group] = unix_ms > self._until_ms and index <= scan.ends.get(group, index)
         earliest_ms = min(each.unix_ms for each in watermarks)
         writer.first_ms, writer.last_ms = min(writer.first_ms, earliest_ms), max(writer.last_ms, earliest_ms)

@@ -19,6 +19,7 @@ from redraft.storage.archive.archived_log import ArchivedLog
 from redraft.storage.archive.reader import Archive
 from redraft.tools.backup.manifest import Manifest, show_time
 from redraft.tools.backup.point_in_time import SKEW_MAX_MS
+from redraft.topology.state import TOPOLOGY_GROUP
 
 
 class Coverage(NamedTuple):
@@ -73,7 +74,7 @@ def _judge(archive: Archive, backup: Manifest, to_ms: float, living: Mapping[int
             archive.log_after(group, log.first_index - 1)
         missing = _missing(group, log)
         is_dropped = group not in living and 0 < log.last_ms <= log.complete_ms <= log.left_ms + SKEW_MAX_MS
-        if missing or not (is_dropped and log.left_ms):
+        if missing or group == TOPOLOGY_GROUP or not (is_dropped and log.left_ms):
             ends.append((log.complete_ms, group, missing))
     end_ms, group, _ = min(ends, default=(0, 0, ""))
     if end_ms >= to_ms:

@@ -18,6 +18,7 @@ from redraft.storage.archive.archived_log import ArchivedLog
 from redraft.storage.archive.encryption import NO_KEYS, DecryptionError, Keys
 from redraft.tools.backup.archive_check import ArchiveCheck
 from redraft.tools.backup.manifest import BackupError, show_time
+from redraft.tools.backup.point_in_time import SKEW_MAX_MS
 from tests.support import campaign
 from tests.support.backup.site import Site
 from tests.support.backup.splits import strings
@@ -290,3 +291,24 @@ def test_the_verdict_is_that_of_a_restore(tmp_path, seed):
             failed = [each[:2] for each in moments if each[1] <= verified_ms and not schedule.restores(*each)]
             assert not failed, (nodes, lost, schedule.said)
             shutil.copytree(whole, site.archive_dir, dirs_exist_ok=True)
+
+
+def ship_without(site, number, group):
+    """Archive a round of watermarks that a group misses, as during an election."""
+    asked = site.cluster.nodes[number].archiver._asked
+    asked.add(group)
+    site.ship(number)
+    asked.remove(group)
+
+
+@pytest.mark.parametrize("is_over", [False, True])
+def test_elections_in_all_groups_leave_no_hole(tmp_path, is_over):
+    with Site(tmp_path, size=3, groups=2) as site:
+        site.back_up()
+        site.run(SKEW_MAX_MS + 5000)
+        site.ship()
+        for group in range(3):
+            ship_without(site, 1 + group, group)
+        if is_over:
+            site.ship()
+        assert run(["backup", "verify", str(site.backup_dir), f"--archive={site.archive_dir}"]) == 0
