@@ -23,6 +23,7 @@ COMMITS = {
     "0.5": "7995e945",
     "0.6": "cdb6ce68",
     "0.7": "f614b333",
+    "0.8": "fd545aaa",
 }
 COMMIT = COMMITS["0.1"]
 ROOT = Path(__file__).resolve().parents[2]

@@ -3,7 +3,7 @@
 A scene is a list of steps in one sandbox:
 
     $ PATTERN    runs each different example whose whole command matches the regular expression
-    page NAME    runs all examples of the page NAME.md, in order
+    page NAME    runs all examples of the page NAME.md, in order; `page NAME FIRST` only if FIRST begins it
     COMMAND      prepares the next examples
 
 A scene never contains an example itself.  Paragraphs for which a manual has no example are left out.
@@ -67,12 +67,7 @@ SCENES = {
         redis-benchmark() { command redis-benchmark "$@" & echo $! >/tmp/benchmark; wait $!; }
         page tutorial
         """,
-    "readme": r"""
-        $ .venv/bin/redraft local
-        $ redis-cli -p 6381 SET greeting hello
-        $ kill .*node-3/lock\)
-        $ redis-cli -p 6379 GET greeting
-        """,
+    "readme": r"page README .venv/bin/redraft local",
     "new_cluster": r"""
         $ redraft local
         $ redis-cli -p (6379 SET|6381 GET) greeting.*
@@ -272,7 +267,10 @@ def _has_example(steps: list[Example | str]) -> bool:
 def _resolved(line: str, examples: list[Example]) -> list[Example | str]:
     kind, _, pattern = line.partition(" ")
     if kind == "page":
-        on_page = [each for each in examples if re.fullmatch(pattern, Path(each.page).stem)]
+        name, _, first = pattern.partition(" ")
+        on_page = [each for each in examples if re.fullmatch(name, Path(each.page).stem)]
+        if first and [each.name for each in on_page[:1]] != [first]:
+            return []
         return [step for each in on_page for step in (each, *_told_after(each))]
     if kind == "$":
         return list({each.name: each for each in examples if re.fullmatch(pattern, each.name)}.values())

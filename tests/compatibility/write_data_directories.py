@@ -28,6 +28,7 @@ DATA = Path(__file__).parent / "data"
 ADDRESS = "127.0.0.1:6379"
 """The node's address in the topology.  Nothing connects to it: the node listens on other ports."""
 NODE, EXPECTED, BACKUP, ARCHIVE = "node", "expected.json", "backup", "archive"
+SHARED_FILES = "shared-files"
 KEPT_OUT = ("LOG", "LOCK", "lock")
 """Files that a node does not need: RocksDB's info log and lock files."""
 WAYS_TO_END = {
@@ -64,6 +65,11 @@ WAYS_TO_END = {
     "0.7-btree-stopped": ("0.7", "btree", "stop"),
     "0.7-rocksdb-stopped": ("0.7", "rocksdb", "stop"),
     "0.7-rocksdb-killed": ("0.7", "rocksdb", "kill"),
+    "0.8-hash-killed": ("0.8", "hash", "kill"),
+    "0.8-hash-stopped": ("0.8", "hash", "stop"),
+    "0.8-btree-stopped": ("0.8", "btree", "stop"),
+    "0.8-rocksdb-stopped": ("0.8", "rocksdb", "stop"),
+    "0.8-rocksdb-killed": ("0.8", "rocksdb", "kill"),
 }
 WITH_BACKUP = (
     "0.2-hash-stopped",
@@ -72,8 +78,13 @@ WITH_BACKUP = (
     "0.5-hash-stopped",
     "0.6-hash-stopped",
     "0.7-hash-stopped",
+    "0.8-hash-stopped",
+    "0.8-rocksdb-stopped",
 )
-"""These also have a backup that lacks the last write, and the log archive that has it."""
+"""These also have a backup that lacks the last write, and the log archive that has it.
+
+With `rocksdb`, it is a backup of files.
+"""
 ARCHIVED_S = 3
 """After this time the archive has the last write."""
 SETTINGS = {
@@ -123,6 +134,7 @@ def write(installed: Path, name: str) -> None:
                 wait_until(lambda: "1" not in groups(client), timeout_s=30, what="the merged group is gone")
                 if name in WITH_BACKUP:
                     line = [sys.executable, "-P", "-m", "redraft", "backup", str(directory / BACKUP)]
+                    line += ["--files"] * (engine == "rocksdb")
                     environment = {**os.environ, **release.settings(installed)}
                     subprocess.run([*line, "--at", f"{HOST}:{node.port}"], env=environment, check=True)
                 client.set("written last", "after the slots moved")
@@ -138,8 +150,9 @@ def write(installed: Path, name: str) -> None:
                 cluster.terminate(node)
             with tarfile.open(DATA / f"{name}.tar.xz", "w:xz", preset=9) as archive:
                 archive.add(node.directory, NODE, filter=_anonymous)
-                for folder in (BACKUP, ARCHIVE) if name in WITH_BACKUP else ():
-                    archive.add(directory / folder, folder, filter=_anonymous)
+                for folder in (BACKUP, SHARED_FILES, ARCHIVE):
+                    if (directory / folder).exists():
+                        archive.add(directory / folder, folder, filter=_anonymous)
                 (directory / EXPECTED).write_text(json.dumps(expected, indent=1), encoding="utf-8")
                 archive.add(directory / EXPECTED, EXPECTED, filter=_anonymous)
 
