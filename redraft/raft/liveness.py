@@ -262,14 +262,6 @@ class Liveness:
             state = self.peers[peer]
             self._update_peer_support(peer, state, group, state.claims[group])
 
-    def withdraw(self, group: int) -> None:
-        """Stop supporting any leader of the group until the next `update_support`."""
-        for peer in self._claimants.get(group, ()):
-            state = self.peers[peer]
-            if group in state.supporting:
-                state.withdraw(group)
-                self.due.add(peer)
-
     def _update_peer_support(self, peer: int, state: PeerLiveness, group: int, term: int) -> None:
         followed = self._supports(peer, group, term)
         supported = state.supporting.get(group, 0)

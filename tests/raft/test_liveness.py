@@ -399,19 +399,6 @@ def test_liveness_ping_does_not_cover_a_group_no_longer_led() -> None:
     assert pairs[2].claimed_leader(G) == (0, 0)
 
 
-def test_liveness_support_can_be_withdrawn_explicitly() -> None:
-    """For a driver that stops following a leader before it knows the next one."""
-    pairs = led_by_1()
-    pairs[2].withdraw(G)
-    pairs.ping(1)
-    pairs.settle()
-    assert set(pairs[1].peer(2).supporters) == set()
-    assert set(pairs[1].peer(3).supporters) == {G}
-    pairs[2].update_support(G)
-    pairs.settle()
-    assert set(pairs[1].peer(2).supporters) == {G}
-
-
 def test_liveness_claim_of_the_newest_term_wins() -> None:
     """An old leader may not know yet that there is a newer one."""
     pairs = Pairs()

@@ -13,7 +13,8 @@ from typing import Any
 
 from redraft.raft.core import FOLLOWER, LEADER
 from redraft.raft.entry import EntryKind
-from redraft.raft.messages import Busy, LeaderClaims
+from redraft.raft.liveness import ROUNDS_KEPT
+from redraft.raft.messages import Busy, LeaderClaims, Pong
 from redraft.simulation.core.driver import GROUP, TIMEOUT_MS, Driver
 from redraft.simulation.core.group import Group
 from redraft.simulation.core.leases import check_leases
@@ -60,10 +61,10 @@ class Adversary:
         self._proposals = 0
         self._has_damaged = False
 
-    def play(self, count: int, *, is_destructive: bool) -> None:
-        """Make `count` moves.  A group can't be expected to recover from destructive ones."""
+    def play(self, count: int) -> None:
+        """Make `count` moves."""
         group, rng = self._group, self._rng
-        weights = self._weights(is_destructive=is_destructive)
+        weights = self._weights()
         if rng.random() < 0.6:
             self._age()
         for drawn in rng.choices(list(weights), list(weights.values()), k=count):
@@ -79,7 +80,7 @@ class Adversary:
             if rng.random() < 0.5 and has_obstacle(group):
                 survive(group)
 
-    def _weights(self, *, is_destructive: bool) -> dict[Move, float]:
+    def _weights(self) -> dict[Move, float]:
         group, rng = self._group, self._rng
         optional: dict[Move, float] = {
             self._deliver: 3,
@@ -91,6 +92,9 @@ class Adversary:
             self._break_link: 1,
             self._time_out: 1,
             self._wait: 1,
+            self._damage: 0.3,
+            self._lose_entries: 0.5,
+            Driver.check_quorum: 0.2,
             self._compact: 1,
             self._pass_snapshot: 1,
             self._discard: 0.5,
@@ -104,8 +108,6 @@ class Adversary:
             self._at_leader(self._isolate): 0.5,
         }
         always: dict[Move, float] = {self._elect: 2, self._talk: 4, self._at_leader(self._propose): 3}
-        if is_destructive:
-            optional[self._damage] = 0.2
         if group.has_heartbeats:
             always[self._at_leader(self._read)] = 2
             optional[self._signal] = 1
@@ -113,7 +115,7 @@ class Adversary:
                 # Leases need a leader that lasts, and time that passes slowly.
                 always[self._elect] = rng.choice((0.2, 1.0))
                 optional |= {self._ask_lease: 6, self._release_lease: 1, self._break_link: 2}
-            elif is_destructive:
+            else:
                 optional[self._lose_claims] = 1
         weights = {move: weight * rng.choice((0.5, 1, 2)) for move, weight in always.items()}
         return weights | {move: weight * rng.choice((0, 0.5, 1, 3)) for move, weight in optional.items()}
@@ -264,6 +266,8 @@ class Adversary:
                 return
         if draw >= self._lease_loss or type(message) not in LEASE_MESSAGES:
             node.receive(sender, message)
+        if type(message) is Pong and draw > 0.97:
+            node.receive(sender, message)
 
     def _deliver(self, _node: Driver) -> None:
         for _ in range(self._rng.randint(1, 4)):
@@ -291,7 +295,10 @@ class Adversary:
 
     def _break_link(self, node: Driver) -> None:
         self._withhold(node)
-        node.link_down(self._rng.choice(self._group.nodes).number)
+        node.link_down(peer := self._rng.choice(self._group.nodes).number)
+        for sender, message in node.unread:
+            if sender == peer:
+                node.receive(sender, message)
 
     def _isolate(self, leader: Driver) -> None:
         """Let a leader find that all its links are broken, which the other ends may not notice."""
@@ -313,6 +320,10 @@ class Adversary:
             node.liveness.stop_leading(OTHER_GROUP)
         elif draw < 0.8:
             node.beat()
+            if draw < 0.53:  # The replies come so late that the node has forgotten their round.
+                node.flush()
+                for _ in range(ROUNDS_KEPT):
+                    node.liveness.open_round(node.now_ms, node.now_ms, 0)
         else:
             for peer in node.outboxes:
                 node.send(peer, Busy(node.liveness.claims_version))
@@ -335,9 +346,30 @@ class Adversary:
             node.restart(self._rng.randint(0, node.log.unsynced))
 
     def _damage(self, node: Driver) -> None:
+        node = self._rng.choice([node, max(self._group.nodes, key=lambda each: each.log.last_index)])
         if node.snapshot.last_index:
             self._has_damaged = True
             node.restart(self._rng.randint(0, node.log.unsynced), loses_state=True)
+
+    def _lose_entries(self, node: Driver) -> None:
+        """Let a disk ignore syncs, but only of entries that are safe on all other members."""
+        group, last, configuration = self._group, node.log.last_index, node.raft.configuration
+        index = max(last - self._rng.randint(1, 3), node.snapshot.last_index, node.raft.configuration_index)
+        others = [each for each in group.nodes if each is not node and each.number in configuration.nodes]
+        if (
+            index < last
+            and is_quorum(configuration, [each.number for each in others])
+            and all(
+                each.raft.configuration == configuration
+                and each.raft.commit_index >= last
+                and each.log_end == node.log_end
+                and not each.log.unsynced
+                for each in (node, *others)
+            )
+        ):
+            self._withhold(node)
+            node.lose_entries(index)
+            self._talk(node)
 
     def _compact(self, node: Driver) -> None:
         self._compact_own(self._rng.choice([node, *self._group.leaders()]))
@@ -434,6 +466,8 @@ class Adversary:
         learners = [each.number for each in group.nodes if each.number not in voters and rng.random() < 0.7]
         leader.trace(f"changes to voters {voters} and learners {learners}")
         raft.change(voters, learners)
+        if rng.random() < 0.3:  # The controller may do anything else before the change is complete.
+            rng.choice((self._transfer, self._break_link))(leader)
         blank = [
             each.number
             for each in group.nodes

@@ -34,12 +34,14 @@ from redraft.raft.progress import ProgressState
 from redraft.simulation.core.memory_log import MemoryLog
 from redraft.simulation.world.raft_invariants import RaftInvariants
 from redraft.simulation.world.trace import format_message
+from redraft.simulation.world.violations import Checker
 
 GROUP = 1
 TIMEOUT_MS = 100.0
 DRIFT = 0.2
 """The most by which the rates of two clocks differ.  It is large, so that ignoring it has consequences."""
 _LIVENESS_MESSAGES = frozenset((Ping, Pong, LeaderClaims, Support, WithdrawSupport))
+_HEARTBEATS = frozenset((Ping, Pong, Busy))
 
 
 class Snapshot(NamedTuple):
@@ -82,6 +84,8 @@ class Driver:
         self.inboxes: dict[int, deque[Any]] = {}
         self.outboxes: dict[int, deque[Any]] = {}
         """This end of the link to each peer.  The link works while the peer has the same two queues."""
+        self.unread: list[tuple[int, Any]] = []
+        """The (sender, message) pairs that had arrived on a link, but were not handled before it broke."""
         self.awaiting_sync: deque[tuple[int, Output]] = deque()
         """The outputs that wait for the log to be durable up to a sequence number."""
         self.received: tuple[int, InstallSnapshot] | None = None
@@ -123,7 +127,7 @@ class Driver:
                 self._options, election_timeout_ms=TIMEOUT_MS * self._group.rng.choice((0.5, 1.0))
             )
         self._incarnation += 1
-        self.inboxes, self.outboxes = {}, {}
+        self.inboxes, self.outboxes, self.unread = {}, {}, []
         self.liveness = Liveness(self.number, self.follows, incarnation=self._incarnation)
         self._open(waits=self._incarnation > 1)
 
@@ -153,6 +157,14 @@ class Driver:
     def follows(self, peer: int, group: int, term: int) -> bool:
         return group != GROUP or (self.raft.term == term and self.raft.leader_id == peer)
 
+    def lose_entries(self, index: int) -> None:
+        """Crash and start again without the entries after `index`, although they were synced."""
+        self.trace(f"restarts without its entries after {index}")
+        log = self.log.crash(0)
+        kept = [entry for entry in log.entries if entry.index <= index]
+        self.log = MemoryLog(kept, log.hard_state, log.durable_base)
+        self.start()
+
     def restart(self, kept: int, *, loses_state: bool = False) -> None:
         """Crash and start again.  With `loses_state`, only the term, vote and end of the log remain known."""
         self.trace(f"restarts with {kept} of {self.log.unsynced} unsynced records")
@@ -173,7 +185,12 @@ class Driver:
     def retire(self, index: int, term: int) -> None:
         """Replace the replica with a blank one, if it agrees that it was removed as of (index, term)."""
         raft, entries = self.raft, list(self.log.entries)
-        if (self.has_discarded or not raft.is_uninitialized) and raft.retire(index, term):
+        may_retire = raft.may_retire(index, term)
+        Checker.MEMBERSHIP.require(
+            may_retire or not raft.is_removed or raft.role is LEADER, "a removed node stays"
+        )
+        if not raft.abstains and raft.retire(index, term):
+            assert may_retire
             self.trace(f"is dropped as of entry {index} of term {term}")
             self._group.check_retirement(self, entries)
             self.snapshot, self.has_discarded = Snapshot(), False
@@ -247,6 +264,7 @@ class Driver:
         if peer not in self.inboxes:
             return
         self.trace(f"loses its link to n{peer}")
+        self.unread = [(peer, message) for message in self.inboxes[peer] if type(message) in _HEARTBEATS]
         del self.inboxes[peer], self.outboxes[peer]
         self.raft.consult_liveness()
         self.liveness.link_down(peer, self.now_ms)
@@ -283,6 +301,8 @@ class Driver:
                 raft.snapshot_finished(sender, message.index)
         else:
             raft.step(sender, message, now_ms)
+            if index := raft.take_lost_index(sender):
+                self.trace(f"finds that n{sender} has lost entry {index}")
         self.stepped()
 
     # ---- timers ----
@@ -303,7 +323,15 @@ class Driver:
 
     def check_quorum(self) -> None:
         self.trace("runs CheckQuorum")
-        self.raft.quorum_contact(self.liveness.quorum_alive_ms(GROUP, self.raft.configuration), self.now_ms)
+        liveness, configuration = self.liveness, self.raft.configuration
+        alive_ms = liveness.quorum_alive_ms(GROUP, configuration)
+        is_confirmed = liveness.confirmed_round(GROUP, configuration) or alive_ms > NEVER_MS
+        Checker.LEASES.require(
+            liveness.quorum_contact_ms(GROUP, configuration) <= alive_ms
+            and (self.raft.role is LEADER or not is_confirmed),
+            f"node {self.number} counts contact with a quorum that it doesn't have",
+        )
+        self.raft.quorum_contact(alive_ms, self.now_ms)
         self.stepped()
 
     def lease_end_ms(self) -> float:

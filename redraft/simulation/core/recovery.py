@@ -32,10 +32,10 @@ def survive(group: Group) -> None:
     if rng.random() < 0.7:  # The best candidates are the hardest to do without.
         order.sort(key=lambda node: (may_campaign(node.raft), node.log_end), reverse=True)
     for node in order:
-        if _must_serve(group, rest := [each for each in up if each is not node]):
+        if must_serve(group, rest := [each for each in up if each is not node]):
             node.trace("stays down")
             up = rest
-    if _must_serve(group, up) and not _serves(group, up, lambda: True):
+    if must_serve(group, up) and not _serves(group, up, lambda: True):
         numbers = [node.number for node in up]
         raise ViolationError(Checker.CONVERGENCE, f"nodes {numbers} are a quorum, but don't serve")
 
@@ -50,7 +50,7 @@ def has_obstacle(group: Group) -> bool:
     )
 
 
-def _must_serve(group: Group, up: Sequence[Driver]) -> bool:
+def must_serve(group: Group, up: Sequence[Driver]) -> bool:
     """Return whether the voters among `up` are a quorum, and one of them has a state.
 
     That must hold in each configuration that is or may come into force.  A replica that has lost its log

@@ -11,7 +11,7 @@ from redraft.raft.core import RaftOptions
 from redraft.simulation.core.adversary import ENTRY_BYTES, Adversary
 from redraft.simulation.core.driver import TIMEOUT_MS
 from redraft.simulation.core.group import Group
-from redraft.simulation.core.recovery import recover, survive
+from redraft.simulation.core.recovery import must_serve, recover, survive
 from redraft.simulation.runs.run import Summary
 
 INPUTS = 27_000
@@ -54,7 +54,6 @@ def run_schedule(seed: int, number: int, trace: Callable[[str], None] | None) ->
     rng = random.Random(f"{seed} schedule {number}")
     voters, spares = rng.choice(SIZES)
     has_heartbeats = rng.random() < 0.5  # Schedules without them get further with the same work.
-    must_recover = has_heartbeats and rng.random() < 0.25
     append_bytes = ENTRY_BYTES * rng.choice((1, 2, 100)) - 1
     options = RaftOptions(
         election_timeout_ms=TIMEOUT_MS,
@@ -68,9 +67,9 @@ def run_schedule(seed: int, number: int, trace: Callable[[str], None] | None) ->
         trace(f"schedule {number}: {voters} voters, {spares} further nodes, {options}")
         trace("A log is shown as its snapshot's index/term and its entries' terms; c marks a configuration.")
     group = Group(rng, voters, spares, options, trace, has_heartbeats=has_heartbeats)
-    Adversary(group).play(rng.choice((30, 60, 120)), is_destructive=not must_recover)
+    Adversary(group).play(rng.choice((30, 60, 120)))
     survive(group)
-    if must_recover:
+    if rng.random() < 0.2 and must_serve(group, group.nodes):
         if trace is not None:
             trace("all faults end")
         recover(group)
