@@ -142,3 +142,13 @@ def test_a_new_limit_of_a_follower_counts_for_the_next_write(served):
     for limit, reply in ((1, "OOM"), (0, "OK")):
         client.call("CONFIG", "SET", "maxmemory", limit)
         assert str(client.call("SET", "b", 1)).startswith(reply)
+
+
+def test_volatile_policy_passes_over_a_long_value_that_is_still_arriving():
+    """Its parts are under a hidden key with an expiry time, whose name is of another slot."""
+    with ServedCluster(maxmemory=LIMIT, maxmemory_policy="volatile-lru") as served:
+        client = served.client()
+        fill(client, "key", 50, "EX", 999)
+        assert client.call("SET", "long", b"x" * (2 << 20)) == "OK"
+        served.run(500)
+        assert client.call("KEYS", "*") == ["long"]

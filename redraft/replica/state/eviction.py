@@ -10,6 +10,7 @@ Otherwise the entry that records an eviction would cause the next one.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import filterfalse
 from operator import itemgetter
 from typing import Final
 
@@ -78,7 +79,7 @@ class Sampler:
         wanted = min(EVICTED_KEYS_MAX, excess * keyspace.key_count // stored_bytes + 1)
         size = max(SAMPLE_MIN, wanted * samples)
         sample = self._volatile_keys if policy.startswith("volatile") else self._next_keys
-        keys = [key for key in dict.fromkeys(sample(keyspace, size)) if not (key in spared or is_upload(key))]
+        keys = [key for key in dict.fromkeys(sample(keyspace, size)) if key not in spared]
         if not policy.endswith("random"):
             scores = [-_deadline(keyspace, key) for key in keys] if policy.endswith("ttl") else score(keys)
             keys = [key for _, key in sorted(zip(scores, keys, strict=True), key=itemgetter(0), reverse=True)]
@@ -98,7 +99,7 @@ class Sampler:
             slot, position = slots[self._nth_slot % len(slots)], POSITION_END
             if engine.slot_size(slot) and _is_free(keyspace, slot):
                 keys, position = engine.scan(slot, self._position, count - len(found))
-                found += keys
+                found += filterfalse(is_upload, keys)  # Their names don't tell their slots.
             self._nth_slot += position == POSITION_END
             self._position = position % POSITION_END
             if len(found) >= count:
@@ -113,7 +114,8 @@ class Sampler:
         paused: list[int] = []
         wanted = min(count, SAMPLE_MAX) // 2 - len(found)
         while len(paused) < wanted and (first := queue.first()) is not None:
-            if _deadline(keyspace, first[2]):  # A hash is also in the expiry queue if only its fields expire.
+            # A hash is also in the expiry queue if only its fields expire.
+            if not is_upload(first[2]) and _deadline(keyspace, first[2]):
                 found.append(first[2])
             paused.append(first[1])
             queue.pause((first[1],))
