@@ -20,6 +20,7 @@ from redraft.replica.snapshot_conversion import (
 )
 from redraft.replica.state.migration.write_history import observe
 from redraft.simulation.checkers.states import require_equal
+from redraft.simulation.state.keyspace_invariants import check_keyspace
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -59,6 +60,7 @@ class Replicas:
         )
         if replies != others:
             raise ViolationError(Checker.REPLICAS, f"group {self.group} replies {replies} and {others}")
+        check_keyspace(self.steady.keyspace)
         return replies
 
     def record_writes(self, migration: tuple[int, list[int]] | None) -> None:
@@ -68,6 +70,7 @@ class Replicas:
             each.keyspace.tracker = migration and observe(each.keyspace, *migration, each.applied_index)
 
     def compare(self) -> None:
+        check_keyspace(self.restless.keyspace)
         require_equal(self.restless, self.steady, f"the replicas of group {self.group} differ")
 
     def divided(self, migration: int, group: int) -> Replicas:

@@ -14,6 +14,7 @@ from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.progress import check_slots
 from redraft.simulation.runs.run import Summary
+from redraft.simulation.state.drawn_entries import DrawnEntries
 from redraft.simulation.state.mixed_clients import MixedClients
 from redraft.simulation.state.movers import Movers
 from redraft.simulation.state.replicas import Replicas
@@ -25,6 +26,8 @@ from redraft.simulation.world.thresholds import scaled_down
 from redraft.simulation.world.violations import Checker
 
 EPISODES = 8
+DRAWN_EPISODES = 6
+"""The number of further episodes, which have no actors (`drawn_entries`)."""
 EPISODE_MS = 200
 ENDED_MS = 20_000
 """The time within which all actors must finish once no new ones start."""
@@ -38,6 +41,8 @@ THRESHOLDS = (
     "disk reads",
 )
 """The families of thresholds that change what a state machine does, but make it postpone no reply."""
+DRAWN_THRESHOLDS = ("documents", "large replies", "long strings", "pipelines")
+"""The further families for episodes that need no reply."""
 
 
 class StateRun:
@@ -46,11 +51,18 @@ class StateRun:
 
     def execute(self) -> Summary:
         started_s, summary = time.process_time(), Summary(self._seed)
-        for number in range(EPISODES):
+        for number in range(EPISODES + DRAWN_EPISODES):
             schedule, applies = Schedule(random.Random(f"{self._seed} {number}"), self._trace), FirstApplies()
-            families = [each for each in THRESHOLDS if schedule.rng.random() < 0.5]
+            is_drawn = number >= EPISODES
+            families = [
+                each for each in THRESHOLDS + DRAWN_THRESHOLDS * is_drawn if schedule.rng.random() < 0.5
+            ]
             if schedule.trace is not None:
                 schedule.trace.line("", f"episode {number}, with small {families}")
+            if is_drawn:
+                with capture_logs(schedule.trace), scaled_down(families):
+                    DrawnEntries(schedule).play(summary)
+                continue
             MovedSlots(applies)
             commits = AtomicCommit(applies)
             with (
