@@ -123,8 +123,7 @@ def _propose_configuration(state: State, configuration: Configuration) -> int:
     index = state.append_entry(EntryKind.CONFIGURATION, configuration.encode())
     _add_configuration(state, index, configuration)
     state.configuration_pending = True
-    if state.transferring_to and state.transferring_to not in configuration.voters:
-        state.transferring_to = 0
+    assert not state.transferring_to or state.transferring_to in configuration.voters
     nodes = configuration.nodes
     for peer in nodes:
         known = state.progress.get(peer)

@@ -325,8 +325,11 @@ class Adversary:
                 for _ in range(ROUNDS_KEPT):
                     node.liveness.open_round(node.now_ms, node.now_ms, 0)
         else:
-            for peer in node.outboxes:
-                node.send(peer, Busy(node.liveness.claims_version))
+            for peer in self._group.nodes:
+                if node.number in peer.inboxes:
+                    node.send(peer.number, Busy(node.liveness.claims_version))
+                elif peer is not node:  # Keepalives have a connection of their own.
+                    peer.receive(node.number, Busy(node.liveness.claims_version))
 
     # ---- disks and processes ----
 
@@ -353,15 +356,17 @@ class Adversary:
 
     def _lose_entries(self, node: Driver) -> None:
         """Let a disk ignore syncs, but only of entries that are safe on all other members."""
+        self._party = list(self._group.nodes)
+        self._group.connect(self._party)
+        self._exchange(4)
         group, last, configuration = self._group, node.log.last_index, node.raft.configuration
         index = max(last - self._rng.randint(1, 3), node.snapshot.last_index, node.raft.configuration_index)
         others = [each for each in group.nodes if each is not node and each.number in configuration.nodes]
         if (
-            index < last
+            index < last == len(group.committed)
             and is_quorum(configuration, [each.number for each in others])
             and all(
                 each.raft.configuration == configuration
-                and each.raft.commit_index >= last
                 and each.log_end == node.log_end
                 and not each.log.unsynced
                 for each in (node, *others)

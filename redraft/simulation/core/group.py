@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import Any
 
 from redraft.raft.configuration import Configuration
@@ -89,6 +90,17 @@ class Group:
         self.invariants.check_core(GROUP, raft)
         if raft.role is LEADER and raft.term > self.newest_term:
             self.newest_term = raft.term
+        for peer, progress in raft.progress.items():
+            ends, sizes = (
+                [end for end, _size in progress.inflight],
+                [size for _end, size in progress.inflight],
+            )
+            is_ordered = all(a < b for a, b in pairwise([progress.match_index, *ends]))
+            is_within = max([progress.match_index, *ends]) < progress.next_index
+            if not (is_ordered and is_within and sum(sizes) == progress.inflight_bytes):
+                raise ViolationError(
+                    Checker.LOGS, f"node {node.number} has lost track of its appends to {peer}"
+                )
         takes_part = (node.log.entries and not node.has_discarded) or not raft.is_uninitialized
         if takes_part and not node.snapshot.configuration.voters:
             raise ViolationError(Checker.MEMBERSHIP, f"node {node.number} takes part without a snapshot")
@@ -165,6 +177,12 @@ class Group:
         Checker.COMMITS.require(
             node.raft.term >= self.invariants.committed_in(GROUP, snapshot.last_index),
             f"node {node.number} has installed entries that were committed after its own term",
+        )
+
+    def check_discarding(self, node: Driver) -> None:
+        Checker.COMMITS.require(
+            node.log.term(len(self.committed)) != self.committed[-1],
+            f"node {node.number} discards its state, although its log has all committed entries",
         )
 
     def check_retirement(self, node: Driver, discarded: Sequence[Entry]) -> None:

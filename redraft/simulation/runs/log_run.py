@@ -44,8 +44,9 @@ from redraft.storage.wal import (
     segment_index,
     write_ahead_log,
 )
+from redraft.storage.wal.segment_format import DATA_START
 
-LOGS = 6
+LOGS = 20
 STARTS = 10
 """A run has LOGS logs with different options, and starts each this many times."""
 GROUPS = (0, 1, 2)
@@ -97,6 +98,11 @@ class _Disk(SimulatedFileSystem):
         if (draw := self._rng.random()) < 0.1:
             raise OSError(errno.EOPNOTSUPP, "the file system can't tell")
         return draw < 0.6
+
+    def pwrite(self, fd: int, data: memoryview, offset: int) -> int:
+        is_used = offset >= DATA_START and any(self._open[fd].cache[offset : offset + len(data)])
+        Checker.LOGS.require(not is_used, "a batch overwrites something other than zeros")
+        return super().pwrite(fd, data, offset)
 
 
 class _History:
@@ -230,6 +236,9 @@ class _History:
         least = sum(RECORD_HEADER_BYTES + len(entry.data) for each in self._models for entry in each.entries)
         require(0 <= log.live_bytes - least <= 2 * len(GROUPS) * RECORD_HEADER_BYTES, "live_bytes is wrong")
         require(log.groups() == list(GROUPS) and not log.has_group(len(GROUPS)), "the log has other groups")
+        cached = [entry for view in map(log.group, GROUPS) for entry in view._cached[view._evicted :]]
+        cost = log.entry_cache.cost(len(cached), sum(len(entry.data) for entry in cached))
+        require(log.entry_cache.bytes == cost, "the cache has miscounted its entries")
         require(log.disk_bytes > 0, "the log takes no space")
         require(log.free_bytes() is not None or files.failing is not None, "the free space is unknown")
         if log.progress()[0] == log.sequence and not self._may_fail:

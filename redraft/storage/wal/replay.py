@@ -123,6 +123,7 @@ class GroupReplay:
 
     def finish(self) -> None:
         """Check that the log is complete.  Raises InvalidRecordError."""
+        assert len(self.addresses) == len(self.lengths) == len(self.terms)
         index = self.first_index
         if not self._has_base and index != 1:
             raise InvalidRecordError(f"the entries before entry {index} are missing")
