@@ -32,6 +32,8 @@ from redraft.base.resp import encode_request, error
 from redraft.commands import gates
 from redraft.commands.command import CommandKind
 from redraft.commands.errors import INTERNAL_ERROR
+from redraft.commands.generic.keyspace_commands import format_cursor
+from redraft.commands.reply import OK
 from redraft.commands.semantics import NEWEST, RELEASED
 from redraft.commands.strings.uploads import Upload, encode_uploaded, upload_name
 from redraft.commands.table.all_commands import COMMANDS
@@ -53,6 +55,7 @@ from redraft.replica.state.eviction import Sampler, has_evictable_keys
 from redraft.replica.state.migration.imported_keys import encode_operations
 from redraft.replica.state.migration.migration_commands import SourceState
 from redraft.replica.state.preload import preload
+from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.simulation.checkers.states import used_slots
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.state.replicas import Replicas
@@ -62,7 +65,13 @@ from redraft.simulation.workloads.templates import FAMILIES, filled
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
 from redraft.storage.engine.store_reader import NotCachedError
-from redraft.storage.engine.value_record import collection_id, deadline_of, next_expiry_of
+from redraft.storage.engine.value_record import (
+    collection_id,
+    deadline_of,
+    next_expiry_of,
+    string_body,
+    with_deadline,
+)
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.group_votes import Branch, TransactionId
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
@@ -102,7 +111,15 @@ MORE_FAMILIES = [
     (["EXISTS $k"], ["XTRIM $k MAXLEN 0", "XADD $k * f $v", "XSETID $k 9223372036854775808-$m"]),
 ]
 ON_ANY_KEY = [*ON_ANY_TYPE, "RENAME $k $k", "PEXPIRE $k $m00", "PEXPIREAT $k $m", "MOVE $k 1", "UNLINK $k"]
-UNUSUAL = ["NOSUCH $k", "SCAN $m", "SCAN x", "KEYS *", "CLUSTER COUNTKEYSINSLOT 13907", "MGET", "SPOP $k"]
+UNUSUAL = [
+    "NOSUCH $k",
+    "SCAN $m",
+    "SCAN x",
+    "DBSIZE $k",
+    "CLUSTER COUNTKEYSINSLOT 13907",
+    "SMOVE $a $b",
+    "SPOP $k",
+]
 ON_ALL_KEYS = ["FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 x", "DBSIZE", "KEYS *", "RANDOMKEY", "SCAN 0"]
 _ROWS = [row for row in COMMANDS if row.kind is not CommandKind.LOCAL and row.handler and row.key_specs]
 
@@ -153,6 +170,7 @@ class DrawnEntries:
     def play(self, summary: Summary) -> None:
         rng, group = self._rng, self._group
         kinds = self._kinds + [self._transact] * rng.randrange(3)
+        kinds += [self._write_set] * rng.randrange(2)
         chore: Iterator[None] = iter(())
         with _tiny([name for name in LIMITS if rng.random() < 0.3]):
             self._apply(move_command("UNFREEZE", 0))  # From now on the group refuses the keys of others.
@@ -272,7 +290,9 @@ class DrawnEntries:
         if self._version < gates.CROSS_GROUP_TRANSACTIONS:
             return
         rng, name = self._rng, TransactionId(ORIGIN, INCARNATION, next(self._numbers))
-        commands = [self._filled(self._writes + self._reads) for _ in range(rng.choice((1, 2, 9)))]
+        commands = [
+            self._filled([*self._writes, *self._reads, "SPOP $k"]) for _ in range(rng.choice((1, 2, 9)))
+        ]
         keys = [key for key in self._keys if any(key in words for words in commands)]
         branch = Branch(slots_of_keys(keys), keys, list(map(encode_request, commands)))
         latest = [b"%d" % (self._now_ms - rng.randrange(2))] * (self._version >= gates.PREPARE_TIME_LIMITS)
@@ -291,6 +311,17 @@ class DrawnEntries:
                 Checker.LOCK_RULES.require(not changed, f"the locked keys {changed} have changed")
             step(rng.choice((b"COMMIT", b"COMMIT", b"ABORT")))
             step(b"FORGET")
+
+    def _write_set(self) -> None:
+        """Store a string as a script does, perhaps too late, and perhaps expired already."""
+        if self._version >= gates.PREPARE_TIME_LIMITS:
+            rng, index, key = self._rng, self._group.steady.applied_index, self._rng.choice(self._keys)
+            record = with_deadline(string_body(b"value"), self._now_ms + rng.choice((-1, 0, 100)))
+            latest_ms = self._now_ms - rng.randrange(2)
+            (reply,) = self._apply(encode_write_set(index, [key], [KeyWrite(key, record)], (), latest_ms))
+            Checker.REPLIES.require(
+                reply != OK or latest_ms == self._now_ms, "a write set is applied too late"
+            )
 
     def _upload(self) -> None:
         if self._version >= gates.UPLOADS:
@@ -345,6 +376,14 @@ class DrawnEntries:
         (last_index, _timelines), changed_index = fetch(stored_reads.LastChange(0))
         require((last_index, changed_index < last_index), (keyspace.index, True))
         require(fetch(stored_reads.KeyUse(key)), [0, None])
+        self._now_ms += rng.choice((0, 25, 250))
+        with suppress(ExpiredKeyError):
+            scanned = self._ask(encode_request([b"SCAN", format_cursor(key_slot(key), 0)])).split(b"\r\n")[
+                5::2
+            ]
+            deadlines = [deadline_of(records[name][0]) for name in scanned if name]
+            require([each for each in deadlines if each is not None and each < self._now_ms], [])
+        require(fetch(stored_reads.WholeKeyspace([b"SCAN", b"x"], stored_reads.NOW))[:1], b"-")
         with suppress(ExpiredKeyError):
             names = fetch(stored_reads.WholeKeyspace([b"KEYS", b"*"], stored_reads.NOW)).split(b"\r\n")[2::2]
             drawn = fetch(stored_reads.RandomKeys([b"RANDOMKEY"], stored_reads.NOW, 3)).split(b"\r\n")[2::2]
