@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Self
 
-ITEMS_PER_ELEMENT = {b"*": 1, b"~": 1, b"%": 2}
+ITEMS_PER_ELEMENT = {b"*": 1, b"~": 1, b"%": 2, b">": 1}
 _ONE_LINE: Final = bytes.maketrans(b"\r\n", b"  ")
 
 

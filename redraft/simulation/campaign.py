@@ -110,17 +110,18 @@ def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = 
     if isinstance(subject, str):
         return Stage(seed, SCENARIOS[subject], trace)
     if isinstance(subject, Search):
-        way, swept = subject.way, subject.scenario or seed
+        way, serial = subject.way, seed
     elif subject == RunOptions():
         rounds, turn = divmod(seed, len(ROUND))
-        way, swept = ROUND[turn], rounds * ROUND.count(Way.SWEEP) + ROUND[:turn].count(Way.SWEEP)
+        way = ROUND[turn]
+        serial = rounds * ROUND.count(way) + ROUND[:turn].count(way)
     else:
         return RandomRun(seed, subject, trace)
     match way:
         case Way.CLUSTER:
-            return RandomRun(seed, RunOptions(), trace)
+            return RandomRun(seed, RunOptions(), trace, serial)
         case Way.SWEEP:
-            return Sweep(seed, swept, trace)
+            return Sweep(seed, (isinstance(subject, Search) and subject.scenario) or serial, trace)
         case Way.STATE:
             return StateRun(seed, trace)
         case Way.LOG:

@@ -139,7 +139,7 @@ def excuse_of(place: Place) -> str | None:
 
 
 def missed_of(places: list[Place]) -> list[Place]:
-    """Return the places that were not reached and have no excuse, but none within a function that never ran."""
+    """Return the places that were not reached and have no excuse, except within uncalled functions."""
     uncalled = {(each.path, each.function) for each in places if each.text == "called" and not each.is_taken}
     return [
         each
@@ -154,16 +154,16 @@ def percent_taken(places: list[Place]) -> float:
     return 100 * sum(branches) / len(branches)
 
 
-def complaints(by_area: dict[str, list[Place]], table: dict) -> Iterator[str]:
+def complaints(by_area: dict[str, list[Place]]) -> Iterator[str]:
     """Yield what makes `--check` fail."""
     for area, places in by_area.items():
-        percent, floor = percent_taken(places), table["areas"][area]["floor"]
+        percent, floor = percent_taken(places), TABLE["areas"][area]["floor"]
         if percent < floor:
             yield f"The seeds take {percent:.1f}% of the branches of {area}, but must take {floor}%."
         elif percent > floor + SLACK_PERCENT:
             yield f"The seeds take {percent:.1f}% of the branches of {area}.  Raise its floor of {floor}%."
     used = {excuse_of(each) for places in by_area.values() for each in places if not each.is_taken}
-    for pattern in (each for reason in table["unreachable"] for each in reason["places"]):
+    for pattern in (each for reason in TABLE["unreachable"] for each in reason["places"]):
         if pattern not in used:
             yield f"This is reached or gone, so remove it from the unreachable places: {pattern}"
 
@@ -205,7 +205,7 @@ def main() -> int:
     }
     report(by_area)
     print(f"\n{len(seeds)} seeds in {cpu_s:.0f} s of CPU time")
-    failures += complaints(by_area, TABLE) if options.check else ()
+    failures += complaints(by_area) if options.check else ()
     print(*failures, sep="\n")
     return 1 if failures else 0
 

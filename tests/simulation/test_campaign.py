@@ -38,14 +38,18 @@ def first_failure(subject, count):
     return next((each for each in results if isinstance(each, Failure)), None)
 
 
-def test_consecutive_seeds_search_in_every_way_and_sweep_every_scenario(monkeypatch):
+def test_consecutive_seeds_search_in_every_way_and_play_every_scenario(monkeypatch):
     assert len({type(make_run(seed, RunOptions())) for seed in range(777, 777 + len(ROUND))}) == len(Way)
-    swept = set()
+    swept, played = set(), set()
+    monkeypatch.setattr(
+        Sweep, "_play_undisturbed", lambda _sweep, scenario, *_rest: played.add(scenario.name)
+    )
     monkeypatch.setattr(Sweep, "_sweep", lambda _sweep, scenario, _total: swept.add(scenario.name))
     for seed in range(777, 977):
         if ROUND[seed % len(ROUND)] is Way.SWEEP:
             make_run(seed, RunOptions()).execute()
     assert swept == {name for name, scenario in SCENARIOS.items() if scenario.is_swept}
+    assert played == SCENARIOS.keys() - swept
 
 
 @pytest.mark.slow

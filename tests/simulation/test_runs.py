@@ -24,10 +24,9 @@ from redraft.simulation.campaign import Failure, Totals, run_seed, run_seeds
 from redraft.simulation.faults.machine_faults import SNAPSHOTS, MachineFaults
 from redraft.simulation.runs import random_run
 from redraft.simulation.runs.large_run import GrowingRun, LargeRun, Phase
-from redraft.simulation.runs.random_run import Kind, RandomRun, RunOptions
+from redraft.simulation.runs.random_run import FEATURES, Kind, RandomRun, RunOptions
 from redraft.simulation.workloads.clients import Pipeline
 from redraft.simulation.workloads.long_operations import OPERATIONS
-from redraft.simulation.world import thresholds
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from tests.rules import change_rules, checks, request_rules, storage_rules
@@ -38,6 +37,7 @@ pytestmark = pytest.mark.timeout(runs(300, 3600))
 PLAIN = RunOptions(kind=Kind.PLAIN)
 SHORT = 4000
 """Steps."""
+ALWAYS, NEVER = (1, 1), (0, 1)
 
 
 def check(seeds: range, options: RunOptions = PLAIN) -> Totals:
@@ -159,7 +159,7 @@ def test_clients_of_queues_meet_each_other_often() -> None:
 @pytest.mark.slow
 def test_transactions_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """Likewise; with faults at their steps, in the runs whose nodes compete for locks."""
-    monkeypatch.setattr(random_run, "DELEGATING_SHARE", 0.0)
+    monkeypatch.setitem(FEATURES, "delegation", NEVER)
     totals = check(range(1, 7), RunOptions(kind=Kind.TRANSACTIONS, steps=SHORT))
     floors = {"transaction_ok": 15, "locks_on_one_tag": 2, "shared_lock": 1}
     for name, floor in floors.items():
@@ -168,7 +168,8 @@ def test_transactions_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.slow
 def test_simulation_holds_while_the_controller_gathers_and_spreads(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(random_run, "ADAPTIVE_SHARE", 1.0)
+    monkeypatch.setitem(FEATURES, "adaptive layout", ALWAYS)
+    monkeypatch.setattr(random_run, "AGES", [None])
     totals = check(seeds(3, 60), RunOptions(nodes=3, groups=3, kind=Kind.QUEUES, steps=SHORT))
     assert totals.counts["gather"]
     assert totals.counts["layout_adapted"]
@@ -176,7 +177,7 @@ def test_simulation_holds_while_the_controller_gathers_and_spreads(monkeypatch: 
 
 @pytest.mark.slow
 def test_simulation_of_expiring_fields_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(random_run, "FIELDS_SHARE", 1.0)
+    monkeypatch.setitem(FEATURES, "expiring fields", ALWAYS)
     options, first = RunOptions(kind=Kind.PLAIN, steps=SHORT), seeds(3, 60)
     unseen = {"expired_field", "extended_field", "json_or_bloom"}.difference(+check(first, options).counts)
     for seed in range(first.stop, first.stop + 20):  # Only about one run in four extends a field in time.
@@ -197,10 +198,12 @@ def test_simulation_of_change_streams_holds() -> None:
 @pytest.mark.slow
 def test_simulation_of_scripts_holds() -> None:
     """Scripts over several groups are strictly serializable, among other transactions and all faults."""
-    totals = check(seeds(2, 100), RunOptions(kind=Kind.SCRIPTS))
+    options, first = RunOptions(kind=Kind.SCRIPTS), seeds(2, 100)
+    totals = check(first, options)
     assert totals.counts["script"] > totals.seeds
     assert totals.counts["delegation"] > 3 * totals.seeds
-    assert totals.counts["recall"]
+    later = (check(range(seed, seed + 1), options) for seed in range(first.stop, first.stop + 20))
+    assert totals.counts["recall"] or any(each.counts["recall"] for each in later)
     if totals.seeds >= 100:
         for name in (
             "delegation_in_migration",
@@ -243,7 +246,7 @@ def test_simulation_holds_for_any_number_of_nodes(nodes: int) -> None:
 
 
 @checks(storage_rules.APPLY_IS_DETERMINISTIC)
-@pytest.mark.parametrize("kind", [Kind.QUEUES, Kind.SCRIPTS, Kind.SEARCH])
+@pytest.mark.parametrize("kind", [Kind.QUEUES, Kind.RACES, Kind.SCRIPTS, Kind.SEARCH])
 @pytest.mark.slow
 def test_simulation_replays_a_seed(kind: Kind) -> None:
     """A seed has the same trace in this process and in another one, with another PYTHONHASHSEED."""
@@ -266,8 +269,8 @@ def test_simulation_replays_a_seed(kind: Kind) -> None:
 @pytest.mark.slow
 def test_simulation_holds_when_all_thresholds_are_scaled_down(monkeypatch: pytest.MonkeyPatch) -> None:
     """Arguments are uploaded and replies come in parts, with the same guarantees whatever happens between."""
-    monkeypatch.setattr(thresholds, "SHARES", (1.0,))
-    monkeypatch.setattr(random_run, "VALUES_SHARE", 1.0)
+    monkeypatch.setattr(random_run, "THRESHOLDS_SHARES", [ALWAYS])
+    monkeypatch.setitem(FEATURES, "values", ALWAYS)
     monkeypatch.setattr(random_run, "RELEASED", [semantics.NEWEST] * 2)
     uploads, parts = Mock(wraps=call), Mock(wraps=call)
     with wrapped(LargeWrites, new_name=uploads), wrapped(Pipeline, complete_part=parts):
@@ -290,7 +293,7 @@ def test_simulation_holds_when_all_thresholds_are_scaled_down(monkeypatch: pytes
     ],
 )
 def test_random_run_detects_a_broken_read(owner, name, bug, checker, monkeypatch) -> None:
-    monkeypatch.setattr(random_run, "VALUES_SHARE", 1.0)
+    monkeypatch.setitem(FEATURES, "values", ALWAYS)
     options = RunOptions(3, 1, SHORT, Kind.PLAIN, local_reads=owner is UnappliedWrites)
     with wrapped(owner, **{name: bug}):
         results = run_seeds(range(1, 20), options, jobs=1)

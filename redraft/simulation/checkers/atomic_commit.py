@@ -56,6 +56,7 @@ class AtomicCommit:
         self._transactions = defaultdict[TransactionId, _Transaction](_Transaction)
         self.mixed: dict[TransactionId, MixedOutcomes] = {}
         self._receipts: dict[tuple[int, TransactionId], group_transactions.Carried] = {}
+        self.on_prepare: list[Callable[[int, TransactionId, Sequence[Branch]], None]] = []
         self._broken: list[str] = []
         """The violations in the current entry.  A command's handler would turn an exception into a reply."""
         applies.observers.append(self._applied)
@@ -71,6 +72,8 @@ class AtomicCommit:
 
     def prepares(self, group: int, name: TransactionId, branches: Sequence[Branch]) -> None:
         """Note a PREPARE when it is sent, because it may never reach a log."""
+        for observe in self.on_prepare:
+            observe(group, name, branches)
         if branches and branches[0].owners is not None:
             self.mixed.setdefault(name, MixedOutcomes()).add(group, branches[0])
         if carried := receipts.by_write(branches):

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
 
+from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.long_reply import all_whole
 from redraft.base.resp import encode_request
@@ -23,7 +24,7 @@ from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.tools.consistency.history import Outcome
 
-UNORDERED = (b"SMEMBERS", b"SUNION", b"KEYS")
+UNORDERED = (b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"HGETALL", b"KEYS")
 """The commands whose replies may have any order."""
 
 Commands = list[list[bytes]]
@@ -48,10 +49,21 @@ class Model:
     def __init__(self, keys: list[bytes]) -> None:
         self._context = Context(Keyspace(HashEngine(), set(slots_of_keys(keys)), (0, 0, 0)))
 
-    def execute(self, commands: Commands, now_ms: int = 1) -> list[bytes]:
+    @property
+    def index(self) -> int:
+        """The number of calls of `execute`, each of which is like a log entry."""
+        return self._context.keyspace.index
+
+    def has_changed(self, key: bytes, index: int) -> bool:
+        return self._context.keyspace.has_changed(key_slot(key), key, index)
+
+    def execute(self, commands: Commands, now_ms: int = 1, proto: int = 2) -> list[bytes]:
+        self._context.keyspace.index += 1
         self._context.begin(now_ms=now_ms, write=True, version=NEWEST)
         self._context.keyspace.budget.begin_batch()
-        replies = execute_batch(self._context, b"".join(map(encode_request, commands)), [(len(commands), 2)])
+        replies = execute_batch(
+            self._context, b"".join(map(encode_request, commands)), [(len(commands), proto)]
+        )
         assert len(replies) == len(commands)
         return all_whole(replies)
 
@@ -93,4 +105,6 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
 def are_alike(command: list[bytes], got: bytes, expected: bytes) -> bool:
     if command[0] in UNORDERED:
         return sorted(words_in(got)) == sorted(words_in(expected))
+    if command[0] == b"BLMOVE" and got == b"*-1\r\n":  # Its timeout has another null than a transaction gets.
+        got = b"$-1\r\n"
     return got == expected or (got, expected) == (b"$-1\r\n", b"*-1\r\n")  # Lua has only one null.

@@ -58,6 +58,8 @@ class MachineFaults:
         self._administration = administration
         self._doomed: set[int] = set()
         """The nodes that lose power soon after their next start."""
+        self.kept_down: set[int] = set()
+        """The nodes that don't start, even after the faults have ended."""
         self.starts_fail = False
         """Whether processes may also die while they start."""
         self.starts_vary = False
@@ -108,7 +110,7 @@ class MachineFaults:
     def start(self, number: int) -> None:
         """Start a node if it is down and its machine is not lost."""
         rng, machine = self._context.rng, self._context.cluster.machines[number]
-        if machine.process is not None or machine.retired:
+        if machine.process is not None or machine.retired or number in self.kept_down:
             return
         dies_again = self._context.active and self.starts_fail and rng.random() < 0.1
         effects = rng.randint(1, CRASH_EFFECTS_MAX) if dies_again else 0
@@ -199,12 +201,19 @@ class MachineFaults:
         for machine in cluster.machines.values():
             machine.clock.offset_ms += by_ms
 
+    def can_record_jump(self) -> bool:
+        """Return whether the clocks of all nodes know of the switch, before which no jump is recorded."""
+        cluster = self._context.cluster
+        return cluster.is_upgraded() and all(
+            each.node.context.cluster_time.records_steps for each in cluster.processes
+        )
+
     def keep_clocks_jumping(self, rng: random.Random) -> None:
         """Let all wall clocks jump now and then, until the faults end."""
 
         def jump() -> None:
             if self._context.active:
-                if self._context.cluster.is_upgraded():  # Before the switch, no jump can be recorded.
+                if self.can_record_jump():
                     self.jump_all_clocks(rng.choice(JUMPS_MS))
                 self.keep_clocks_jumping(rng)
 

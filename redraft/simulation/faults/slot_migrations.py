@@ -70,10 +70,12 @@ class SlotMigrations:
         self._administration.submit(BeginMigration(slots, source.group_id, rng.choice(targets)))
 
     def split(self, topology: Topology) -> None:
-        """Split a group, or merge two."""
+        """Split a group, or merge two.  A group that has no slots left may be dropped."""
         rng, owners = self._rng, [group for group in topology.groups if group.slots]
         if not self._administration.has_all_machines:
             return
+        if rng.random() < 0.3:
+            self._administration.drop()
         if len(owners) > 2 and rng.random() < 0.3:
             self._administration.submit(MergeGroups(*[each.group_id for each in rng.sample(owners, 2)]))
         elif len(topology.groups) < GROUPS_MAX:

@@ -1,7 +1,8 @@
-"""Runs whose cluster, workloads and kinds of faults are all drawn from the seed.
+"""Runs whose cluster, workloads and kinds of faults all follow from the seed.
 
+The features take turns (`redraft.simulation.runs.rotation`), and their sizes and rates are drawn.
 Transactions need a leader in every group, so runs with front ends begin without faults and have fewer of them
-afterwards.  Some runs mix releases, disk engines or the controller's layout changes into their workload.
+afterwards.
 """
 
 from __future__ import annotations
@@ -17,14 +18,19 @@ from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands.semantics import RELEASED
 from redraft.simulation.faults.aim import Aim
 from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
+from redraft.simulation.faults.rare_outcomes import SITES
 from redraft.simulation.faults.slot_migrations import SlotMigrations
+from redraft.simulation.runs import ages
+from redraft.simulation.runs.rotation import Rotation
 from redraft.simulation.runs.run import Run, Shape
 from redraft.simulation.workloads.caches import cache_settings
 from redraft.simulation.workloads.long_operations import OPERATIONS, LongOperations
+from redraft.simulation.workloads.pipeline_client import DATABASES
 from redraft.simulation.workloads.queues import LIST, SORTED_SET, STREAM
 from redraft.simulation.workloads.transactions import Kind as TransactionKind
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.thresholds import FAMILIES, LIMITS
 
 STEPS = 10_000
 """The default number of events that a run processes before its faults end."""
@@ -36,62 +42,65 @@ RARER_FAULTS = (1, 10, 30, 100)
 """The possible factors by which faults are less frequent in runs with front ends."""
 START_MS = 2000
 """The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
-CALM_SHARE = 0.3
+CALM_SHARE = 0.2
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
-PIPELINING_CLIENTS = (0, 4, 6, 10, 16)
-"""The possible numbers of clients that send drawn pipelines beside races."""
-FEW_PIPELINING_CLIENTS = (0, 2, 3)
-"""The same beside transactions and scripts, unless these count or delete all keys."""
-LISTING_SHARE = 0.4
-"""The fraction of runs about transactions, scripts or races in which clients may list keys."""
-PROBES_SHARE = 0.4
-"""The fraction of runs with races that also have blocked clients, whose queues are mostly empty."""
 SCRIPTS_SHARE = 0.7
 """The fraction of transactions that are sent as Lua scripts in a `Kind.SCRIPTS` run."""
-SPLITS_SHARE = 0.3
-"""The fraction of runs with faults in which groups are repeatedly split in place."""
-FIELDS_SHARE = 0.4
-"""The fraction of runs that use expiring hash fields, among those without flushes, eviction or busy nodes."""
-VALUES_SHARE = 0.7
-"""The fraction of the same runs that keep values of every type."""
-DIGESTS_SHARE = 0.25
-CHANGES_SHARE = 0.7
-"""The fraction of runs with change streams, among those without older releases or a kind in `NO_CHANGES`."""
-ONLY_CHANGES_SHARE = 0.2
-"""The fraction of plain runs and races that are turned into runs about change streams."""
-DELIVERY_MS = (0, 0, 60, 200)
-"""The possible values of `Shape.delivery_ms`."""
-EARLY_RULE_SHARE = 0.85
-"""The fraction of runs with change streams that wait for the first rule, which faults would delay."""
-OUTBOX_BYTES = (0, 0, 0, 0, 0, 0, 1000, 4000)
-"""The possible values of `Shape.outbox_bytes`."""
-TWO_NODES_SHARE = 0.6
-"""The fraction of runs about transactions that have two nodes, and so get three times as many done."""
-ONLY_AIMED_SHARE = 0.6
-"""The fraction of runs about transactions that have no faults at random times, but only aimed ones."""
-DELEGATING_SHARE = 0.7
-MIXING_SHARE = 0.85
-ADAPTIVE_SHARE = 0.15
-"""The fraction of runs in which the controller gathers and spreads slots.
-
-Only clusters with several groups, each on every node, qualify.
-"""
-USERS_SHARE = 0.3
-"""The fraction of runs with front ends that include a restricted user whose password keeps changing."""
-MESSAGES_SHARE = 0.25
-"""The fraction of runs about transactions, scripts or races in which clients also publish and subscribe."""
-SEARCH_SHARE = 0.12
-"""The fraction of plain runs that are turned into search runs."""
-SKEW_SHARE = 0.5
-"""The fraction of runs with front ends that begin with one group's clock ahead of the others."""
-TRUE_TIME_SHARE = 0.5
-"""The fraction of runs in which most wall clocks are exact, among those without older releases."""
-OVERLOADED_SHARE = 0.3
-"""The fraction of runs in which nodes act as if overloaded, among those without busy nodes."""
-DIFFERING_SHARE = 0.3
-"""The fraction of runs in which each start of a node draws its own settings."""
 LOCAL_SHARE = 0.7
-"""The fraction of those starts that keep local reads, if the options ask for them."""
+"""The fraction of the starts with their own settings that keep local reads, if the options ask for them."""
+FEATURES = {
+    "adaptive layout": (1, 6),
+    "backups": (3, 5),
+    "change streams": (1, 2),
+    "delegation": (4, 5),
+    "diagnostics": (1, 3),
+    "differing settings": (1, 3),
+    "digests": (1, 4),
+    "disk engines": (2, 5),
+    "early rule": (5, 6),
+    "expiring fields": (2, 5),
+    "faults at random times": (2, 5),
+    "flushes": (1, 6),
+    "full outboxes": (1, 4),
+    "listings": (2, 5),
+    "logins": (1, 4),
+    "messages": (2, 5),
+    "migrations": (3, 5),
+    "mixed writes": (7, 8),
+    "old nodes": (1, 4),
+    "ordered pipelines": (1, 2),
+    "outage": (1, 2),
+    "overload": (1, 3),
+    "queues": (1, 3),
+    "skewed groups": (1, 2),
+    "splits": (1, 3),
+    "values": (2, 3),
+}
+"""Each feature is on in so many of so many runs, unless the run's kind or another feature rules it out."""
+SITES_SHARES = ((0, 1), (1, 8), (1, 5), (1, 3))
+"""The possible shares of the runs in which each site of rare outcomes is on."""
+THRESHOLDS_SHARES = ((1, 10), (1, 3), (2, 3))
+"""The same for each family of thresholds."""
+AGES = (
+    None,
+    None,
+    None,
+    None,
+    ages.after_clock_step,
+    ages.after_merge,
+    ages.after_discard,
+    ages.after_upgrade,
+)
+
+
+class Clocks(Enum):
+    """What the wall clocks do.  Unless they are arbitrary, the run is checked against true time."""
+
+    RIGHT = "right"
+    SOME_WRONG = "a minority is wrong"
+    JUMPING = "all jump together"
+    JUMPING_AND_WRONG = "both"
+    ARBITRARY = "arbitrary"
 
 
 class Kind(Enum):
@@ -112,27 +121,21 @@ class Kind(Enum):
 ACROSS_GROUPS = (Kind.TRANSACTIONS, Kind.SCRIPTS, Kind.RACES, Kind.CHANGES)
 NO_CHANGES = (Kind.BUSY, Kind.CACHES, Kind.LONG)
 """The kinds of runs whose checks of time or memory leave no room for change streams."""
-SHARES = {
-    Kind.PLAIN: 31,
-    Kind.BUSY: 3,
-    Kind.QUEUES: 8,
-    Kind.TRANSACTIONS: 15,
-    Kind.SCRIPTS: 7,
-    Kind.RACES: 30,
-    Kind.CACHES: 5,
+KINDS = {
+    Kind.RACES: 16,
+    Kind.PLAIN: 7,
+    Kind.TRANSACTIONS: 4,
+    Kind.QUEUES: 3,
+    Kind.SCRIPTS: 3,
+    Kind.CHANGES: 2,
+    Kind.CACHES: 2,
+    Kind.SEARCH: 1,
+    Kind.BUSY: 1,
     Kind.LONG: 1,
 }
-"""The percentage of seeds that draw each kind of run.  The kinds that are not listed take some of them."""
-ON_DISK_SHARES = {
-    Kind.PLAIN: 0.5,
-    Kind.QUEUES: 0.3,
-    Kind.TRANSACTIONS: 0.4,
-    Kind.SCRIPTS: 0.3,
-    Kind.RACES: 0.4,
-    Kind.SEARCH: 0.4,
-    Kind.CHANGES: 0.4,
-}
-"""Maps each kind of run to the fraction of its runs in which most machines use a disk engine."""
+"""The number of turns that each kind of run has in a round."""
+TRANSACTION_CLUSTERS = ((2, 1), (2, 1), (2, 1), (2, 2), (3, 1), (3, 3), (3, 3), (4, 3), (5, 3), (5, 3))
+"""The nodes and replicas of runs about transactions.  Two nodes get three times as many done as five."""
 
 
 @dataclass(frozen=True)
@@ -148,53 +151,118 @@ class RunOptions:
 
 
 class RandomRun(Run):
-    def __init__(self, seed: int, options: RunOptions, trace: Callable[[str], None] | None = None) -> None:
-        rng = self._rng = random.Random(seed)
-        shares = {kind: share for kind, share in SHARES.items() if _fits(kind, options)}
-        (drawn,) = rng.choices(list(shares), list(shares.values()))
-        if drawn is Kind.PLAIN and random.Random(f"{seed} search").random() < SEARCH_SHARE:
-            drawn = Kind.SEARCH
-        if drawn in {Kind.PLAIN, Kind.RACES} and random.Random(f"{seed} kind").random() < ONLY_CHANGES_SHARE:
-            drawn = Kind.CHANGES
-        self.kind = options.kind or drawn
-        self._steps = options.steps
-        shape = _shape(rng, self.kind, options)
+    """`serial` numbers the run among those of a campaign, and is the seed by default."""
+
+    def __init__(
+        self,
+        seed: int,
+        options: RunOptions,
+        trace: Callable[[str], None] | None = None,
+        serial: int | None = None,
+    ) -> None:
+        self._rng, self._steps = random.Random(seed), options.steps
+        self.kind, self._turns = _kind_of(Rotation(seed if serial is None else serial), options)
         self._read_mode = {"read_mode": "local"} if options.local_reads else {}
-        shape = replace(shape, settings={**shape.settings, **self._read_mode})
-        is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"] > 2
-        may_adapt = is_small and self.kind not in {Kind.BUSY, Kind.CACHES, Kind.CHANGES}
-        adapts = may_adapt and random.Random(f"{seed} layout").random() < ADAPTIVE_SHARE
-        if random.Random(f"{seed} engines").random() < ON_DISK_SHARES.get(self.kind, 0):
-            shape = replace(shape, disk_engines=0.8)
-        shape = replace(shape, old_semantics=random.Random(f"{seed} release").choice(RELEASED[:-1]))
-        shape = replace(shape, delegates=random.Random(f"{seed} delegates").random() < DELEGATING_SHARE)
-        shape = replace(shape, mixes_writes=random.Random(f"{seed} mixing").random() < MIXING_SHARE)
-        if self.kind is not Kind.BUSY and random.Random(f"{seed} overload").random() < OVERLOADED_SHARE:
-            shape = replace(shape, overloaded=True)
-        if self.kind in ACROSS_GROUPS and self.kind is not Kind.CHANGES:
-            shape = replace(shape, lists_keys=random.Random(f"{seed} listing").random() < LISTING_SHARE)
-        clocks = random.Random(f"{seed} clocks")
-        if shape.nodes > 2 and not shape.old_nodes and clocks.random() < TRUE_TIME_SHARE:
-            wrong = clocks.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2)
-            errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
-            shape = replace(shape, wrong_clocks={number: clocks.choice(errors_ms) for number in wrong})
-            if (draw := clocks.random()) < 0.5:
-                shape = replace(shape, wrong_clocks={})
-            shape = replace(shape, clocks_jump=self.kind is not Kind.BUSY and 0.3 < draw < 0.65)
-        changes = random.Random(f"{seed} change streams")
-        may_record = self.kind not in NO_CHANGES and not shape.old_nodes
-        if self.kind is Kind.CHANGES or (may_record and changes.random() < CHANGES_SHARE):
-            room, period_ms = changes.choice(OUTBOX_BYTES), changes.choice(DELIVERY_MS)
-            shape = replace(shape, changes=True, outbox_bytes=room, delivery_ms=period_ms)
-        super().__init__(
-            seed,
-            replace(shape, adaptive=adapts, draws_thresholds=self.kind not in {Kind.LONG, Kind.BUSY}),
-            trace,
-        )
+        self._is_timed = self.kind in {Kind.BUSY, Kind.LONG}
+        """Whether the run checks how long things take, which rules out whatever delays them."""
+        self._age = None if self._is_timed else self._turns.turn("age", AGES)
+        shape = self._with_features(self._with_clocks(self._shape(options)))
+        super().__init__(seed, shape, trace)
+        if self._age is ages.after_upgrade:
+            for machine in self.cluster.machines.values():
+                machine.semantics = self.cluster.founding_semantics = shape.old_semantics
         self._own_rng = self.rng_of("own settings")
-        may_differ = self.kind not in {Kind.BUSY, Kind.LONG} and not shape.old_nodes
-        if may_differ and self._own_rng.random() < DIFFERING_SHARE:
+        if self._has("differing settings") and not (self._is_timed or self._has_old_release(shape)):
             self.cluster.on_start.append(self._draw_own_settings)
+
+    def _has(self, feature: str) -> bool:
+        return self._turns.has(feature, *FEATURES[feature])
+
+    def _has_old_release(self, shape: Shape) -> bool:
+        return bool(shape.old_nodes) or self._age is ages.after_upgrade
+
+    # ---- the cluster ----
+
+    def _shape(self, options: RunOptions) -> Shape:
+        rng, kind, turns = self._rng, self.kind, self._turns
+        has_transactions = kind in ACROSS_GROUPS
+        front_ends = has_transactions or kind in {Kind.QUEUES, Kind.SEARCH}
+        nodes = options.nodes or rng.choice((3, 3, 3, 3, 4, 5, 5, 5 if front_ends else 7))
+        groups = options.groups or rng.choice(
+            (2, 2, 3, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
+        )
+        factor = rng.choice([size for size in (3, 3, 5, 5, 7) if size <= nodes] or [1])
+        if has_transactions and options.nodes is None:
+            nodes, factor = turns.turn("cluster", TRANSACTION_CLUSTERS)
+        if kind is Kind.LONG:  # Moving a replica requires a spare node.
+            nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
+        if self._age is ages.after_discard and factor < 3:
+            self._age = None
+        # Older releases lack the commands of the other kinds.
+        may_be_mixed = kind in {Kind.PLAIN, Kind.QUEUES, Kind.TRANSACTIONS, Kind.SCRIPTS} and not self._age
+        is_mixed = may_be_mixed and self._has("old nodes")
+        settings = _settings(rng, factor) | (cache_settings(rng) if kind is Kind.CACHES else {})
+        has_disks = self._age is ages.after_discard or (self._has("disk engines") and kind not in NO_CHANGES)
+        return Shape(
+            nodes,
+            groups,
+            settings | self._read_mode | {"ordered_pipelines": self._has("ordered pipelines")},
+            old_nodes=[number for number in range(1, nodes + 1) if is_mixed and rng.random() < 0.6],
+            old_semantics=turns.turn("release", RELEASED[:-1]),
+            front_ends=front_ends,
+            all_slots=has_transactions and self._has("flushes"),
+            one_tag=rng.random() < 0.5,
+            queue_type=turns.turn("queue", (LIST, LIST, SORTED_SET, STREAM)),
+            only_busy=kind is Kind.BUSY,
+            busy_max_s=rng.choice((BUSY_MAX_S, 3.0)) if kind is Kind.BUSY else BUSY_MAX_S,
+            disk_engines=0.7 if kind is Kind.LONG else 0.8 * has_disks,
+            long_operations=kind is Kind.LONG,
+            search=kind is Kind.SEARCH,
+        )
+
+    def _with_clocks(self, shape: Shape) -> Shape:
+        rng, clocks = self._rng, self._turns.turn("clocks", list(Clocks))
+        if self._age is ages.after_clock_step:
+            clocks = Clocks.JUMPING
+        if clocks is Clocks.ARBITRARY or self._has_old_release(shape):
+            return shape
+        has_wrong = clocks in {Clocks.SOME_WRONG, Clocks.JUMPING_AND_WRONG}
+        wrong = rng.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2 * has_wrong)
+        errors_ms = (0.0,) if self.kind is Kind.BUSY else CLOCK_ERRORS_MS  # Its leaders must stay.
+        return replace(
+            shape,
+            wrong_clocks={number: rng.choice(errors_ms) for number in wrong},
+            clocks_jump=self.kind is not Kind.BUSY and clocks in {Clocks.JUMPING, Clocks.JUMPING_AND_WRONG},
+        )
+
+    def _with_features(self, shape: Shape) -> Shape:
+        rng, kind, turns, has = self._rng, self.kind, self._turns, self._has
+        may_record = kind not in NO_CHANGES and not shape.old_nodes
+        if kind is Kind.CHANGES or (may_record and has("change streams")):
+            room = rng.choice((1000, 4000)) * has("full outboxes")
+            shape = replace(shape, changes=True, outbox_bytes=room, delivery_ms=rng.choice((0, 0, 60, 200)))
+        if not self._is_timed:
+            share, sites_share = (
+                turns.turn("thresholds", THRESHOLDS_SHARES),
+                turns.turn("sites", SITES_SHARES),
+            )
+            may_be_refused = (
+                kind is Kind.RACES and not shape.changes
+            )  # Other clients need their large requests.
+            small = [each for each in FAMILIES if turns.has(each, *share)]
+            small += [each for each in LIMITS if may_be_refused and turns.has(each, 1, 3)]
+            sites = [each for each in SITES if turns.has(each, *sites_share)]
+            shape = replace(shape, scaled_down=small, rare_outcomes=sites)
+        is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"] > 2
+        may_adapt = is_small and kind not in {Kind.BUSY, Kind.CACHES, Kind.CHANGES} and not self._age
+        return replace(
+            shape,
+            adaptive=may_adapt and has("adaptive layout"),
+            delegates=has("delegation"),
+            mixes_writes=has("mixed writes"),
+            overloaded=kind is not Kind.BUSY and has("overload"),
+            lists_keys=kind in ACROSS_GROUPS and kind is not Kind.CHANGES and has("listings"),
+        )
 
     def _draw_own_settings(self, process: Process) -> None:
         """Give a process other settings than its peers and its predecessor, as a rolling change does."""
@@ -203,24 +271,24 @@ class RandomRun(Run):
             process.machine.settings |= self._read_mode
         self.cluster.trace_event(process.number, f"has the settings {process.machine.settings}")
 
+    # ---- workloads ----
+
     def _provoke(self) -> None:
         rng, kind, events = self._rng, self.kind, self.cluster.events
         self.cluster.invariants.on_elected.append(self.check_deposed_leaders)
-        self._prepare()
-        self._steps += events.processed
+        if not self._age:
+            self._prepare()
         rarer = 1 if kind in {Kind.PLAIN, Kind.CACHES} else BASIC_CLIENT_SLOWDOWN
         self.clients.start(count=rng.choice((4, 8, 12)), think_ms=rng.choice((2, 10, 40)) * rarer)
         if self.shape.all_slots or kind is Kind.CACHES:
             self.clients.only_read()
-        elif kind not in {Kind.BUSY, Kind.RACES, Kind.CHANGES}:
-            if (fields := self.rng_of("field clients")).random() < FIELDS_SHARE:
-                self.fields.start(mean_ms=fields.choice((5, 20)))
-            if (values := self.rng_of("value clients")).random() < VALUES_SHARE:
-                self.values.start(mean_ms=values.choice((15, 60)))
-            if values.random() < DIGESTS_SHARE:
-                self.digests.start()
-            if self.shape.wrong_clocks is not None:
-                self.locks.start(mean_ms=20)
+        if self._age:
+            self.faults.counts[self._age.__name__] += 1
+            self._age(self, self.rng_of("age"))
+            self._prepare()
+        self._steps += events.processed
+        if not self.shape.all_slots and kind not in {Kind.BUSY, Kind.CACHES, Kind.RACES, Kind.CHANGES}:
+            self._start_value_clients()
         if kind is Kind.LONG:
             operations = LongOperations(self.cluster, self.administration, rng, rng.sample(OPERATIONS, 2))
             self._counts.append(operations.counts)
@@ -234,18 +302,21 @@ class RandomRun(Run):
         if self.shape.front_ends and kind is not Kind.CHANGES:
             self._start_front_end_clients()
             self._step_until(events.processed + int((self._steps - events.processed) * CALM_SHARE))
-        if kind is Kind.QUEUES and rng.random() < 0.2:  # Check wake-ups under load, without faults.
+        is_calm = kind is Kind.QUEUES and rng.random() < 0.2  # This checks wake-ups under load.
+        if is_calm:
             self.queues.calm_since_us = 0
         else:
             self._start_faults()
         self._step_until(self._steps)
+        if self._has("outage") and not (is_calm or self._is_timed):
+            self.outage.begin()
 
     def _prepare(self) -> None:
         """Do what precedes the clients and faults, and doesn't count toward the run's steps."""
         cluster, shape = self.cluster, self.shape
         if (cluster.has_front_ends or self.kind is Kind.CACHES) and not shape.old_nodes:
             cluster.events.run(START_MS * MS, cluster.is_upgraded, every_us=10 * MS)
-        if shape.front_ends and shape.wrong_clocks is None and self.rng_of("skew").random() < SKEW_SHARE:
+        if shape.front_ends and shape.wrong_clocks is None and self._has("skewed groups") and not self._age:
             self.faults.machines.skew_groups()  # A clock must not jump once a reader holds a lease.
         if shape.changes:
             self._start_changes()
@@ -253,8 +324,18 @@ class RandomRun(Run):
     def _start_changes(self) -> None:
         rng, changes = self.rng_of("change clients"), self.changes
         changes.start(mean_ms=rng.choice((10, 30, 60)))
-        if rng.random() < EARLY_RULE_SHARE:
+        if self._has("early rule"):
             self.cluster.events.run(START_MS * MS, lambda: changes.counts["change_load"])
+
+    def _start_value_clients(self) -> None:
+        if self._has("expiring fields"):
+            self.fields.start(mean_ms=self._rng.choice((5, 20)))
+        if self._has("values"):
+            self.values.start(mean_ms=self._rng.choice((15, 60)))
+        if self._has("digests"):
+            self.digests.start()
+        if self.shape.wrong_clocks is not None:
+            self.locks.start(mean_ms=20)
 
     def _step_until(self, count: int) -> None:
         events = self.cluster.events
@@ -263,40 +344,40 @@ class RandomRun(Run):
 
     def _start_front_end_clients(self) -> None:
         if self.shape.wrong_clocks is not None and not self.shape.all_slots:
-            self.expiry_times.start(mean_ms=15)
+            self.expiry_times.start(mean_ms=25)
         rng, is_for_queues = self._rng, self.kind is Kind.QUEUES
         self.transactions.protocols = self.queues.protocols = (2, 3)
-        if not self.shape.all_slots and self.rng_of("logins").random() < USERS_SHARE:
+        if not self.shape.all_slots and self._has("logins"):
             self.users.start(mean_ms=10)
         may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
-        if may_publish and (publishing := self.rng_of("publishing")).random() < MESSAGES_SHARE:
-            self.messages.start(publishing.choice((3, 6, 10)), think_ms=publishing.choice((1, 5, 20)))
+        if may_publish and self._has("messages"):
+            self.messages.start(rng.choice((3, 6, 10)), think_ms=rng.choice((1, 5, 20)))
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
             return
         if self.kind is Kind.RACES:
-            clients = self.rng_of("pipelining").choice(PIPELINING_CLIENTS)
+            clients = self._turns.turn("pipelining clients", (0, 4, 6, 10, 16))
             self.pipelines.start(clients)
-            if not self.shape.all_slots and self.rng_of("probes").random() < PROBES_SHARE:
+            if not self.shape.all_slots and self._has("queues"):
                 self.queues.start(workers=3, push_ms=20, disturbers=1)
             self.races.start(at_once=1 if clients else rng.choice((2, 4)))
             return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE
         if not (is_for_queues or self.shape.all_slots):
-            self.pipelines.start(self.rng_of("pipelining").choice(FEW_PIPELINING_CLIENTS))
+            self.pipelines.start(rng.choice((0, 2, 3)))
         if not is_for_queues:
             self.transactions.start(
                 self._transaction_kinds(), mean_ms=rng.choice((2, 4, 8)), open_max=rng.choice((6, 12, 24))
             )
-        if is_for_queues or (rng.random() < 0.3 and not self.shape.all_slots):
+        if is_for_queues or (self._has("queues") and not self.shape.all_slots):
             self.queues.start(
                 workers=rng.choice((2, 4, 8)),
                 push_ms=rng.choice((5, 20, 100)),
                 disturbers=rng.choice((0, 1, 2, 4)),
             )
-        if rng.random() < 0.6 and not self.shape.all_slots:
+        if self._has("backups") and not self.shape.all_slots:
             self.backups.start(mean_ms=rng.choice((30, 150)))
 
     def _transaction_kinds(self) -> list[TransactionKind]:
@@ -319,17 +400,22 @@ class RandomRun(Run):
                 [of.combine_expiring] * 3,
                 [of.write_with_long_reply, of.write],
                 [of.send_pipeline, of.append_in_order],
-                [of.write_watched if "watch history" in self.scaled_down else of.watch_untouched, of.write],
+                [
+                    of.write_watched if "watch history" in self.shape.scaled_down else of.watch_untouched,
+                    of.write,
+                ],
             ]
         if self.kind is Kind.SCRIPTS:
             kinds += [of.use_one_list] * 3
         return kinds + [kind for mix in rng.sample(mixes, rng.choice((1, 1, 2))) for kind in mix]
 
+    # ---- faults ----
+
     def _start_faults(self) -> None:
         if self.shape.clocks_jump:
             self.faults.machines.keep_clocks_jumping(self.rng_of("jumps"))
         rng, cluster, faults = self.rng_of("steps"), self.cluster, self.faults
-        if self.kind not in ACROSS_GROUPS or rng.random() >= ONLY_AIMED_SHARE:
+        if self.kind not in ACROSS_GROUPS or self._has("faults at random times"):
             faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)
         if self.shape.front_ends:
             faults.mean_us *= rng.choice(RARER_FAULTS if self.kind in ACROSS_GROUPS else RARER_FAULTS[:2])
@@ -338,6 +424,9 @@ class RandomRun(Run):
         if self.shape.only_busy:
             return
         self.batch_faults.start()
+        self.rare_outcomes.is_active = True
+        if cluster.has_front_ends and self._has("diagnostics"):
+            self.diagnostics.start()
         aimed = self.aimed
         if not self.shape.adaptive:
             aimed.of_nodes.append(aimed.operate)
@@ -363,10 +452,19 @@ class RandomRun(Run):
             migrations.repeat(migrations.split, rng.choice((300, 2000)))
             return
         rarer = RARER_MIGRATIONS if shape.front_ends else 1
-        if shape.groups > 1 and rng.random() < (0.2 if shape.adaptive else 0.4 if shape.front_ends else 0.8):
+        if shape.groups > 1 and self._has("migrations"):
             migrations.repeat(migrations.migrate, rng.choice((30, 100, 400)) * rarer)
-        if not shape.adaptive and rng.random() < SPLITS_SHARE:
+        if not shape.adaptive and self._has("splits"):
             migrations.repeat(migrations.split, rng.choice((100, 300)) * rarer)
+
+
+def _kind_of(turns: Rotation, options: RunOptions) -> tuple[Kind, Rotation]:
+    """Return a run's kind, and its turns among the runs that are like it in having transactions or not."""
+    if options.kind is not None:
+        return options.kind, turns
+    kinds = [kind for kind, count in KINDS.items() if _fits(kind, options) for _ in range(count)]
+    kind = turns.turn("kind", kinds)
+    return kind, turns.among("kind", kinds, lambda other: (other in ACROSS_GROUPS) == (kind in ACROSS_GROUPS))
 
 
 def _fits(kind: Kind, options: RunOptions) -> bool:
@@ -376,44 +474,13 @@ def _fits(kind: Kind, options: RunOptions) -> bool:
     return options.groups != 1 or kind not in ACROSS_GROUPS
 
 
-def _shape(rng: random.Random, kind: Kind, options: RunOptions) -> Shape:
-    has_transactions = kind in ACROSS_GROUPS
-    front_ends = has_transactions or kind in {Kind.QUEUES, Kind.SEARCH}
-    nodes = options.nodes or rng.choice((3, 3, 3, 3, 4, 5, 5, 5 if front_ends else 7))
-    groups = options.groups or rng.choice(
-        (2, 2, 3, 3) if has_transactions else (1, 2, 2, 3) if front_ends else (1, 1, 2, 3)
-    )
-    factor = rng.choice([size for size in (3, 3, 5, 5, 7) if size <= nodes] or [1])
-    if has_transactions and options.nodes is None and rng.random() < TWO_NODES_SHARE:
-        nodes, factor = 2, rng.choice((1, 1, 2))
-    if kind is Kind.LONG:  # Moving a replica requires a spare node.
-        nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
-    is_mixed = rng.random() < (0.3 if kind is Kind.PLAIN else 0.15 if front_ends else 0)
-    is_mixed &= kind not in {Kind.SEARCH, Kind.RACES, Kind.CHANGES}  # Older releases lack their commands.
-    return Shape(
-        nodes,
-        groups,
-        _settings(rng, factor) | (cache_settings(rng) if kind is Kind.CACHES else {}),
-        old_nodes=[number for number in range(1, nodes + 1) if is_mixed and rng.random() < 0.5],
-        front_ends=front_ends,
-        all_slots=has_transactions and rng.random() < 0.15,
-        one_tag=rng.random() < 0.5,
-        queue_type=rng.choice((LIST, LIST, LIST, SORTED_SET, STREAM)),
-        only_busy=kind is Kind.BUSY,
-        busy_max_s=rng.choice((BUSY_MAX_S, 3.0)) if kind is Kind.BUSY else BUSY_MAX_S,
-        disk_engines=0.7 if kind is Kind.LONG else 0.0,
-        long_operations=kind is Kind.LONG,
-        search=kind is Kind.SEARCH,
-    )
-
-
 def _settings(rng: random.Random, factor: int) -> dict[str, Any]:
     return {
         "replication_factor": factor,
+        "databases": DATABASES,
         "request_timeout_ms": rng.choice((600, 1500)),
         "snapshot_bytes_per_s": rng.choice((64 << 10, 0)),
-        "notify_keyspace_events": rng.choice(("", "", "", "", "AKE")),
-        "ordered_pipelines": rng.random() < 0.5,
+        "notify_keyspace_events": rng.choice(("", "", "", "AKE", "AKEm")),
         **_tuning(rng),
     }
 

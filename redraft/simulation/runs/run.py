@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
@@ -38,6 +39,7 @@ from redraft.simulation.checkers.probes import ProbedQueues
 from redraft.simulation.checkers.read_sets import ReadSets
 from redraft.simulation.checkers.read_values import ReadValues
 from redraft.simulation.checkers.reads import Reads
+from redraft.simulation.checkers.shared_fates import SharedFates
 from redraft.simulation.checkers.states import States
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.checkers.writes import Writes
@@ -45,12 +47,15 @@ from redraft.simulation.faults.administration import Administration
 from redraft.simulation.faults.aimed_faults import AimedFaults
 from redraft.simulation.faults.batch_faults import BatchFaults
 from redraft.simulation.faults.injector import Faults
+from redraft.simulation.faults.outage import Outage
 from redraft.simulation.faults.points import Points
+from redraft.simulation.faults.rare_outcomes import RareOutcomes
 from redraft.simulation.workloads import layouts, long_operations
 from redraft.simulation.workloads.backups import Backups
 from redraft.simulation.workloads.caches import Caches
 from redraft.simulation.workloads.change_streams import ChangeStreams
 from redraft.simulation.workloads.clients import Clients
+from redraft.simulation.workloads.diagnostics import Diagnostics
 from redraft.simulation.workloads.digests import Digests
 from redraft.simulation.workloads.expiring_fields import FieldClients
 from redraft.simulation.workloads.expiry_times import ExpiryTimes
@@ -69,7 +74,7 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.log_capture import capture_logs
 from redraft.simulation.world.patching import replaced
-from redraft.simulation.world.thresholds import drawn_thresholds
+from redraft.simulation.world.thresholds import scaled_down
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
 from redraft.transactions.divided import ways
@@ -112,8 +117,8 @@ class Shape:
     """The fraction of machines that use a disk engine."""
     long_operations: bool = False
     """Whether snapshots and migrations take long (`redraft.simulation.workloads.long_operations`)."""
-    draws_thresholds: bool = False
-    """Whether some size thresholds are scaled down (`redraft.simulation.world.thresholds`)."""
+    scaled_down: Collection[str] = ()
+    """The families of thresholds and limits that are tiny (`redraft.simulation.world.thresholds`)."""
     adaptive: bool = False
     """Whether the controller gathers and spreads slots (`redraft.simulation.workloads.layouts`)."""
     overloaded: bool = False
@@ -132,6 +137,8 @@ class Shape:
     run is checked against true time."""
     clocks_jump: bool = False
     """Whether all wall clocks jump together now and then.  A jump is then recorded sooner."""
+    rare_outcomes: Collection[str] = ()
+    """The sites of `redraft.simulation.faults.rare_outcomes` that are turned on."""
 
 
 @dataclass
@@ -197,6 +204,7 @@ class Run(ABC):
         self._applies = FirstApplies()
         MovedSlots(self._applies)
         self._commits = AtomicCommit(self._applies)
+        self._commits.on_prepare.append(SharedFates(cluster, self.pipelines.companions_of).prepares)
         self.backups = Backups(cluster, self.rng_of("backups"), self._commits)
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
@@ -211,8 +219,7 @@ class Run(ABC):
         leases = Leases(cluster)
         self.reads, self.writes = Reads(cluster, leases), Writes()
         self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
-        self.scaled_down: Collection[str] = ()
-        """The families of thresholds that were drawn."""
+        self.diagnostics = Diagnostics(cluster, self.rng_of("diagnostics"))
         self.true_time = true_time = TrueTime(cluster)
         self.locks = TimedLocks(cluster, self.rng_of("locks"), true_time)
         self.expiry_times = ExpiryTimes(cluster, self.rng_of("expiry times"), true_time)
@@ -232,6 +239,7 @@ class Run(ABC):
             self.values,
             self.changes,
             self.messages,
+            self.diagnostics,
         )
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
@@ -242,7 +250,11 @@ class Run(ABC):
         self._counts += [leases.counts, self.batch_faults.counts, true_time.counts]
         self.points = Points(cluster)
         self.aimed = AimedFaults(self.faults, self.administration, self.rng_of("aimed faults"))
-        self._counts.append(self.aimed.counts)
+        self.rare_outcomes = RareOutcomes(
+            shape.rare_outcomes, self.rng_of("rare outcomes"), partial(cluster.trace_event, 0)
+        )
+        self.outage = Outage(self.faults, self.points, self.rng_of("outage"), self.pipelines.companions_of)
+        self._counts += [self.aimed.counts, self.rare_outcomes.counts, self.outage.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         PowerCuts(cluster, States(cluster), self.rng_of("power cuts"))
         if shape.only_busy:
@@ -316,9 +328,8 @@ class Run(ABC):
                 stack.enter_context(replaced(change_streams, OUTBOX_BYTES_MIN=room, OUTBOXES_BYTES_MAX=room))
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
-            if self.shape.draws_thresholds:
-                self.scaled_down = stack.enter_context(drawn_thresholds(self.rng_of("thresholds")))
-                self.cluster.trace_event(0, f"these thresholds are scaled down: {self.scaled_down}")
+            if self.shape.scaled_down:
+                stack.enter_context(scaled_down(self.shape.scaled_down))
             if self.shape.adaptive:
                 stack.enter_context(layouts.quick_controller())
             # A node's busy time is made up for the controller, and its CPU time isn't simulated at all.
@@ -327,6 +338,7 @@ class Run(ABC):
                 stack.enter_context(overloaded_nodes(self.rng_of("overloads"), self.faults.counts))
             if self.shape.search:
                 stack.enter_context(small_slices(self.rng_of("slices")))
+            stack.enter_context(self.rare_outcomes.installed())
             stack.callback(random.setstate, random.getstate())
             random.seed(self.seed)  # Front ends seed scripts from the global generator.
             stack.callback(self.cluster.close)
@@ -339,7 +351,9 @@ class Run(ABC):
             workload.stop()
         self.layouts.stop()
         self.batch_faults.stop()
+        self.rare_outcomes.is_active = False
         self.faults.heal()
+        self.outage.end()
         self._converge()
         if self.shape.adaptive:
             self.layouts.settle()

@@ -22,6 +22,8 @@ from redraft.simulation.scenarios.stage import SCENARIOS, Scenario, Stage
 from redraft.simulation.world.violations import Checker, ViolationError
 
 SCENARIOS_PER_SEED = 5
+UNSWEPT_PER_SEED = 2
+"""How many of the scenarios that can't be swept a seed plays undisturbed."""
 TRIAL_EVENTS = 1600
 """The number of events after which a seed's trials in one scenario end."""
 PLAYS_MAX = 4
@@ -127,6 +129,9 @@ class Sweep:
             swept = [each for _name, each in sorted(SCENARIOS.items()) if each.is_swept]
             first = self._of * SCENARIOS_PER_SEED
             scenarios = [swept[at % len(swept)] for at in range(first, first + SCENARIOS_PER_SEED)]
+            others = [each for _name, each in sorted(SCENARIOS.items()) if not each.is_swept]
+            for at in range(self._of * UNSWEPT_PER_SEED, (self._of + 1) * UNSWEPT_PER_SEED):
+                self._play_undisturbed(others[at % len(others)], total, self._seed)
         for scenario in scenarios:
             self._sweep(scenario, total)
         return total

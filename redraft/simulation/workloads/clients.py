@@ -30,6 +30,8 @@ from redraft.topology.cluster_map import Group
 
 REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
 """The errors that guarantee that a command was not executed."""
+LIMIT_ERRORS: tuple[bytes, ...] = ()
+"""More such errors, in a run that has tiny limits (`redraft.simulation.world.thresholds`)."""
 TRACED_BYTES = 200
 PADDING_BYTES_MAX = 5000
 PADDING_BYTES = (0, 0, 0, 1000, PADDING_BYTES_MAX)
@@ -44,13 +46,18 @@ Command = tuple[list[bytes], OnReply]
 Item = TypeVar("Item")
 
 
+def is_about_delivery(reply: bytes) -> bool:
+    """Return whether a reply says that its command was not executed, or that this is not known."""
+    return reply.startswith((b"-TIMEOUT", *REFUSALS, *LIMIT_ERRORS))
+
+
 def outcome_of(reply: bytes | None) -> Outcome:
     """Classify a reply, where None means a closed connection.  An unexpected error fails the run."""
     if reply is None or reply.startswith(b"-TIMEOUT"):
         return Outcome.UNKNOWN
     if not reply.startswith(b"-"):
         return Outcome.OK
-    Checker.REPLIES.require(reply.startswith(REFUSALS), f"a client got {reply!r}")
+    Checker.REPLIES.require(is_about_delivery(reply), f"a client got {reply!r}")
     return Outcome.FAILED
 
 

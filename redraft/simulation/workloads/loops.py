@@ -8,6 +8,7 @@ are either keys, or the fields of a hash that is too large to be fetched whole.
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -54,7 +55,7 @@ return visits
 ROW_LENGTH = 12
 ON_COUNTERS = ("GET $k", "INCRBY $k $v")
 ON_FIELDS = ("HGET $k $m", "HINCRBY $k $m $v")
-POPS = ("LPOP $k", "RPOP $k", "ZPOPMIN $k", "GETDEL $k")
+POPS = ("LPOP $k [$m]", "RPOP $k", "ZPOPMIN $k", "GETDEL $k")
 TYPES = (b"string", b"string", b"list", b"set", b"hash", b"zset", b"stream")
 
 
@@ -94,7 +95,7 @@ class Loops:
         self, prefix: bytes, tag: bytes, keys: list[bytes], templates: list[str], *, in_hash: bool
     ) -> None:
         self._prefix, self._stem, self._keys = prefix, b"%brow%b:" % (prefix, tag), keys
-        self._templates = [each for each in templates if each.count("$k") == 1 and each.split()[1] == "$k"]
+        self._templates = [each for each in templates if re.fullmatch(r"\w+ \$k(?!.*\$[kK]).*", each)]
         self._hash = b"%bhash%b" % (prefix, tag) if in_hash else b""
         self.row = [self._hash] if in_hash else [b"%b%d" % (self._stem, at) for at in range(ROW_LENGTH)]
         """The keys of the row."""

@@ -44,6 +44,8 @@ return found
 """
 CHANNELS = ((b"PUBLISH", b"ordered1"), (b"PUBLISH", b"ordered2"), (b"SPUBLISH", b"ordered3"))
 SUBSCRIPTIONS = ([b"SUBSCRIBE", b"ordered1"], [b"PSUBSCRIBE", b"ordered[2]"], [b"SSUBSCRIBE", b"ordered3"])
+SUBSCRIBING_SHARE = 0.05
+"""The chance that new nodes get subscribers before a client acts.  Late ones have messages to catch up on."""
 Method = Callable[..., Any]
 
 
@@ -115,7 +117,8 @@ class Messages:
     def _act(self, session: Session | None) -> None:
         if not self._think_us:
             return
-        self.subscribe()
+        if self._rng.random() < SUBSCRIBING_SHARE:
+            self.subscribe()
         if not (session and session.is_open):
             if not self._cluster.processes:
                 self._cluster.events.after(self._think_us, partial(self._act, None))

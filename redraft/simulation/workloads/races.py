@@ -36,6 +36,8 @@ SCRIPTED_SHARE = 0.2
 """The fraction of runs that send such writes as scripts with declared keys, which share batches too."""
 ON_ALL_KEYS = ["DBSIZE", "KEYS *", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 1"]
 SWAP = [b"SWAPDB", b"0", b"1"]
+TWINS_SHARE = 0.15
+"""The fraction of transactions that a second client sends too, to the same node and in the same turn."""
 TURNS = 3
 """The number of transactions that each client of a race sends."""
 
@@ -159,8 +161,12 @@ class Races:
 
         if form == "watch":
             self._watch(race, session, attempt, then)
-        else:
-            self._send(race, session, form, attempt, then)
+            return
+        if turns > 1 and rng.random() < TWINS_SHARE:
+            turns -= 1
+            twin = Attempt(commands, attempt.start, attempt.pointer)
+            self._send(race, process.server.session(), form, twin, lambda: None)
+        self._send(race, session, form, attempt, then)
 
     def _watch(self, race: _Race, session: Session, attempt: Attempt, then: Callable[[], None]) -> None:
         """Watch and read some keys.  If EXEC succeeds, these reads count as part of the transaction."""

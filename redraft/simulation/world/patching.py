@@ -45,9 +45,12 @@ def unwrapped() -> AbstractContextManager[None]:
 
 
 def wrapped(owner: Any, **wrappers: Callable[..., Any]) -> AbstractContextManager[None]:
-    """Wrap methods within the context.  A wrapper receives the method, and then the arguments of the call."""
+    """Wrap methods or properties within the context.  A wrapper gets the method and the call's arguments."""
 
-    def wrap(method: Any, wrapper: Callable[..., Any]) -> Callable[..., Any]:
+    def wrap(method: Any, wrapper: Callable[..., Any]) -> Any:
+        if isinstance(method, property):
+            return property(wrap(method.fget, wrapper))
+
         def call(*args: Any, **kwargs: Any) -> Any:
             return wrapper(method, *args, **kwargs) if _Wrappers.are_on else method(*args, **kwargs)
 

@@ -139,13 +139,15 @@ class Session:
         self._hear: Callable[[bytes], None] | None = None
         self._may_send = True
         self.is_open = True
+        self.pushes: list[bytes] = []
+        """What RESP3 has pushed between the replies."""
 
     def send(self, commands: Sequence[Words], then: OnReplies) -> None:
         """Send a pipeline; `then` is called once, and not from within this call."""
         assert self._then is None, "one pipeline at a time"
         commands = [*self._greeting, *commands]
         self._then, self._count = then, len(commands)
-        if not self.is_open:
+        if not (self.is_open and self._may_send):
             self._answer(None)
             return
         if self._server.trace is not None:
@@ -189,7 +191,15 @@ class Session:
             self._received = self._received[sum(map(len, replies)) :]
             for each in replies:
                 self._hear(each)
-        elif len(replies) < self._count:
+            return
+        if pushes := [each for each in replies if each.startswith(b">")]:
+            rest = self._received[sum(map(len, replies)) :]
+            replies = [each for each in replies if not each.startswith(b">")]
+            self._received = b"".join([*replies, rest])
+            self.pushes += pushes
+            if self._then is None and not replies:
+                return
+        if len(replies) < self._count:
             self._server.partly_answered_us = self._server.events.now_us
         else:
             assert self._then is not None, f"a reply without a request: {self._received!r}"

@@ -1,20 +1,21 @@
 """The sizes at which the server switches to another code path, scaled down so that little data passes them.
 
-A threshold belongs here if it changes how a reply is made, but not the reply.  Limits that refuse a request
-do not.  A random run scales down some of the families, and tests of commands scale down all.
+A *threshold* changes how a reply is made, but not the reply, whereas a *limit* refuses a request.  A random
+run scales down some families of each, and tests of commands scale down all thresholds.
 """
 
 from __future__ import annotations
 
-import random
 import sys
 from collections.abc import Collection, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from typing import Any
 
+from redraft.commands.errors import KEYS_TOO_LARGE, TRANSACTION_TOO_LARGE
 from redraft.replica.state import execute_native
 from redraft.simulation.world.patching import replaced
+from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 
 FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     "collections": {
@@ -146,12 +147,51 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         },
     },
     "deliveries": {"node.keys.change_delivery": {"DELIVERY_BYTES": 400}},
+    "delegations": {
+        "base.limits": {"DELEGATED_BYTES_MAX": 1800},
+        "transactions.batching.contended_keys": {"KEYS_MAX": 8},
+        "transactions.jobs.batch": {"UNDECLARED_MAX": 1},
+    },
+    "fetches": {
+        "transactions.workspace.guesses": {"FETCHED_BYTES_MAX": 200},
+        "transactions.workspace.keyspace_reads": {"SAMPLE_KEYS_MAX": 2},
+    },
+    "backlogs": {
+        "node.control.migration_driver": {
+            "BACKLOG_MAX": 2, "FREEZE_BYTES_MAX": 100, "FREEZE_OPERATIONS_MAX": 1,
+        },
+        "node.control.migration_scheduler": {"FINISHED_MAX": 1},
+        "node.requests.key_usage": {"UNSENT_BYTES_MAX": 10},
+        "node.requests.prefetcher": {"JOBS_MAX": 1, "TRIES_MAX": 2},
+        "node.requests.read_executor": {"SEARCH_TASKS_MAX": 1, "SHARED_KEYS_MAX": 2, "TASKS_MAX": 2},
+        "node.requests.replica_prefetch": {"DELAYED_WRITES_MAX": 2},
+        "node.requests.request_router": {"BACKLOG_BYTES_MAX": 2000},
+        "replica.key_watch": {"STALE_KEYS_MAX": 2},
+    },
+    "steps": {
+        "replica.digest": {"STEP_BYTES": 200},
+        "replica.snapshot_conversion": {"PAGE_BYTES": 200},
+        "replica.state.migration.slot_copier": {"AHEAD_BYTES": 200, "STEP_SLOTS_MAX": 16},
+        "replica.state.prediction": {"PREDICTED_BYTES_MAX": 100, "PREDICTED_STEPS_MAX": 10},
+        "replica.state.preload": {"UNPROBED_COMMANDS_MAX": 1},
+    },
     "edits": {"transactions.workspace.workspace": {"SMALL_EDIT_BYTES_MAX": 300}},
 }  # fmt: skip
 """The values, by family and by the module that defines them.  Related values share a family."""
 
-SHARES = (0.1, 0.35, 0.7)
-"""The possible probabilities with which a run scales down each family."""
+_REFUSED = {
+    "simulation.workloads.clients": {
+        "LIMIT_ERRORS": tuple(
+            b"-" + each
+            for each in (TRANSACTION_TOO_LARGE, KEYS_TOO_LARGE, b"ERR A script may read", TOO_MUCH_WORK)
+        )
+    }
+}
+LIMITS: dict[str, dict[str, dict[str, Any]]] = {
+    "transaction size": {"base.limits": {"TRANSACTION_BYTES_MAX": 1500}, **_REFUSED},
+    "work": {"base.apply_format": {"REQUEST_STEPS_MAX": 200}, **_REFUSED},
+}
+"""Likewise, together with the errors that clients then accept."""
 
 _IN_C = {
     "flat_string_bytes": "FLAT_BYTES_MAX", "large_reply_bytes": "LARGE_REPLY_BYTES",
@@ -163,12 +203,6 @@ _IN_C = {
 }  # fmt: skip
 
 
-def drawn_thresholds(rng: random.Random) -> AbstractContextManager[Collection[str]]:
-    """Scale down some random families within the context, which yields their names."""
-    share = rng.choice(SHARES)
-    return scaled_down([family for family in FAMILIES if rng.random() < share])
-
-
 @contextmanager
 def scaled_down(families: Collection[str] = FAMILIES) -> Iterator[Collection[str]]:
     """Set each threshold in its module, in the modules that have imported it, and for the commands in C."""
@@ -176,7 +210,7 @@ def scaled_down(families: Collection[str] = FAMILIES) -> Iterator[Collection[str
     values = {
         (name, id(getattr(import_module(f"redraft.{home}"), name))): value
         for family in families
-        for home, by_name in FAMILIES[family].items()
+        for home, by_name in (FAMILIES | LIMITS)[family].items()
         for name, value in by_name.items()
     }
     by_name = {name: value for (name, _original), value in values.items()}

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from redraft.base.long_reply import LongReply
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.world.event_queue import EventQueue
 
@@ -48,6 +49,8 @@ def format_value(value: object) -> str:
         return (
             f"<{len(value)} bytes>" if len(value) > BYTES_SHOWN or not value.isascii() else repr(bytes(value))
         )
+    if isinstance(value, LongReply):
+        return f"<{len(value)} bytes>"
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(format_value, value))}]"
     return repr(value)

@@ -32,6 +32,7 @@ class Checker(Enum):
     SERIALIZABILITY = "serializability"
     REPLIES = "replies"
     VALUES = "values"
+    WATCH = "watch"
     QUEUES = "queues"
     MESSAGES = "messages"
     CACHES = "caches"

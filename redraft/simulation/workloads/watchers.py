@@ -1,0 +1,129 @@
+"""Clients that watch or cache some keys of a pipeline, and must learn of each change that its model shows.
+
+The model executes the commands one by one, so a key has changed even if the pipeline leaves it as it was.
+A watcher's EXEC must then fail, and a tracking client must get an invalidation.  If no key has changed, EXEC
+must succeed, unless the topology has changed or the run shortens the groups' memory of writes.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from redraft.commands.reply import NULL_ARRAY
+from redraft.simulation.checkers.serial_order import Commands, Model
+from redraft.simulation.workloads.clients import outcome_of
+from redraft.simulation.world.cluster import Cluster
+from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.server import Session, items_of, words_in
+from redraft.simulation.world.violations import Checker
+from redraft.storage.keyspace.recent_writes import recent_keys
+from redraft.tools.consistency.history import Outcome
+
+TRACKING_SHARE = 0.25
+INVALIDATED_MS = 3000
+REMEMBERED_KEYS_MIN = 1000
+
+
+@dataclass
+class Watcher:
+    session: Session
+    keys: list[bytes]
+    model: Model
+    index: int
+    """The model's index when the keys were watched."""
+    epoch: int
+    """The topology's epoch then, or -1 if slots were moving."""
+
+    @property
+    def tracks(self) -> bool:
+        return self.session.proto == 3
+
+
+class Watchers:
+    def __init__(self, cluster: Cluster, rng: random.Random, counts: Counter[str]) -> None:
+        self.unanswered = 0
+        self._cluster, self._rng, self._counts = cluster, rng, counts
+        self._stale: dict[Session, set[bytes]] = {}
+        """The changed keys of each tracking client that may not have been invalidated yet."""
+
+    def _epoch(self) -> int:
+        topology = self._cluster.topology()
+        return -1 if topology is None or topology.migrations else topology.epoch
+
+    def begin(
+        self,
+        process: Process,
+        setup: Commands,
+        keys: list[bytes],
+        model: Model,
+        then: Callable[[Watcher | None], None],
+    ) -> None:
+        """Watch or track keys that nobody is writing.  `then` gets None if that has failed."""
+        session = process.server.session(3 if self._rng.random() < TRACKING_SHARE else 2)
+        watcher = Watcher(session, keys, model, model.index, self._epoch())
+        commands = (
+            [[b"CLIENT", b"TRACKING", b"ON"], [b"EXISTS", *keys]] if watcher.tracks else [[b"WATCH", *keys]]
+        )
+
+        def answered(replies: list[bytes] | None) -> None:
+            self.unanswered -= 1
+            if replies and all(outcome_of(each) is Outcome.OK for each in replies):
+                then(watcher)
+            else:
+                session.close()
+                then(None)
+
+        self.unanswered += 1
+        session.send([*setup, *commands], answered)
+
+    def end(self, watcher: Watcher, block: Commands, then: Callable[[], None]) -> None:
+        """Find out what the watcher has noticed, with a transaction that changes no watched key."""
+        changed = {key for key in watcher.keys if watcher.model.has_changed(key, watcher.index)}
+        if watcher.tracks:
+            self._stale[watcher.session] = changed
+            self._close_informed()
+            then()
+        else:
+            self.unanswered += 1
+            watcher.session.send(
+                [[b"MULTI"], *block, [b"EXEC"]], partial(self._executed, watcher, changed, then)
+            )
+
+    def _executed(
+        self, watcher: Watcher, changed: set[bytes], then: Callable[[], None], replies: list[bytes] | None
+    ) -> None:
+        self.unanswered -= 1
+        watcher.session.close()
+        if replies and outcome_of(replies[-1]) is Outcome.OK:
+            has_run = replies[-1] != NULL_ARRAY[2]
+            self._counts["watched_pipeline"] += 1
+            Checker.WATCH.require(not (changed and has_run), f"EXEC has run although {changed} had changed")
+            is_exact = watcher.epoch == self._epoch() >= 0 and recent_keys(1) >= REMEMBERED_KEYS_MIN
+            Checker.WATCH.require(
+                has_run or bool(changed) or not is_exact, f"EXEC has failed for the unchanged {watcher.keys}"
+            )
+        then()
+
+    def _close_informed(self) -> None:
+        for session, stale in list(self._stale.items()):
+            for _kind, keys in map(items_of, session.pushes):
+                stale.difference_update(words_in(keys) if keys.startswith(b"*") else stale.copy())
+            if not (stale and session.is_open):
+                self._counts["tracked_pipeline"] += 1
+                session.close()
+                del self._stale[session]
+
+    def check(self) -> None:
+        def are_informed() -> bool:
+            self._close_informed()
+            return not self._stale
+
+        Checker.CACHES.require(
+            self._cluster.events.run(INVALIDATED_MS * MS, are_informed, every_us=10 * MS),
+            f"tracking clients have got no invalidations of {list(self._stale.values())}",
+        )
