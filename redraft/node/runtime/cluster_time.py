@@ -76,6 +76,7 @@ class ClusterTime:
 
     def go_by_clocks(self, readings: Sequence[Reading], logged_ms: float) -> None:
         """Take the time of a majority, or else guess the earliest that fits the Unix time of a log entry."""
+        assert not self.basis, "the clocks replace no time that the node already has"
         if self.is_confirmed:
             self.basis = TimeBasis.KNOWN
             return
@@ -87,7 +88,7 @@ class ClusterTime:
 
     def hear(self, steady: Reading, basis: TimeBasis, now_ms: float, *, is_settled: bool) -> None:
         """Correct the steady time by that of a peer."""
-        (low, high), before_ms = steady, self.steady_ms
+        (low, high), before_ms, own_basis = steady, self.steady_ms, self.basis
         nearest_ms = min(max(before_ms, low), high)
         if basis > self.basis and high - low <= VAGUE_MS:
             # Too late a time is soon corrected by the next answers, but too early a time would spread.
@@ -98,9 +99,13 @@ class ClusterTime:
             # Nodes that make up a gap together would hold each other back by their small differences.
             elif now_ms - self._guided_ms > VAGUE_MS and high < before_ms - AGREES_MS:
                 self.steady_ms = high
+        assert self.basis >= own_basis, "a guess never replaces knowledge"
+        assert self.steady_ms == before_ms or not low <= before_ms <= high, "a delay moves no time"
+        assert self.steady_ms <= before_ms or is_settled or basis > own_basis, "the earliest time wins"
 
     def update(self, readings: Sequence[Reading], machines: int, now_ms: float) -> None:
         """Measure the gap by this node's clock and those of the other machines that have answered."""
+        assert len(readings) <= machines, "a machine has one vote"
         majority, earliest_ms, latest_ms = machines // 2 + 1, -inf, inf
         if len(readings) >= majority:
             earliest_ms = sorted([low for low, _high in readings])[-majority]
@@ -111,11 +116,15 @@ class ClusterTime:
             low - AGREES_MS <= clocks_ms <= high + AGREES_MS and high - low <= VAGUE_MS
             for low, high in readings
         )
+        assert 2 * len(readings) > machines or (clocks_ms == unix_ms and not self.is_confirmed)
         # Nothing expires early if a guess goes back.
         if not self.basis or (self.basis is TimeBasis.GUESS and clocks_ms < unix_ms):
             unix_ms = clocks_ms
         elif not (self.records_steps and is_step(clocks_ms - unix_ms)):
             unix_ms += correction_ms(clocks_ms - unix_ms, now_ms - self._updated_ms)
+        moved_ms = unix_ms + self.steps_ms - self.steady_ms
+        assert moved_ms < 2 * NEAR_MS or not self.basis, "the steady time never leaps forward"
+        assert moved_ms > -2 * NEAR_MS or self.basis < TimeBasis.KNOWN, "only a guess leaps back"
         self.steady_ms, self.gap_ms, self._updated_ms = unix_ms + self.steps_ms, clocks_ms - unix_ms, now_ms
         if not is_step(self.gap_ms):
             self._level_ms = now_ms
@@ -132,6 +141,7 @@ class ClusterTime:
         """Return the sum of all steps that would close the gap, if the gap is large and has lasted."""
         if not self.records_steps or self._updated_ms - self._level_ms < STEP_LASTS_MS:
             return None
+        assert is_step(self.gap_ms), "a small gap is made up, not recorded"
         steps_ms = round(self.steps_ms - self.gap_ms)
         # Clocks that are set right again give all expiry times back exactly.
         return steps_ms if is_step(-steps_ms) else 0
