@@ -154,6 +154,7 @@ class ClockSync:
     def start_clock(self, replica: Replica) -> None:
         """Start a new leader's clock, unless it is worth waiting for the time of peers."""
         context, time, applier = self._context, self._time, replica.applier
+        assert replica.raft.log.term(applier.applied_index) == replica.raft.term, "earlier terms are applied"
         self._update()
         now_ms = context.now_ms()
         if not time.is_settled:
@@ -170,6 +171,7 @@ class ClockSync:
             self._update()
             for peer in sorted(self._links.by_peer):  # They ask right away, in case this node fails.
                 self._report_to(peer)
+        assert time.basis, "no clock starts without an estimate of the time"
         # The two times differ only during an unrecorded step, which the group may or may not have taken.
         earlier_ms, later_ms = sorted((time.steady_ms, time.followed_ms))
         is_behind = applier.clock_ms - applier.clock_base_ms - now_ms - earlier_ms > STEP_MS

@@ -41,7 +41,10 @@ class Publications:
         """End a publication, unless it has already ended."""
         self._began_ms.pop(number, None)
         while self._waiting and self._waiting[0][0] < next(iter(self._began_ms), inf):
-            self._waiting.popleft()[1]()
+            last, then = self._waiting.popleft()
+            assert last not in self._began_ms, "a wait covers the newest open publication too"
+            then()
+        assert self._began_ms or not self._waiting
 
     @contextmanager
     def open(self) -> Iterator[None]:

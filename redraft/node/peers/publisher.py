@@ -81,6 +81,7 @@ class Publisher:
                     self.catch_up(peer, channels)
                 kept.clear()
                 peers = links
+            assert peers is not links or not kept.has(channel), "a channel's messages keep their order"
         for peer in peers:
             if (link := links.get(peer)) is None:
                 continue
