@@ -81,6 +81,7 @@ class MessageOrder:
             self._wake()
 
     def _answered(self, _results: object = None) -> None:
+        assert self._awaited > 0, "each of a round's two waits ends once"
         self._awaited -= 1
         if not self._awaited:
             self._wake()
@@ -89,6 +90,8 @@ class MessageOrder:
         """Deliver the first `count` messages, and all that precede them."""
         held, order = self.held, list(_in_order(self.held, count))
         due, messages = set(order), []
+        assert len(due) == len(order), "a message is delivered once"
+        assert due.issuperset(range(count)), "no message is held for more than two rounds"
         self.held, self._due = [each for at, each in enumerate(held) if at not in due], 0
         self._bytes = sum(map(bytes_of, self.held, [None, *self.held]))
         for at in order:
@@ -96,6 +99,7 @@ class MessageOrder:
             messages.append((queue := self._by_connection[held[at].connection]).popleft())
             if not queue:
                 del self._by_connection[held[at].connection]
+        assert sum(map(len, self._by_connection.values())) == len(self.held)
         for message in messages:
             self._deliver(message)
         waiting, self._waiting = self._waiting, []

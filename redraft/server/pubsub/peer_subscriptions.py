@@ -178,6 +178,7 @@ class PeerSubscriptions:
                 self._unreachable[peer] = last, Patterns(last[ChannelKind.PATTERN])
             for kind, names in self._peers[peer].names.items():
                 self._set_counts(peer, ((kind, name, 0) for name in list(names)))
+            assert not any(self._peers[peer].names.values()), "a peer's counts end with its link"
             del self._peers[peer]
             self._silent.discard(peer)
 
@@ -259,6 +260,8 @@ class PeerSubscriptions:
             if releases and peer in linked and peer not in subjects:
                 known.sends_all = True
                 subjects[peer] = Subscribed([], True)
+            assert known.sends_all or not known.unsent or peer not in subjects, "the peer would miss messages"
+        assert not releases or all(peer in subjects for peer in linked), "a confirmation waits for all peers"
 
         def release(_results: Results) -> None:
             for each in releases:
