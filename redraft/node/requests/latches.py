@@ -222,6 +222,7 @@ class Latch(Event[None]):
             self.is_ending = self.is_uncontended = False
         self.keys |= free
         self._latches.by_key.update(dict.fromkeys(free, self))
+        assert self._timer or not self.keys, "every latch ends by itself"
 
     def settle(self, groups: Collection[int], has_leader: Callable[[int], bool]) -> None:
         """Wait until earlier writes to the latched keys are answered and their clients had time to resend.
@@ -256,7 +257,8 @@ class Latch(Event[None]):
             return
         self._scheduler.cancel_timer(self._timer)
         self._timer, self.delays_peers = 0, False
-        deque(map(self._latches.by_key.pop, self.keys), maxlen=0)
+        holders = set(map(self._latches.by_key.pop, self.keys))
+        assert holders <= {self}, "a key has one latch"
         self.keys.clear()
         requests, self.requests = self.requests, []
         for request in requests:

@@ -66,6 +66,7 @@ class ForwardedRead(Request):
 
     def complete(self, replies: Sequence[Reply]) -> None:
         """Send the replies to the peer that forwarded the reads."""
+        assert self._queue.from_peers > 0, "a forwarded read is answered once"
         self._queue.from_peers -= 1
         self._queue.awaited.pop((self._peer, self._request_id), None)
         if self._replica is not None and replies[-1] == REFUSED:

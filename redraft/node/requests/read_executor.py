@@ -200,6 +200,7 @@ class ReadExecutor:
         If an obstacle is returned, `read.requests` contains the requests that are still unanswered.
         """
         group, applier = read.group, read.replica.applier
+        assert read.replica is group.replica, "the reads of a removed replica are taken back"
         if group.read_queue.from_peers:
             read.requests = postpone_backed_up(read.requests)
         if not read.requests:

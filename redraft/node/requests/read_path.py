@@ -157,6 +157,7 @@ class ReadPath:
         voters, outgoing, _learners = raft.configuration  # The topology has a learner on every node.
         alone = len(voters) == 1 and raft.configuration.sole_voter == context.node_id
         index, clock_ms = raft.commit_index, self._node.heartbeat.group_clock_ms(replica)
+        assert clock_ms >= replica.applier.clock_ms, "a read is not earlier than an applied entry"
         needs_no_round = alone or (
             context.config.read_mode != "index" and self._node.heartbeat.lease_holds(replica)
         )
@@ -205,8 +206,10 @@ class ReadPath:
         return bool(queue.unconfirmed)
 
     def _answer_followers(self, replica: Replica, batches: list[ReadBatch]) -> None:
+        assert replica.raft.role is LEADER, "only a leader gives out a read index"
         for batch in batches:
             for peer, request_id in batch.followers:
+                assert batch.read_index <= replica.raft.commit_index
                 # Otherwise the follower's reads would wait for the next tick.
                 replica.raft.send_commit_index(peer)
                 reply = ReadIndexReply(request_id, True, batch.read_index, batch.clock_ms)

@@ -103,6 +103,7 @@ class WritePath:
 
     def _send(self, batch: InflightBatch, leader: int) -> None:
         """Hand one of this node's batches to the leader, which may be this node."""
+        assert batch.sequence in self.proposals.inflight, "a batch is not sent after its answer"
         batch.sends += 1
         if leader == self._node.context.node_id:
             self.enqueue(batch.data)
@@ -134,6 +135,7 @@ class WritePath:
     def delegate(self, peer: int, payload: bytes, recall: Request) -> InflightBatch:
         """Send a peer jobs to run.  `recall` gets its answer, and goes to the leader if the route changes."""
         gateway, context = self._gateway, self._node.context
+        assert self.proposals.is_registered, "only a session can hold the results of jobs"
         recall.submitted_ms = context.request_clock.now_ms()
         batch = self.proposals.batch_of([recall], recall.submitted_ms)
         batch.sends, batch.is_recall = 1, True
