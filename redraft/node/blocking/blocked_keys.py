@@ -167,6 +167,8 @@ class BlockedKeys:
 
     def restate(self) -> None:
         """Resend this node's list of blocked requests to each leader, and their slots to all nodes."""
+        written = (each.command.written for own in self._by_group.values() for each in own.values())
+        assert sum(self._writers.values()) == sum(map(len, written)), "blocked requests are counted once"
         self.reservations.restate(self._writers)
         for group, route in list(self._routes.items()):
             if route is not None and group in self._by_group and self._context.semantics >= WAITING_LISTS:

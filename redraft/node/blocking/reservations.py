@@ -239,6 +239,7 @@ class Reservations:
                 if node_id == self._context.node_id:
                     self._wakeups.pop(number, None)
                 self.on_message(node_id, NO_GROUP, Hold(number, []))
+        assert self.holds or not self._waiting, "no command waits for a hold that has ended"
 
     # ---- messages ----
 
