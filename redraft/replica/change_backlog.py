@@ -45,6 +45,7 @@ class ChangeBacklog:
         kept = self._kept
         previous = kept[-1][2].index if kept else self.since
         changes, self.recorder.recorded = self.recorder.recorded, []
+        assert not changes or previous <= changes[0].index <= changes[-1].index, "changes are in log order"
         for change in changes:
             kept.append((now_ms, size := change_bytes(change), change))
             self._bytes += size
@@ -52,6 +53,7 @@ class ChangeBacklog:
             _, size, change = kept.popleft()
             self._bytes -= size
             self.since = change.index
+        assert kept or not self._bytes
         return previous, changes
 
     def after(self, time_ms: float) -> tuple[int, list[KeyChange]]:

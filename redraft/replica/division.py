@@ -28,6 +28,7 @@ def split_point(parent: Applier, migration: int) -> SplitPoint | None:
 
 def divide(parent: Applier, migration: int, child: Applier) -> None:
     """Fill the empty state of a split's child.  In-memory engines share the slots, and others copy them."""
+    assert not child.applied_index, "a division never overwrites a state"
     source, target = parent.keyspace.engine, child.keyspace.engine
     slots = _inherit(parent, migration, child)
     if isinstance(source, HashEngine) and isinstance(target, HashEngine):

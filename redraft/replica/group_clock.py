@@ -35,7 +35,10 @@ STEP_LASTS_MS: Final = 10_000
 def correction_ms(lag_ms: float, elapsed_ms: float) -> float:
     """Return how much of its lag a clock makes up in `elapsed_ms`.  Both are negative if it is ahead."""
     most_ms = min(elapsed_ms * (GAIN if lag_ms > NEAR_MS else SLEW), NEAR_MS)
-    return max(-most_ms, min(lag_ms, most_ms))
+    made_up_ms = max(-most_ms, min(lag_ms, most_ms))
+    assert abs(made_up_ms) <= SLEW * abs(elapsed_ms), "lease holders rely on this rate"
+    assert min(lag_ms, 0) <= made_up_ms <= max(lag_ms, 0) or elapsed_ms < 0, "a correction never overshoots"
+    return made_up_ms
 
 
 def is_step(lag_ms: float) -> bool:

@@ -165,8 +165,10 @@ class Proposals:
             pieces.append(request.data)
             authors |= request.author
             uses_reserve = request.uses_reserve
+        assert not requests or requests[0].uses_reserve == uses_reserve, "other writes never use the reserve"
         self.acknowledged_below = min(self.inflight, default=self._next_sequence)
         sequence = self._next_sequence
+        assert sequence not in self.inflight, "a sequence number is never reused"
         data = encode_batch(
             self._node_id,
             self._incarnation,
@@ -180,6 +182,7 @@ class Proposals:
         )
         since_ms = requests[0].submitted_ms if requests else now_ms
         batch = self.inflight[sequence] = InflightBatch(sequence, data, requests, since_ms)
+        assert self.acknowledged_below <= next(iter(self.inflight)), "only answered batches are acknowledged"
         self._next_sequence += 1
         return batch
 

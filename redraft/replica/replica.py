@@ -459,6 +459,8 @@ class Replica:
             taken.append(batch)
             size += len(batch)
         self.batches_bytes -= size
+        assert batches or not self.batches_bytes
+        assert clock_ms >= self.applier.clock_ms, "no replica could apply an entry that sets the clock back"
         version = self._semantics()
         queue = self.wait_queue
         reserved = queue.reserve(taken, self.raft.log.last_index + 1) if queue is not None else ()
@@ -479,6 +481,7 @@ class Replica:
 
         Pass `version` to switch the group to a newer semantics version with this entry.
         """
+        assert clock_ms >= self.applier.clock_ms
         version = max(version, self._semantics())
         is_small = self.disk is not None and version >= SMALL_EXPIRY_ENTRIES
         payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
@@ -543,6 +546,7 @@ class Replica:
         keyspace = self.applier.keyspace
         lookups = keyspace.hits, keyspace.misses
         results = self.applier.apply_slice(min(self.raft.commit_index, last_index), bytes_max, select)
+        assert self.applier.applied_index <= self.raft.commit_index, "only committed entries are applied"
         # Only the leader counts the keyspace hits and misses of logged commands, so that they count once.
         if self.raft.role is not LEADER:
             keyspace.hits, keyspace.misses = lookups

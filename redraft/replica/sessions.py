@@ -38,12 +38,14 @@ class Session:
 
     def acknowledge(self, below: int) -> None:
         """Discard the cached replies of all batches whose sequence number is less than `below`."""
+        before = self.acknowledged_below
         if below - self.acknowledged_below > len(self.replies):  # Delegated reads leave numbers unused.
             self.replies = {number: each for number, each in self.replies.items() if number >= below}
             self.acknowledged_below = below
         while self.acknowledged_below < below:
             self.replies.pop(self.acknowledged_below, None)
             self.acknowledged_below += 1
+        assert self.acknowledged_below == max(before, below)
 
 
 class Sessions:
@@ -68,6 +70,7 @@ class Sessions:
         elif batch.incarnation < session.incarnation:
             reached("a batch arrives after its session has ended")
             return None
+        assert session.incarnation == batch.incarnation, "a session serves one run of its node"
         if batch.acknowledged_below > session.acknowledged_below:
             session.acknowledge(batch.acknowledged_below)
         return session if batch.sequence >= session.acknowledged_below else None

@@ -148,6 +148,7 @@ class UnappliedWrites:
                 self._slots = None
                 return
             self._slots |= writes.slots
+        assert len(self._entries) == last_index - applied_index, "every unapplied entry is examined"
 
     def may_change(self, keys: list[bytes]) -> bool:
         """Return whether an entry may write or lock any of `keys`."""

@@ -273,6 +273,7 @@ class WaitQueue:
             queue.checked_index = applier.applied_index
             if available > len(queue.woken):
                 woken += self._wake(queue, available - len(queue.woken), keyspace, now_ms)
+                assert len(queue.woken) <= available, "no more requests are woken than there are elements"
             if queue.idle_times and not queue.woken:
                 woken += self._wake_for_idle(queue, applier, now_ms)
             if not queue.waiting and not queue.woken:
@@ -334,6 +335,7 @@ class WaitQueue:
         return []
 
     def _mark_woken(self, waiter: Waiter, queue: _ConditionQueue, now_ms: float) -> None:
+        assert waiter.woken_for is None, "a request is woken once per wait"
         queue.woken[waiter.ticket] = queue.filled_ms = now_ms
         waiter.woken_for = queue.condition
         self._leave_queues(waiter)
