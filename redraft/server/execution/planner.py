@@ -387,6 +387,7 @@ class Planner:
 
     def _submit(self, routed: list[ScannedCommand], groups: list[int], replies: list[bytes]) -> None:
         connection = self._connection
+        assert len(groups) == len(routed) + len(replies), "each command has one place among the replies"
         by_group: defaultdict[int, list[ScannedCommand]] = defaultdict(list)
         for command in routed:
             by_group[command.group].append(command)

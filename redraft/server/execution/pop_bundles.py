@@ -45,6 +45,7 @@ class PopBundle(Request):
             self.count += 1
 
     def complete(self, replies: list[bytes]) -> None:
+        assert len(replies) == self.count
         replies = replies[-self._bundle.count :]
         self._finish(replies, None if _NO_RESULT.isdisjoint(replies) else self._progress(replies))
 

@@ -147,6 +147,7 @@ class _Redirection(LightTask):
         size = len(request.data) + sum(map(len, replies))
         self._redirects.buffered_bytes += size
         commands = [_Command(data, request.group) for data in split_requests(request.data)[len(replies) :]]
+        refused_count = len(commands)
         while pending := [each for each in commands if each.reply in (REFUSED, POSTPONED, _UNSENT)]:
             yield from self._run_round(pending)
             if request.write:
@@ -157,6 +158,8 @@ class _Redirection(LightTask):
                 del commands[max(1, received.index(POSTPONED)) :]
             elif _UNSENT in received and sum(map(len, received)) > REPLIES_BYTES_MAX:
                 del commands[max(1, received.index(_UNSENT)) :]
+        assert len(commands) == refused_count or not request.write, "only reads are left to be repeated"
+        assert self not in self._redirects.paused
         self._redirects.buffered_bytes -= size
         self._node.reservations.done(request)
         request.group = commands[-1].group  # WATCH must know which group's log its reply refers to.
@@ -285,6 +288,7 @@ class _Redirection(LightTask):
                 break
             else:
                 by_group.setdefault(groups.pop(), []).append(command)
+        assert len(by_group) <= 1 or not self._node.config.ordered_pipelines
         return by_group
 
     def _send(
@@ -308,8 +312,10 @@ class _Redirection(LightTask):
             if has_priority and part.replies:
                 part.replies.popleft()  # The first reply belongs to the priority marker.
             for command in commands:
+                assert command.reply == _UNSENT, "a command is at one group at a time"
                 command.group = group
                 command.reply = whole(part.replies.popleft()) if part.replies else POSTPONED
+            assert not part.replies, "each reply belongs to a command"
 
     def _execute_in_several_groups(self, command: ClientCommand) -> Pausing[bytes]:
         """Execute a command whose keys now span several groups, and return its reply."""
