@@ -63,6 +63,7 @@ class Part(Request):
         """An optional filter that receives the group's replies and returns those to send to the client."""
 
     def complete(self, replies: Sequence[Reply]) -> None:
+        assert not self.is_complete, "a part is completed once"
         self.is_complete = True
         self._take(replies)
 
@@ -112,6 +113,7 @@ class Pipeline:
 
     def expect(self) -> list[Part]:
         """Return the parts whose replies are needed next, and prepare to receive those replies."""
+        assert not self._unanswered, "a pipeline has one round in flight"
         parts = []
         for part in self.parts:
             if not (part.is_complete or part.replies):
@@ -135,6 +137,7 @@ class Pipeline:
                 part.remainder.close()
 
     def _answered(self, _part: Part) -> None:
+        assert self._unanswered > 0
         self._unanswered -= 1
         if not self._unanswered:
             # Stop at the first missing reply.
