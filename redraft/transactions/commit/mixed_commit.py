@@ -131,6 +131,8 @@ class MixedCommit:
     # ---- steps ----
 
     def _send(self, group: int, step: Sequence[bytes], tally: Tally | None) -> None:
+        assert group not in self._awaited
+        assert group not in self._late, "a group has one step in flight"
         self._awaited.add(group)
         self._steps.send(group, step, partial(self._take, group, tally))
 
@@ -138,6 +140,7 @@ class MixedCommit:
         """Ask for lost votes, and send COMMIT to the groups that lack this tally."""
         commit = [b"COMMIT", self._word, *tally.encode()]
         for group in self._behind(tally):
+            assert self._votes[group].result is Result.YES, "COMMIT goes only to groups that have voted yes"
             if group not in self._late:
                 self._send(group, commit, tally)
         for group in tally.unknown:
@@ -160,6 +163,7 @@ class MixedCommit:
             if result not in UNFINISHED:
                 self._commits[group] = tally, StepAnswer(result, answer.reply)
         elif is_vote:
+            assert group not in self._votes, "a group's first vote is final"
             self._votes[group] = StepAnswer(result, answer.reply)
             self._commit.note_position(group, self._votes[group])
             if result is not Result.YES:
@@ -187,6 +191,7 @@ class MixedCommit:
         """End the transaction if all groups have done so or the time is up, and return whether it has."""
         if tally.unknown or self._behind(tally):
             return self._node.request_clock_ms() > self._until_ms
+        assert len(self._votes) == len(self._branches), "nothing is forgotten while a vote is unknown"
         # A no must be kept while PREPARE may still arrive.
         answered = [group for group in groups_with(self._votes, Result.NO) if group not in self._lost]
         only_leased = [group for group in self._commit.leased if group not in self._branches]

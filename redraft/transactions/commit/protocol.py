@@ -183,6 +183,7 @@ class Commit:
         if refused := other_than(answers, Result.REPLIES):
             self.release()
             self._raise(refused)
+        assert len(self.leased) == len(answers) == len(branches), "every group holds its lease"
         self._enter(CommitPhase.LOCKED)
         return {group: decode_replies(answer.reply) for group, answer in answers.items()}
 
@@ -304,6 +305,7 @@ class Commit:
         if other_than(votes, Result.YES):
             self._settle(votes)
         assert len(votes) == len(branches), "every group must have voted"
+        assert not other_than(votes, Result.YES), "a lost vote is not a yes"
         self.decide(left_out_by([vote.reply for vote in votes.values()]))
         return set(map(int, self._left_out))
 
@@ -457,6 +459,7 @@ class Commit:
             reached("a coordinator repeats COMMIT")
             self._wait_for_groups(pauses=True)
             answers |= self.steps.ask_all(pending, *step)
+        assert answers.keys() == self._branches.keys(), "a yes is kept until all groups have committed"
         self._enter(CommitPhase.COMMITTED)
         self.steps.forget(self._branches, self._word)
         self.steps.active.remove(self.id)
