@@ -192,6 +192,7 @@ class ChangeFeed:
         if backlog is None or not backlog.records(replica.applier):
             backlog = self._backlogs[group] = ChangeBacklog(replica.applier)
         previous, changes = backlog.collect(self._context.now_ms(), KEPT_MS)
+        assert not changes or changes[-1].index <= through, "a listener would get the change twice"
         if (
             replica.leads
             and replica.raft.committed_in_term
@@ -227,6 +228,7 @@ class ChangeFeed:
             else:
                 backlog.sent[node] = sent[node]
                 continue
+            assert message.after <= through, "only applied changes are reported"
             backlog.sent[node] = through
             if node == own:
                 self.on_changes(own, NO_GROUP, message)
