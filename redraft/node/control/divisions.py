@@ -282,6 +282,8 @@ class Divisions:
 
     def _divide(self, division: _Division, parent: Replica, record: GroupRecord) -> None:
         child, migration = division.child, division.birth.migration
+        is_first = self._loader.has_never_followed(child)
+        assert is_first or child in self._loader.stateless, "a division never overwrites a state"
         configuration = Configuration(record.initial_voters)
         edit = partial(divide_copy, migration=migration, group=child, configuration=configuration.encode())
         try:

@@ -269,6 +269,7 @@ class SlotMigration:
             self._check_imports()
             self._check_clock()
             if not self._unanswered and self._is_little_left(copy, copied_ms):
+                assert copy.has_passed, "slots are frozen only after all their keys were sent"
                 reply = self._put(self.record.source, "FREEZE", self._attempt).reply
                 if reply != LOCKED:
                     return int(reply[1:-2])
@@ -402,6 +403,8 @@ class SlotMigration:
 
     def _send(self, copy: SlotCopy, bytes_max: int, *, only_changed: bool = False) -> int:
         """Send the next batch of keys, and return the bytes to charge to the rate limit (0 if none)."""
+        assert self._attempt, "keys are sent only under a registered attempt"
+        assert len(self._unanswered) < IMPORTS_MAX
         keys_max = max(1, min(IMPORT_KEYS, bytes_max // KEY_COST_BYTES))
         may_wait = self._prefetch is not None and self._prefetch.has_given_up
         operations = copy.step(keys_max, max(1, bytes_max), only_changed=only_changed, may_wait=may_wait)

@@ -105,6 +105,8 @@ class MigrationScheduler:
                 )
         # A deposed leader may still be copying when it hears of the acceptance.
         copying = [each.record for each in running.values() if each.copy is not None]
+        sources = {each.replica for each in running.values() if each.copy is not None}
+        assert len(sources) == len(copying), "one migration at a time copies from a group"
         self._keep_histories([*copying, *(record for record in records.values() if not record.accepted)])
 
     def _is_replaying_topology(self) -> bool:

@@ -141,10 +141,13 @@ class SplitDriver:
             self._work.stepped(replica)
         self._client.insist(SplitDecided(number, in_place=True), lambda: split.record.accepted)
         if not replica.has_ended(number):
+            assert outgoing is not None
+            assert outgoing.split is not None, "END follows BEGIN"
             self._await_first_commit(split.record.target)
             # The parent's clients would otherwise wait at END for this node's own division.
             wait_until(lambda: not self._divisions.is_expected(split.record.target))
             self._propose(split, Action.END)
+        assert replica.has_ended(number), "the topology follows the parent's log"
         split.phase = "ending"
         self._client.insist(EndMigration(number))
 
@@ -191,6 +194,7 @@ class SplitDriver:
     def _propose(self, split: _Split, action: Action) -> None:
         """Propose a split's BEGIN, END or DECLINE entry, and wait until it is applied."""
         replica, record = split.replica, split.record
+        assert replica.raft.term == split.term, "a split is driven within one term"
         if not split.is_logged:
             split.is_logged = True
             how = "by a migration" if action is Action.DECLINE else "in place"
