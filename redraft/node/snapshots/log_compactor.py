@@ -114,6 +114,8 @@ class LogCompactor:
             index = replica.raft.deferred_index - 1
             self._delayed.add(group)
         if index >= raft_log.first_index:
+            assert index <= self.durable_index(replica), "a log is compacted only up to a durable state"
+            assert index <= replica.applier.applied_index or replica.raft.is_uninitialized
             self._context.awake.wake(replica)
             raft_log.compact(index)
         newest = self._store.newest.get(group)

@@ -224,6 +224,7 @@ class OutgoingSnapshot:
         return under_way < window and self._links.queued_bytes(self.peer) < QUEUED_BYTES_MAX
 
     def _send_chunks(self, header: Header) -> None:
+        assert self.acked <= self.sent, "the window is counted from the acknowledged offset"
         factor = UNPACED_CHUNKS if self.source.store and self._budget.bytes_per_s == math.inf else 1
         term, leads = self._role
         while self._budget.available > 0 and (self.sent == self.acked or self._has_room()):

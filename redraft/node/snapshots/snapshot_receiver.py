@@ -169,6 +169,7 @@ class SnapshotReceiver:
 
     def _receive(self, incoming: IncomingSnapshot) -> None:
         group = incoming.group
+        assert group not in self.incoming, "a group receives one snapshot at a time"
         self.incoming[group] = incoming
         defer(partial(self.incoming.pop, group))
         wait_until(lambda: group == TOPOLOGY_GROUP or self._has_room())
@@ -308,6 +309,8 @@ class SnapshotReceiver:
             self._install(incoming, applier, header)
 
     def _install(self, incoming: IncomingSnapshot, applier: Applier, header: Header) -> None:
+        assert incoming.is_installing, "an installation is never interrupted"
+        assert header.index == incoming.offer.index, "the reply confirms the offered snapshot"
         try:
             if self._hosted.install(
                 incoming.replica, applier, Configuration.decode(header.configuration), header.term
