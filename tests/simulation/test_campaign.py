@@ -18,13 +18,16 @@ from redraft.simulation import campaign
 from redraft.simulation.campaign import RARE_STATE_SEEDS, ROUND, Failure, Search, Way, make_run, run_seed
 from redraft.simulation.faults.points import rare_state_names
 from redraft.simulation.mutations.catalog import mutated
+from redraft.simulation.runs import random_run
 from redraft.simulation.runs.random_run import Kind, RunOptions
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
 from redraft.simulation.scenarios.sweep import Sweep, Trial
 from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.transactions.batching.quorums import SharedCommit
 from redraft.transactions.commit import recovery
 from redraft.transactions.commit.step_results import tally_of
+from redraft.transactions.workspace import workspace
 from redraft.transactions.workspace.read_set import ReadSet
 from tests.simulation.steady_load import INCR, MULTI, SCRIPT, Load, measure
 
@@ -105,6 +108,27 @@ def test_races_find_reads_that_are_not_validated(monkeypatch):
     assert (
         first_failure(RunOptions(nodes=2, steps=2500, kind=Kind.RACES), 40).checker is Checker.SERIALIZABILITY
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "checker"),
+    [
+        (workspace, "_PLACEHOLDER", None, Checker.WATCH),
+        (
+            SharedCommit,
+            "admit",
+            lambda _commit, operations, outcome=None: len(operations),
+            Checker.LOCK_RULES,
+        ),
+    ],
+    ids=["watch misses a key that comes and goes", "a pipeline ties keys to a group that they don't need"],
+)
+def test_races_find_a_bug_of_release_0_8_without_a_scenario(owner, name, bug, checker, monkeypatch):
+    monkeypatch.setattr(owner, name, bug)
+    monkeypatch.setattr(random_run, "AGES", [None])
+    results = (run_seed(seed, RunOptions(steps=5000, kind=Kind.RACES)) for seed in range(1, 100))
+    assert any(isinstance(each, Failure) and each.checker is checker for each in results)
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,11 @@ COMMANDS = (
     "REDRAFT STATUS",
     "BGSAVE",
     "SCRIPT LOAD return{}",
+    "FUNCTION DUMP",
+    "EVAL_RO return#redis.call('TIME') 0",
+    "EVAL return( 0",
+    "ACL DELUSER piped",
+    "MEMORY STATS",
     "PUBSUB CHANNELS",
 )
 

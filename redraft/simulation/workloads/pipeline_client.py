@@ -41,8 +41,15 @@ LENGTHS = (1, 2, 3, 4, 6, 10, 20)
 LONG_LENGTH, LONG_SHARE = SHARED_OUTCOME_OPERATIONS_MAX + 6, 0.02
 LISTING_SHARE = 0.3
 """The fraction of loops that list keys, for which they lock all keys.  This needs an owner for each slot."""
-ASIDES = ("PING", "ECHO $v", "OBJECT REFCOUNT $k", "OBJECT IDLETIME $k", "TOUCH $k")
-ASIDES_ON_ALL_KEYS = ("KEYS {}*", "KEYS {}*", "DBSIZE", "RANDOMKEY", "SCAN 0 MATCH {}* COUNT <1|1000>")
+ASIDES = ("PING", "ECHO $v", "OBJECT REFCOUNT $k", "OBJECT IDLETIME $k", "TOUCH $k", "SCRIPT EXISTS 0")
+ASIDES_ON_ALL_KEYS = (
+    "KEYS {}*",
+    "KEYS {}*",
+    "DBSIZE",
+    "RANDOMKEY",
+    "SCAN 0 MATCH {}* COUNT <1|1000>",
+    "SORT_RO $k BY {}none:* ALPHA LIMIT 0 0",
+)
 """Commands that need the node or all keys.  TIME would show the real clock, which no replay repeats."""
 MALFORMED = ("NONSENSE $k", "GET", "HSET $k $m", "OBJECT NONSENSE $k", "EVAL return", "ECHO", "MULTI $m")
 STATES = ("CLIENT NO-TOUCH ON", "CLIENT TRACKING ON [NOLOOP]", "AUTH piped any", "SELECT <7|8>", "READONLY")
@@ -50,14 +57,14 @@ WAITS = {"RPUSH": "BLMOVE $a $a LEFT LEFT 0.2", "XADD": "XREAD BLOCK 200 STREAMS
 """Maps the command that creates a key to one that blocks on it, and changes nothing once it is served."""
 DATABASES, SHARED_DATABASES = 1024, 16
 """The databases beyond the shared ones belong to one client each, which may therefore flush it."""
-DENIALS = (b"-NOPERM", b"-ERR ACL failure in script")
+DENIALS = (b"-NOPERM", b"-NOAUTH", b"-ERR ACL failure in script")
 LARGE_OFFSET = b"500"
 """This makes an edit large in the runs that scale down the family of thresholds for edits."""
 MESSAGE = [b"PUBLISH", b"unheard", b""]
 OWN, SHARED, MARK = b"piped", b"shared counter", b"mark"
 """The beginnings of the names of keys.  The first is also the name of the restricted user."""
 ANY_KEY = b""
-_ON_ALL_KEYS = (b"KEYS", b"DBSIZE", b"RANDOMKEY", b"SCAN", b"FLUSHDB")
+_ON_ALL_KEYS = (b"KEYS", b"DBSIZE", b"RANDOMKEY", b"SCAN", b"FLUSHDB", b"BY")
 
 
 @dataclass
@@ -114,7 +121,7 @@ class PipelineClient:
         self._templates = [
             writes[0],
             *rng.sample(others, rng.choice((0, 2, 6))),
-            *rng.choice(([], ["DEL $k"])),
+            *rng.choice(([], ["DEL ($k)"])),
         ]
         self._wait = WAITS.get(writes[0].split()[0]) if rng.random() < 0.3 else None
         self._scripts = Scripts(rng, rng.choice((0.0, 0.5, 1.0, 1.0)))
@@ -275,6 +282,8 @@ class PipelineClient:
                 return OK
             case [b"ECHO", text]:
                 return bulk(text)
+            case [b"SCRIPT", *_]:  # It asks its group after the others have executed a block.
+                return got if is_about_delivery(got) else b"*1\r\n:0\r\n"
             case [b"PING"]:
                 return b"+PONG\r\n"
             case [b"DBSIZE"]:

@@ -29,8 +29,10 @@ from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Outcome
 
 PIPELINES_PER_CLIENT = 4
-WATCHED_SHARE = 0.35
-LEAVING_SHARE = 0.02
+WATCHED_SHARE = 0.5
+CUT_SHARE = 0.2
+"""The fraction of pipelines that arrive in two pieces."""
+LEAVING_SHARE = 0.04
 """The fraction of pipelines whose client disconnects without waiting for the replies."""
 PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -incrby")
 """The rules between which the restricted user is switched."""
@@ -74,7 +76,7 @@ class Pipelines:
     def _change_permissions(self) -> None:
         if not self._active:
             return
-        self._cluster.events.after(self._rng.randrange(600 * MS), self._change_permissions)
+        self._cluster.events.after(self._rng.randrange(300 * MS), self._change_permissions)
         if alive := self._upgraded():
             rules = [b"on", b"nopass", b"~*", b"&*", *self._rng.choice(PERMISSIONS).split()]
             self._rng.choice(alive).server.call([[b"ACL", b"SETUSER", OWN, *rules]], lambda _replies: None)
@@ -115,7 +117,7 @@ class Pipelines:
             session.send([*client.selection, wait], lambda _replies: session.close())
             events.after(rng.randrange(10 * MS), partial(send, None))
         elif rng.random() < WATCHED_SHARE:
-            keys = rng.sample(client.keys, rng.choice((1, 1, 2)))
+            keys = rng.sample(client.keys, rng.choice((1, 1, 1, 2)))
             self._watchers.begin(rng.choice(alive), client.selection, keys, client.model, send)
         else:
             send(None)
@@ -150,8 +152,8 @@ class Pipelines:
             self._end_turn(client, turns, watcher)
 
         self._unanswered += 1
-        session = self._connections[client][1]
-        session.send([*setup, *(words for each in operations for words in each.sent)], answered)
+        session, cut = self._connections[client][1], rng.random() if rng.random() < CUT_SHARE else 1.0
+        session.send([*setup, *(words for each in operations for words in each.sent)], answered, cut=cut)
         if turns and rng.random() < LEAVING_SHARE:
             self._cluster.events.after(rng.randrange(10 * MS), rng.choice((session.close, session.hang_up)))
         marked = [each for each in operations if each.mark]

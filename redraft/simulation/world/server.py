@@ -26,6 +26,7 @@ from redraft.simulation.world.violations import Checker
 RECEIVE_BYTES = 1 << 16
 REPLY_US = 200
 """How long a reply takes to reach its client."""
+REST_US = 1500
 TRACED_BYTES = 200
 _NEVER_IN = {2: (b"_", b"~", b"%", b","), 3: (b"$-1", b"*-1")}
 """Maps each RESP version to the reply prefixes that belong only to the other version."""
@@ -142,8 +143,11 @@ class Session:
         self.pushes: list[bytes] = []
         """What RESP3 has pushed between the replies."""
 
-    def send(self, commands: Sequence[Words], then: OnReplies) -> None:
-        """Send a pipeline; `then` is called once, and not from within this call."""
+    def send(self, commands: Sequence[Words], then: OnReplies, *, cut: float = 1.0) -> None:
+        """Send a pipeline; `then` is called once, and not from within this call.
+
+        The fraction `cut` of its bytes arrives at once, and the rest a moment later.
+        """
         assert self._then is None, "one pipeline at a time"
         commands = [*self._greeting, *commands]
         self._then, self._count = then, len(commands)
@@ -152,7 +156,15 @@ class Session:
             return
         if self._server.trace is not None:
             self._trace("sends", b", ".join(map(b" ".join, commands)))
-        self._in_turn(partial(self._socket.sendall, b"".join(map(encode_request, commands))))
+        data = b"".join(map(encode_request, commands))
+        at = int(cut * len(data))
+        self._write(data[:at])
+        if data[at:]:
+            self._server.events.after(REST_US, partial(self._write, data[at:]))
+
+    def _write(self, data: bytes) -> None:
+        if self._may_send:
+            self._in_turn(partial(self._socket.sendall, data))
 
     def listen(self, commands: Sequence[Words], hear: Callable[[bytes], None]) -> None:
         """Subscribe, and pass all that arrives from now on to `hear`."""
