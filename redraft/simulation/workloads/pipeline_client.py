@@ -84,7 +84,7 @@ class Ledger:
     """What the clients of a run have in common."""
 
     def __init__(self) -> None:
-        self.increments = Counter[tuple[str, bytes, int]]()
+        self.increments = Counter[tuple[int, bytes, int]]()
         """How often an increment of a shared counter has returned each value, by database and key."""
         self.companions = defaultdict[bytes, set[bytes]](set)
         """The keys that any operation has named together with each key, or ANY_KEY among them."""
@@ -148,6 +148,10 @@ class PipelineClient:
     def selection(self) -> Commands:
         """What another client must send to use the same database."""
         return [each for each in self.setup if each[0] == b"SELECT"]
+
+    @property
+    def database(self) -> int:
+        return sum(int(number) for _select, number in self.selection)
 
     # ---- requests ----
 
@@ -270,7 +274,7 @@ class PipelineClient:
     def _check_increment(self, key: bytes, value: int) -> None:
         Checker.REPLIES.require(value > self._latest[key], f"a pipeline saw {key!r} go back to {value}")
         self._latest[key] = value
-        self._ledger.increments[str(self.selection), key, value] += 1
+        self._ledger.increments[self.database, key, value] += 1
 
     def _expected(self, words: list[bytes], got: bytes, proto: int) -> bytes:
         """Execute a command on the model.  Where the model allows several replies, prefer `got`."""
@@ -294,6 +298,8 @@ class PipelineClient:
                 (cursor, *found), own = words_in(got), words_in(*model.execute([[b"KEYS", pattern]]))
                 is_possible = set(found) == set(own) if cursor == b"0" else set(found) <= set(own)
                 return got if is_possible else b" ".join(own)
+            case [b"SORT_RO", key, b"BY", _, *options]:  # The model can't follow a pattern to other slots.
+                words = [b"SORT_RO", key, *options]
             case [b"RANDOMKEY"]:
                 (name,), own = words_in(got), words_in(*model.execute([[b"KEYS", b"*"]]))
                 is_possible = name in own if name.startswith(self._prefix) else bool(name or not own)

@@ -23,13 +23,14 @@ from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.workloads.watchers import Watcher, Watchers
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import Session, words_in
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Outcome
 
 PIPELINES_PER_CLIENT = 4
-WATCHED_SHARE = 0.5
+WATCHED_SHARE = 0.3
 CUT_SHARE = 0.2
 """The fraction of pipelines that arrive in two pieces."""
 LEAVING_SHARE = 0.04
@@ -39,7 +40,7 @@ PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -inc
 
 
 class Pipelines:
-    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+    def __init__(self, cluster: Cluster, applies: FirstApplies, rng: random.Random) -> None:
         self.counts = Counter[str]()
         self._unanswered = 0
         self._cluster, self._rng = cluster, rng
@@ -48,7 +49,7 @@ class Pipelines:
         self._clients: list[PipelineClient] = []
         self._connections: dict[PipelineClient, tuple[Process, Session]] = {}
         self._numbers, self._ledger = count(10), Ledger()
-        self._watchers = Watchers(cluster, rng, self.counts)
+        self._watchers = Watchers(cluster, applies, rng, self.counts)
         self._overtaken: list[tuple[Operation, Operation]] = []
         """The operations that an observer has missed, each with a later one that it has seen."""
 
@@ -149,9 +150,11 @@ class Pipelines:
                     outcome = client.check(each, list(islice(rest, len(each.sent)))[-1])
                     self.counts[f"pipelined_{outcome.value}"] += 1
                     self.counts["pipelined_loop"] += each.has_succeeded and each.loop is not None
+            check_changes()
             self._end_turn(client, turns, watcher)
 
         self._unanswered += 1
+        check_changes = self._watchers.expect_changes(client.keys, client.database, client.model)
         session, cut = self._connections[client][1], rng.random() if rng.random() < CUT_SHARE else 1.0
         session.send([*setup, *(words for each in operations for words in each.sent)], answered, cut=cut)
         if turns and rng.random() < LEAVING_SHARE:

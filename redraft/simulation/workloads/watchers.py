@@ -3,6 +3,8 @@
 The model executes the commands one by one, so a key has changed even if the pipeline leaves it as it was.
 A watcher's EXEC must then fail, and a tracking client must get an invalidation.  If no key has changed, EXEC
 must succeed, unless the topology has changed or the run shortens the groups' memory of writes.
+
+Few keys have a watcher at the right moment, so the groups' own records of changes are compared for all keys.
 """
 
 from __future__ import annotations
@@ -13,11 +15,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from redraft.accel.scan import key_slot
+from redraft.base.databases import prefix_of
 from redraft.commands.reply import NULL_ARRAY
+from redraft.replica.apply import Applier
 from redraft.simulation.checkers.serial_order import Commands, Model
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.server import Session, items_of, words_in
 from redraft.simulation.world.violations import Checker
@@ -45,8 +51,12 @@ class Watcher:
 
 
 class Watchers:
-    def __init__(self, cluster: Cluster, rng: random.Random, counts: Counter[str]) -> None:
+    def __init__(
+        self, cluster: Cluster, applies: FirstApplies, rng: random.Random, counts: Counter[str]
+    ) -> None:
         self.unanswered = 0
+        self._newest: dict[int, Applier] = {}
+        applies.observers.append(self._newest.__setitem__)
         self._cluster, self._rng, self._counts = cluster, rng, counts
         self._stale: dict[Session, set[bytes]] = {}
         """The changed keys of each tracking client that may not have been invalidated yet."""
@@ -54,6 +64,25 @@ class Watchers:
     def _epoch(self) -> int:
         topology = self._cluster.topology()
         return -1 if topology is None or topology.migrations else topology.epoch
+
+    def expect_changes(self, keys: list[bytes], database: int, model: Model) -> Callable[[], None]:
+        """Return a function that requires the groups to know of each change that the model has made since."""
+        epoch, model_index = self._epoch(), model.index
+        indexes = {group: each.applied_index for group, each in self._newest.items()}
+
+        def check() -> None:
+            if not self._cluster.processes or not epoch == self._epoch() >= 0:
+                return
+            for key in filter(partial(model.has_changed, index=model_index), keys):
+                stored, slot = (prefix_of(database) if database else b"") + key, key_slot(key)
+                for group, applier in self._newest.items():
+                    keyspace = applier.keyspace
+                    # A reply can precede COMMIT, and the key is then still locked.
+                    if slot in keyspace.slots and not keyspace.transactions.locks((slot,), (stored,)):
+                        is_known = keyspace.has_changed(slot, stored, indexes.get(group, 0))
+                        Checker.WATCH.require(is_known, f"group {group} has not noted that {key!r} changed")
+
+        return check
 
     def begin(
         self,
