@@ -7,9 +7,12 @@ from functools import partial
 
 import pytest
 
+from redraft.base.limits import MIB
+from redraft.node.node_api import NodeApi
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.scenarios.stage import Match
 from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.transactions.commit.steps import Steps
 from tests.rules import checks, transaction_rules
 from tests.simulation.steady_load import Load, on_stage
 from tests.support.campaign import seeds
@@ -66,3 +69,21 @@ def _lose_group(operations, stage, _load):
 @pytest.mark.parametrize("mix", MIXES)
 def test_no_other_key_stays_locked_and_no_other_operation_fails(mix, seed):
     assert on_stage(Load((), (1, 2, 3), size=5), partial(_lose_group, MIXES[mix]), seed) == (set(), [])
+
+
+def _exceed_budget(stage, _load):
+    (key, other), replies = (b"key" + tags_of_group(stage.cluster, group)[0] for group in (1, 2)), []
+    scripts = (b"return redis.call('setrange', KEYS[1], 5e8, 'x')", b"return redis.call('incr', KEYS[1])")
+    stage.process(1).server.call(
+        [[b"MGET", key, other], *([b"EVAL", each, b"1", key] for each in scripts)], replies.extend
+    )
+    stage.wait(300, lambda: replies)
+    return replies
+
+
+def test_script_that_exceeds_its_budget_is_not_repeated_while_a_group_is_lost(monkeypatch):
+    monkeypatch.setattr(NodeApi, "write_memory", 16 * MIB)
+    monkeypatch.setattr(Steps, "has_lost_group", True)
+    _values, refusal, count = on_stage(Load((), (1, 2, 3), size=5), _exceed_budget, 1)
+    assert refusal.startswith(b"-OOM This request exceeds the request budget")
+    assert count == b":1\r\n"

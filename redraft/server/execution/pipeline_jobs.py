@@ -65,7 +65,8 @@ class PipelineJobs:
             if job.is_withdrawn:
                 assert not isinstance(outcome, Executed), "a job is withdrawn only between runs"
             elif _might_succeed_alone(job, outcome) and (
-                self._may_return or (len(self._jobs) > 1 and steps.has_lost_group)
+                self._may_return
+                or (len(self._jobs) > 1 and steps.has_lost_group and not _exceeds_limit(outcome))
             ):
                 self._returned[at] = outcome
                 first_unwanted = min(first_unwanted, at)
