@@ -30,7 +30,7 @@ from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
-from redraft.commands.gates import TIMELINES, WRITE_REPLY_LIMITS
+from redraft.commands.gates import IMPORTS_BY_ONE_BASE, TIMELINES, WRITE_REPLY_LIMITS
 from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import History, Timeline
@@ -56,6 +56,7 @@ from redraft.replica.state import change_streams
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.migration.migration_commands import restart_imports
 from redraft.replica.state.splits import Action, apply_step
 from redraft.replica.state.stored_reads import STAMP_REQUEST
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -105,6 +106,7 @@ class Applier:
         "may_end_split",
         "read_memory",
         "reads",
+        "rebased_index",
         "semantics",
         "sessions",
         "usage",
@@ -124,6 +126,8 @@ class Applier:
         self.clock_ms = 0
         self.clock_offset_ms = 0
         """The group's clock minus Unix time (`redraft.replica.group_clock`)."""
+        self.rebased_index = 0
+        """The last entry that has changed the clock's base since this state was loaded."""
         self.semantics = semantics.OLDEST
         """The newest semantics version of the entries applied so far (`redraft.commands.semantics`)."""
         self.cluster_semantics = semantics.OLDEST
@@ -279,11 +283,19 @@ class Applier:
         elif entry.kind == EntryKind.END_SESSIONS:
             self._end_sessions(entry.data)
         elif entry.kind == EntryKind.CLOCK_OFFSET:
-            self._advance(decode_header(entry.data))
-            self.clock_offset_ms = decode_clock_offset(entry.data)
-            self.keyspace.clock_steps_ms = decode_clock_steps(entry.data)
+            self._apply_clock_offset(entry)
         elif entry.kind == EntryKind.SPLIT:
             self._apply_split(entry)
+
+    def _apply_clock_offset(self, entry: Entry) -> None:
+        self._advance(decode_header(entry.data))
+        base_ms = self.clock_base_ms
+        self.clock_offset_ms = decode_clock_offset(entry.data)
+        self.keyspace.clock_steps_ms = decode_clock_steps(entry.data)
+        if self.clock_base_ms != base_ms:
+            self.rebased_index = entry.index
+            if self.semantics >= IMPORTS_BY_ONE_BASE:  # Their expiry times were converted by the old base.
+                restart_imports(self.keyspace)
 
     def _apply_filtered(self, skipped: Collection[int], payload: bytes, results: list[BatchResult]) -> None:
         crash_marker, inner = self.guard.marker, self.keyspace.interceptor

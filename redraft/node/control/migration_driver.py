@@ -170,7 +170,7 @@ class SlotMigration:
         self._starts_over = False
         """Whether the next attempt must discard the keys that the target has already imported."""
         self._why_again = "the source has a new leader"
-        self._attempt = self._import_number = self._clock_base_ms = 0
+        self._attempt = self._import_number = self._clock_base_ms = self._began_index = 0
         self._sent_bytes = self._sent_items = self._copied_keys = self._total_keys = 0
         self._began_ms = self._frozen_ms = self._next_import_ms = 0.0
         self._clock_waits = 0
@@ -226,6 +226,7 @@ class SlotMigration:
         self._starts_over = False
         self._put(record.source, "BEGIN", self._ranges, record.target, self._attempt)
         self._clock_base_ms = (progress or self.replica.applier).clock_base_ms
+        self._began_index = self.replica.applier.applied_index
         self._check_clock()
         copy = self.copy = self.replica.begin_copy(record, progress)
         if self.replica.disk is not None:
@@ -334,6 +335,7 @@ class SlotMigration:
         ACCEPT need not wait for the imports, because it says how many the target must have applied.
         """
         self._phase, self._frozen_ms = Phase.FROZEN, self._context.now_ms()
+        self._check_clock()
         while copy.changed:
             if len(self._unanswered) >= IMPORTS_MAX:  # The end of a longer queue could time out every time.
                 self._unanswered[0][0].result()
@@ -405,6 +407,7 @@ class SlotMigration:
         """Send the next batch of keys, and return the bytes to charge to the rate limit (0 if none)."""
         assert self._attempt, "keys are sent only under a registered attempt"
         assert len(self._unanswered) < IMPORTS_MAX
+        assert self.replica.applier.clock_base_ms == self._clock_base_ms, "one base converts all expiry times"
         keys_max = max(1, min(IMPORT_KEYS, bytes_max // KEY_COST_BYTES))
         may_wait = self._prefetch is not None and self._prefetch.has_given_up
         operations = copy.step(keys_max, max(1, bytes_max), only_changed=only_changed, may_wait=may_wait)
@@ -445,8 +448,12 @@ class SlotMigration:
         self._prefetch.fetch(missed)
 
     def _check_clock(self) -> None:
-        """Restart the copy if the source's clock has a new base, which invalidates the expiry times sent."""
-        if self.replica.applier.clock_base_ms != self._clock_base_ms:
+        """Restart the copy if the source's clock has a new base, which invalidates the expiry times sent.
+
+        A base that has changed back counts too, because FREEZE may have converted the clock by the other one.
+        """
+        applier = self.replica.applier
+        if applier.clock_base_ms != self._clock_base_ms or applier.rebased_index > self._began_index:
             self._starts_over = True
             raise _AttemptError("the clock jumped")
 

@@ -4,7 +4,7 @@
 - The target of a migration accepts exactly these contents, with the same expiry times.
 - The target's clock is then no earlier than the source's was, and it won't reuse a collection's id.
 
-Reading a disk engine would change its cache, so only replicas in memory are compared.
+A disk engine is read only in whole slots and collections, which leaves its caches as they are.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class _Frozen(NamedTuple):
 
 class MovedSlots:
     def __init__(self, applies: FirstApplies) -> None:
-        self._frozen: dict[int, _Frozen | None] = {}
-        """Maps each frozen migration to its slots as of the freeze, or to None if they were on disk."""
+        self._frozen: dict[int, _Frozen] = {}
+        """Maps each frozen migration to its slots as of the freeze."""
         self._accepted: set[int] = set()
         applies.observers.append(self._applied)
 
@@ -47,21 +47,18 @@ class MovedSlots:
             is_guarded = all(slot in (keyspace.guarded or ()) for slot in outgoing.slots)
             Checker.SLOTS.require(is_guarded, f"group {group} doesn't guard the slots of migration {number}")
             known = self._frozen.get(number)
-            if number not in self._frozen or (known and known.attempt != outgoing.attempt):
+            if known is None or known.attempt != outgoing.attempt:
                 self._frozen[number] = _frozen(applier, outgoing.attempt, outgoing.slots)
-            elif known and applier.disk is None:
+            else:
                 _compare(known.contents, _contents(applier, known.slots), f"while {number} was frozen")
         for number, decision in keyspace.ownership.decided.items():
             if decision.accepted and number not in self._accepted:
                 self._accepted.add(number)
                 Checker.SLOTS.require(number in self._frozen, f"migration {number} is accepted, not frozen")
-                if (known := self._frozen[number]) and applier.disk is None:
-                    _check_arrival(number, known, applier)
+                _check_arrival(number, self._frozen[number], applier)
 
 
-def _frozen(applier: Applier, attempt: int, slots: list[int]) -> _Frozen | None:
-    if applier.disk is not None:
-        return None
+def _frozen(applier: Applier, attempt: int, slots: list[int]) -> _Frozen:
     return _Frozen(attempt, slots, _contents(applier, slots), applier.clock_ms, applier.clock_base_ms)
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 from msgspec.structs import replace
 
@@ -11,6 +13,7 @@ from redraft.node.control import migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.questions import topology_question
+from redraft.replica.replica import Replica
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
 from tests.rules import checks, cluster_rules, raft_rules
@@ -212,3 +215,57 @@ def test_deposed_leader_may_hear_of_the_acceptance_before_it_hears_of_its_succes
     node.migrations.follow_topology()
     node.context.scheduler.tick()
     assert node.migrations.status()[0]["keys"] == 1
+
+
+def log_base(cluster: Cluster, group: int, base_ms: int) -> None:
+    """Have a group's leader log a new base, as it does when it finds the group's clock far off."""
+    node = cluster.nodes[cluster.leader(group)]
+    replica = node.replicas[group]
+    replica.propose_clock_offset(node.heartbeat.group_clock_ms(replica), base_ms, 0)
+    node.work.stepped(replica)
+
+
+def migrate_with_ttls(monkeypatch: pytest.MonkeyPatch, at_freeze: Callable[[Cluster], None]) -> list[int]:
+    """Migrate a key that was copied early and one that changes at the freeze.  Return their TTLs in s."""
+    cluster = Cluster(groups=2, seed=3)
+    cluster.elect()
+    cluster.run(2000)
+    keys, original, pending = [KEY, b"{%b}late" % KEY], SlotMigration._put, [at_freeze]
+    cluster.call(1, *([b"SET", key, b"v", b"EX", b"1000"] for key in keys), write=True)
+
+    def put(migration: SlotMigration, group: int, what: str, *arguments):
+        if what == "FREEZE" and pending:
+            migration.replica.applier.keyspace.tracker.on_key_deleted(key_slot(KEY), keys[1])  # as if written
+            pending.pop()(cluster)
+        return original(migration, group, what, *arguments)
+
+    monkeypatch.setattr(SlotMigration, "_put", put)
+    cluster.change(1, BeginMigration(SLOTS, 1, 2))
+    assert cluster.run(60_000, until=lambda: not cluster.nodes[1].api.migrations)
+    assert not pending
+    return [int(each[1:]) for each in cluster.call(1, *([b"TTL", key] for key in keys), write=False, group=2)]
+
+
+@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
+@pytest.mark.parametrize("group", [1, 2], ids=["source", "target"])
+@pytest.mark.parametrize("base_ms", [-600_000, 600_000])
+def test_new_base_at_the_freeze_shifts_no_ttl(monkeypatch, group: int, base_ms: int) -> None:
+    ttls = migrate_with_ttls(monkeypatch, lambda cluster: log_base(cluster, group, base_ms))
+    assert ttls == [pytest.approx(1000, abs=20)] * 2
+
+
+def test_base_that_changes_back_after_the_freeze_shifts_no_ttl(monkeypatch) -> None:
+    """FREEZE reports the time by a base that the driver never sees."""
+
+    def change_around_freeze(cluster: Cluster) -> None:
+        propose = Replica.propose
+
+        def propose_between(replica: Replica, *arguments) -> None:
+            monkeypatch.setattr(Replica, "propose", propose)
+            log_base(cluster, 1, -600_000)
+            propose(replica, *arguments)
+            log_base(cluster, 1, 0)
+
+        monkeypatch.setattr(Replica, "propose", propose_between)
+
+    assert migrate_with_ttls(monkeypatch, change_around_freeze) == [pytest.approx(1000, abs=20)] * 2

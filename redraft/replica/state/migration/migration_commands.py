@@ -235,6 +235,13 @@ def _import(ctx: Context, number: int, args: list[bytes]) -> bytes:
     return OK
 
 
+def restart_imports(keyspace: Keyspace) -> None:
+    """Drop all imported keys and fence their attempts, so that each source starts its copy over."""
+    for known in keyspace.ownership.incoming.values() if keyspace.ownership is not None else ():
+        drop_imported(keyspace, known)
+        known.attempt, known.number, known.progress = known.attempt + 1, 0, b""
+
+
 def _resume(ctx: Context, number: int, args: list[bytes]) -> bytes:
     attempt = int(args[0])
     if ctx.semantics < RESUMABLE_MIGRATIONS:
