@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.commands.semantics import NEWEST
-from redraft.node.control import migration_scheduler
+from redraft.node.control import migration_driver, migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
-from redraft.node.runtime.questions import topology_question
+from redraft.node.runtime.questions import ask, topology_question
 from redraft.replica.replica import Replica
 from redraft.topology.group_changes import CreateGroup
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
@@ -39,17 +39,15 @@ def test_migration_loses_no_write_when_its_leader_changes_during_the_freeze(
     source = cluster.leader(1)
     heir = next(number for number in cluster.nodes if number != source)
     asked: list[RecordedRequest] = []
-    original = SlotMigration._put
 
-    def put(migration: SlotMigration, group: int, what: str, *arguments):
-        if what == "FREEZE" and not asked:
+    def ask_late(submit, group: int, command: bytes, *, write: bool):
+        if b"FREEZE" in command and not asked:
             node = cluster.nodes[source]
-            assert migration.replica is node.replicas[1]
             node.leader_balance.transfer(node.replicas[1].group, heir)
             asked.append(cluster.ask(source, [b"SET", KEY, b"new"], write=True))
-        return original(migration, group, what, *arguments)
+        return ask(submit, group, command, write=write)
 
-    monkeypatch.setattr(SlotMigration, "_put", put)
+    monkeypatch.setattr(migration_driver, "ask", ask_late)
     cluster.change(1, BeginMigration(SLOTS, 1, 2))
     assert cluster.run(20_000, until=lambda: not cluster.nodes[1].api.migrations), "the move does not end"
     assert cluster.leader(1) == heir, "nobody was deposed"
