@@ -12,7 +12,15 @@ from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster
-from tests.support.node.scenarios import in_flight, replies_of, stable_cluster
+from tests.support.node.scenarios import (
+    in_flight,
+    replies_of,
+    run_until_converged,
+    stable_cluster,
+    state,
+    without_applying,
+)
+from tests.support.node.snapshots import fill
 
 
 def test_node_with_a_full_disk_transfers_only_to_voters() -> None:
@@ -88,3 +96,37 @@ def test_topology_group_waits_for_the_replacement_of_a_voter(*, another_is_dead:
 
     assert cluster.run(30_000, until=removed)
     assert set(cluster.nodes[staying].replicas[0].raft.configuration.voters) == {dead, staying, heir}
+
+
+def test_leader_that_loses_its_replica_before_a_tick_acknowledges_nothing() -> None:
+    """The route still names this node, because no flush has followed the removal."""
+    cluster, leader, _follower, _third = stable_cluster()
+    node = cluster.nodes[leader]
+    write = cluster.ask(leader, [b"SET", b"a", b"x" * 200_000], [b"GETDEL", b"a"], write=True)
+    cluster.settle(lambda: write.replies is not None)
+    assert node.gateways[1].proposals.owes_acknowledgement
+    node.hosted.stop_deleted(1)
+    node.requests.time_out()
+    assert not node.gateways[1].proposals.inflight
+
+
+def test_snapshot_that_the_log_has_overtaken_is_not_kept() -> None:
+    """A new leader sends the entries during the sync.  They must stay in the log until they are applied."""
+    cluster, leader, heir, late = stable_cluster(log_tail_bytes=0)
+    cluster.crash(late)
+    fill(cluster, leader, 10)
+    cluster.nodes[leader].snapshots.make(cluster.nodes[leader].replicas[1])
+    assert cluster.run(2000, until=lambda: cluster.disks[leader].group(1).first_index > 10)
+    node = cluster.start(late)
+    replica, incoming = node.replicas[1], node.snapshots.receiver.incoming
+    with without_applying(cluster, late):
+        with patch.object(cluster.workers[late], "step", return_value=False):
+            assert cluster.run(5000, until=lambda: 1 in incoming and incoming[1].is_installing)
+            cluster.nodes[leader].leader_balance.transfer(replica.group, heir)
+            assert cluster.run(5000, until=lambda: replica.raft.commit_index >= incoming[1].offer.index)
+        assert cluster.run(2000, until=lambda: not incoming)
+        assert not node.hosted.installed_count
+        node.snapshots._compactor.compact(replica)
+        assert node.snapshots.durable_index(replica) <= replica.applier.applied_index
+    run_until_converged(cluster)
+    assert state(cluster, late) == state(cluster, heir)

@@ -255,7 +255,9 @@ class GroupGateway(GroupQueues):
         if self.refusal:
             for request in (*self.read_queue.take_pending(), *self.proposals.close()):
                 request.fail(self.refusal)
-        self.writes.time_out(now_ms, unserved := self.unserved_reply())
+        # Since the last pump, this node may have lost its leadership, or even its replica.
+        route = self.route if self.route == self.find_route() else None
+        self.writes.time_out(now_ms, unserved := self.unserved_reply(), route)
         forwarded = [*self.read_queue.forwarded.values()]
         self.reads.time_out(now_ms, unserved)
         if forwarded and self.route is not None and self._services.context.semantics >= CANCELLED_READS:

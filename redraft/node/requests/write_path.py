@@ -157,9 +157,9 @@ class WritePath:
             else:
                 self._send(batch, route.leader)
 
-    def time_out(self, now_ms: float, unserved: bytes) -> None:
+    def time_out(self, now_ms: float, unserved: bytes, route: Route | None) -> None:
         """Fail the writes that have waited too long, and acknowledge replies so the group can drop them."""
-        config, proposals, route = self._node.context.config, self.proposals, self._gateway.route
+        config, proposals = self._node.context.config, self.proposals
         self._retry_postponed()
         proposals.time_out(now_ms, config.capped_leader_wait_ms, config.capped_request_timeout_ms, unserved)
         for batch in proposals.inflight.values():

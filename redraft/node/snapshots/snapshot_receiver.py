@@ -5,6 +5,7 @@ Invariants:
 - A replica keeps its old state until the snapshot is durable, as a file or as a store with a checkpoint.  If
   the process dies just after that, it restarts from the snapshot and resets its log (`replica_loader`).
 - The exception is a snapshot that fits only in place of the old state, which is then discarded first.
+- A file that is not installed is not kept, because the log is compacted up to a group's newest file.
 - A snapshot never fills the disk.  Files that don't fit are refused, since the live keys may be smaller.
 - Received store files are read back in full before they are moved into place, where a restart would open
   them.
@@ -255,8 +256,11 @@ class SnapshotReceiver:
             incoming.is_installing = True
             defer(partial(store.discard, group, writer.path))
             run_job(writer.submit, writer.finish)
-            # The replica has written a newer snapshot of its own.
-            if not store.add(header, writer.path, writer.size):
+            # If the log has caught up meanwhile, the replica goes on from its own state and snapshot.
+            is_of_use = incoming.replica.raft.may_restore(
+                header.index, Configuration.decode(header.configuration)
+            )
+            if not (is_of_use and store.add(header, writer.path, writer.size)):
                 incoming.reply(incoming.offset, done=True)
                 return
         else:
@@ -320,6 +324,7 @@ class SnapshotReceiver:
         except OSError:  # The replica is still marked as dropped, so the leader must resend the snapshot.
             self._store.drop(incoming.group)
             raise
+        assert applier.disk is not None or incoming.replica.applier is applier, "a kept file is installed"
         self._too_large.discard(incoming.group)
         incoming.reply(incoming.offset, done=True)
 
