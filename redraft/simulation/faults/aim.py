@@ -2,11 +2,15 @@
 
 Each run picks a few names of points as its targets.  The chance of a fault falls with the number of times
 that a name has come up, so a step that happens once is hit about as often as all heartbeats together.
+
+Transfers of snapshots and splits are too rare for that, so most runs *focus* on all their points.  In some,
+nodes also keep needing snapshots.
 """
 
 from __future__ import annotations
 
 import random
+import re
 from collections import Counter, defaultdict
 
 from redraft.simulation.faults.aimed_faults import AimedFaults, Fault
@@ -22,6 +26,11 @@ REPEATS = (0, 0, 0, 2, 6)
 """How many more faults may hit the same step in the same group, as they would hit retries and recovery."""
 STEP_PROBABILITY_MIN = 0.03
 """The least chance that a targeted step is hit, however often it has come up."""
+FOCUS = re.compile("napshot|Offer|Split|SPLIT")
+FOCUS_SHARES = (0.0, 0.3, 0.8)
+TRANSFERS_PROBABILITY = 0.6
+TRANSFERS_MS = (300, 800)
+"""The possible times between two faults that make a node need snapshots."""
 
 
 class Aim:
@@ -35,6 +44,16 @@ class Aim:
         self._links_share = rng.choice((0.0, 0.2, 1.0)) if faults.of_nodes else 0.0
         self._calm_until_us = 0
         self._repeats = defaultdict[tuple[str, int], list[Fault]](list)
+        self._focus_share = rng.choice(FOCUS_SHARES)
+        time_share = rng.choice((0.1, 0.4)) if context.cluster.wrong_clocks is None else 0.0
+        self._is_time_target = defaultdict[str, bool](lambda: rng.random() < time_share)
+        if rng.random() < TRANSFERS_PROBABILITY:
+            context.schedule((0, 100), self._need_snapshots)
+
+    def _need_snapshots(self) -> None:
+        if self._context.active:
+            self._faults.need_snapshots()
+            self._context.schedule(TRANSFERS_MS, self._need_snapshots)
 
     def __call__(self, point: Point) -> None:
         faults, rng, name = self._faults, self._rng, point.name
@@ -43,6 +62,10 @@ class Aim:
         self._seen[name] += 1
         chance, now_us = 1 / (self._seen[name] + 1), self._context.cluster.events.now_us
         is_due = self._is_target[name] and rng.random() < chance
+        if point.step and self._is_time_target[name] and rng.random() < chance:
+            faults.strike(faults.misjudge_time, point)
+        if FOCUS.search(name) and rng.random() < self._focus_share * chance:
+            faults.strike(rng.choice(faults.of_operations + faults.of_links * bool(point.receiver)), point)
         if point.step and (repeated := self._repeats[name, point.step.group]):
             faults.strike(repeated.pop(), point)
         elif point.step and self._is_step_target[name] and rng.random() < chance + STEP_PROBABILITY_MIN:

@@ -13,9 +13,10 @@ from functools import partial
 
 from redraft.base.resp import error
 from redraft.commands.errors import NO_LEADER
+from redraft.node.node import Node
 from redraft.node.runtime.questions import Answer
 from redraft.replica.proposals import TIMEOUT
-from redraft.simulation.faults.administration import Administration
+from redraft.simulation.faults.administration import VOTERS_MIN, Administration
 from redraft.simulation.faults.injector import Faults
 from redraft.simulation.faults.points import Point
 from redraft.simulation.world.event_queue import MS
@@ -33,6 +34,11 @@ RELOAD_STEP_MS = 30
 """The time that a reloading node gets for its snapshots, and then for catching up."""
 PROBES_MS = (0, 30, 250, 400)
 """The possible times after a fault at which clients try the node that it has hit."""
+TIME_ERRORS_MS = (300, 3000, 6000, 60_000)
+"""How far the steady time of a leader may be ahead for a moment.  Each is too much to be slewed."""
+CUT_OFF_MS = 240
+SLOW_JOBS_MS = 1500
+"""The longest delay of a job at a slow worker.  Most jobs get a fraction of it."""
 
 Fault = Callable[[Point], None]
 
@@ -59,6 +65,15 @@ class AimedFaults:
             self.reload_successor,
             self.cut_all_power,
         ]
+        self.of_operations: list[Fault] = [
+            self.slow_worker,
+            self.outlast_leader,
+            self.outlast_leader,
+            self.hand_over,
+            self.kill,
+            self.kill_receiver,
+        ]
+        """The faults that a long operation must outlast."""
 
     def possible_at(self, point: Point) -> list[Fault]:
         return (self.of_steps if point.step else self.of_messages if point.receiver else []) + self.of_nodes
@@ -216,6 +231,27 @@ class AimedFaults:
 
     # ---- faults that only some runs can take ----
 
+    def need_snapshots(self) -> None:
+        """Cut a follower off while other nodes compact their logs, or move a group to other nodes."""
+        cluster, rng = self._cluster, self._rng
+        group = rng.choice(cluster.map.groups)
+        leader = cluster.leader(group.group_id)
+        if len(group.voters) < VOTERS_MIN or not leader or rng.random() < 0.25:
+            if rng.random() < 0.5:
+                self._administration.move()
+            return
+        number = rng.choice([each for each in group.voters if each != leader])
+        self.counts["leave_behind"] += 1
+        cluster.trace_event(number, "is left behind")
+        for process in cluster.processes:
+            if (other := process.number) != number:
+                self._context.block_for([(other, number), (number, other)], (CUT_OFF_MS,))
+                cluster.break_link(number, other, 2 * MS)
+                if other == leader or rng.random() < 0.4:
+                    self._after(
+                        CUT_OFF_MS // 2, partial(process.run_in_turn, process.node.snapshots.saves.begin)
+                    )
+
     def operate(self, _point: Point) -> None:
         """Cancel a migration, or split, merge or move a group."""
 
@@ -227,6 +263,41 @@ class AimedFaults:
                 self._rng.choice((administration.split_or_merge, administration.move))()
 
         self._after(0, operate)
+
+    def misjudge_time(self, point: Point) -> None:
+        """Have the leader of a step's group log a new base, as it does if its steady time is ahead."""
+        assert point.step is not None
+        group, error_ms = point.step.group, self._rng.choice(TIME_ERRORS_MS)
+
+        def log_base(node: Node) -> None:
+            replica = node.replicas.get(group)
+            if replica and replica.can_propose and (clock := replica.clock) and self._cluster.is_upgraded():
+                now_ms = node.heartbeat.group_clock_ms(replica)
+                replica.propose_clock_offset(now_ms, clock.base_ms - error_ms, clock.steps_ms)
+                node.work.stepped(replica)
+
+        if (leader := self._cluster.leader(group)) and (process := self._cluster.machines[leader].process):
+            if process is point.process:
+                log_base(process.node)
+            else:
+                process.run_in_turn(partial(log_base, process.node))
+
+    def slow_worker(self, point: Point) -> None:
+        """Delay the jobs of the node that receives a message, or else of the node at the point."""
+        machine = self._cluster.machines[point.receiver or point.process.number]
+        before, machine.job_delay_us = machine.job_delay_us, SLOW_JOBS_MS * MS
+        if before != machine.job_delay_us:
+            self._after(self._rng.choice(PARTITIONS_MS), partial(setattr, machine, "job_delay_us", before))
+
+    def outlast_leader(self, point: Point) -> None:
+        """Let the leaders change while the jobs that a message has caused are still running."""
+        self.slow_worker(point)
+        self._after(self._rng.choice((2, 30)), partial(self.hand_over, point))
+
+    def kill_receiver(self, point: Point) -> None:
+        if (process := self._cluster.machines[point.receiver or point.process.number].process) is not None:
+            process.loses_power = self._rng.random() < 0.5
+            process.effects_until_crash = self._rng.randint(1, 4 * CRASH_EFFECTS_MAX)
 
     def fill_memory(self, _point: Point) -> None:
         """Make all nodes believe that they exceed `maxmemory` until their next measurement."""

@@ -21,6 +21,7 @@ from redraft.topology.slots import ranges_of, slots_in
 
 MIGRATIONS_MAX = 3
 """The most migrations at a time.  More would only wait, and run after the faults have ended."""
+SECOND_THOUGHTS_MS = (0, 5, 20, 60)
 
 
 class SlotMigrations:
@@ -86,3 +87,13 @@ class SlotMigrations:
             voters = rng.sample(staying, min(len(staying), VOTERS_MIN)) if rng.random() < 0.3 else []
             self.counts["split_group"] += 1
             self._administration.submit(SplitGroup(parent.group_id, tuple(ranges_of(slots)), tuple(voters)))
+            if rng.random() < 0.3:
+                self._context.schedule(SECOND_THOUGHTS_MS, self._reconsider)
+
+    def _reconsider(self) -> None:
+        """Cancel the newest migration or split, or move a group, which may be its source."""
+        if self._context.active and (topology := self._context.cluster.topology()) is not None:
+            if topology.migrations and self._rng.random() < 0.5:
+                self._administration.submit(CancelMigration(topology.migrations[-1].migration_id))
+            else:
+                self._administration.move()

@@ -176,6 +176,27 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "replica.state.preload": {"UNPROBED_COMMANDS_MAX": 1},
     },
     "edits": {"transactions.workspace.workspace": {"SMALL_EDIT_BYTES_MAX": 300}},
+    "transfers": {
+        "node.snapshots.incoming_snapshot": {"UNWRITTEN_BYTES_MAX": 200},
+        "node.snapshots.outgoing_snapshot": {"IGNORED_MS": 300.0, "SILENCE_MS": 150.0},
+        "node.snapshots.snapshot_sender": {"VIEW_WAIT_MS": 30},
+        "node.snapshots.snapshot_sources": {"GIVE_WAY_MS": 400.0},
+    },
+    "garbage": {"node.snapshots.outgoing_snapshot": {"GARBAGE_BYTES": 500, "GARBAGE_FACTOR": 1}},
+    "retries": {
+        "node.control.divisions": {"PATIENCE_TIMEOUTS": 1, "RETRY_MS": 60.0},
+        "node.hosting.checkpoints": {"RETRY_MS": 60.0},
+        "node.snapshots.snapshot_receiver": {"RETRY_MS": 100.0},
+        "node.snapshots.snapshot_scheduler": {"RETRY_MS": 100.0},
+        "node.snapshots.snapshot_sender": {"RETRY_MS": 100.0},
+    },
+    "splits": {"node.control.split_driver": {"READY_BYTES": 100}},
+    "turns": {
+        "node.requests.expiry": {"GROWTH_BYTES_MAX": 10},
+        "node.requests.key_usage": {"CELLS_MIN": 16},
+        "node.requests.prefetcher": {"FETCHED_BYTES_MAX": 600},
+        "node.requests.read_executor": {"QUEUE_MS_PER_TURN": 0.0},
+    },
 }  # fmt: skip
 """The values, by family and by the module that defines them.  Related values share a family."""
 
