@@ -114,6 +114,7 @@ class WritePath:
         """Queue any node's batch for the next entry.  This is the only way for a batch into the log."""
         replica = self._gateway.replica
         assert replica is not None
+        assert replica.leads, "only a leader makes entries"
         replica.enqueue(batch)
 
     def put_first(self) -> None:
