@@ -27,8 +27,9 @@ REPEATS = (0, 0, 0, 2, 6)
 STEP_PROBABILITY_MIN = 0.03
 """The least chance that a targeted step is hit, however often it has come up."""
 FOCUS = re.compile("napshot|Offer|Split|SPLIT")
-FOCUS_SHARES = (0.0, 0.3, 0.8)
+FOCUS_SHARES = (0.0, 0.2, 0.5)
 TRANSFERS_PROBABILITY = 0.6
+"""The share of the runs without disk engines in which nodes keep needing snapshots.  All others have that."""
 TRANSFERS_MS = (300, 800)
 """The possible times between two faults that make a node need snapshots."""
 
@@ -47,7 +48,7 @@ class Aim:
         self._focus_share = rng.choice(FOCUS_SHARES)
         time_share = rng.choice((0.1, 0.4)) if context.cluster.wrong_clocks is None else 0.0
         self._is_time_target = defaultdict[str, bool](lambda: rng.random() < time_share)
-        if rng.random() < TRANSFERS_PROBABILITY:
+        if rng.random() < TRANSFERS_PROBABILITY or context.cluster.disk_engines:
             context.schedule((0, 100), self._need_snapshots)
 
     def _need_snapshots(self) -> None:
@@ -64,7 +65,7 @@ class Aim:
         is_due = self._is_target[name] and rng.random() < chance
         if point.step and self._is_time_target[name] and rng.random() < chance:
             faults.strike(faults.misjudge_time, point)
-        if FOCUS.search(name) and rng.random() < self._focus_share * chance:
+        if FOCUS.search(name) and rng.random() < self._focus_share * chance**0.5:
             faults.strike(rng.choice(faults.of_operations + faults.of_links * bool(point.receiver)), point)
         if point.step and (repeated := self._repeats[name, point.step.group]):
             faults.strike(repeated.pop(), point)

@@ -292,7 +292,11 @@ class AimedFaults:
     def outlast_leader(self, point: Point) -> None:
         """Let the leaders change while the jobs that a message has caused are still running."""
         self.slow_worker(point)
-        self._after(self._rng.choice((2, 30)), partial(self.hand_over, point))
+        others = [
+            each for each in self._cluster.machines if each not in {point.process.number, point.receiver}
+        ]
+        for heir in self._rng.sample(others, min(len(others), 2)):  # The first may not be a voter.
+            self._after(self._rng.choice((2, 30)), partial(self._transfer, point.process, heir))
 
     def kill_receiver(self, point: Point) -> None:
         if (process := self._cluster.machines[point.receiver or point.process.number].process) is not None:

@@ -13,7 +13,7 @@ import random
 from binascii import crc32
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from copy import copy
 from functools import partial
 from math import inf
@@ -36,7 +36,9 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.peers.sickness import LEVEL_MS
 from redraft.node.requests import prefetcher
 from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.request_router import RequestRouter
+from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.questions import Question
@@ -88,6 +90,23 @@ class Site(NamedTuple):
 
 def _returns(result: object) -> Method:
     return lambda *_arguments, **_options: result
+
+
+@contextmanager
+def _changed(context: NodeContext, name: str, value: object) -> Iterator[None]:
+    before = getattr(context, name)
+    setattr(context, name, value)
+    try:
+        yield
+    finally:
+        setattr(context, name, before)
+
+
+def _setting(context: NodeContext, name: str, value: object) -> AbstractContextManager[None]:
+    """Give a node another setting within the context, without checking its range."""
+    config = copy(context.config)
+    object.__setattr__(config, name, value)
+    return _changed(context, "config", config)
 
 
 def _fire_early(
@@ -168,8 +187,15 @@ def _expire_in_bursts(
     _rng: random.Random, expire_keys: Method, gateway: GroupGateway, **_options: bool
 ) -> None:
     """Act as if active expiry were turned off for a while, and a node then needed the memory."""
-    if not _is_in_spell(gateway):
+    with _setting(gateway._services.context, "active_expire", not _is_in_spell(gateway)):
         expire_keys(gateway, is_urgent=True)
+
+
+def _find_sibling(_rng: random.Random, voting_sibling: Method, reads: ReadPath, leader: int) -> Any:
+    """Act as if the group's voters were processes on this node's machine."""
+    share = SimpleNamespace(processes=dict.fromkeys(reads._gateway.group.voters))
+    with _changed(reads._node.context, "share", share):
+        return voting_sibling(reads, leader)
 
 
 def _defer(_rng: random.Random, is_deferred: Method, request: Request) -> Any:
@@ -225,13 +251,8 @@ def _save(_rng: random.Random, tick: Method, node: Node) -> None:
 
 def _exceed_log_limit(_rng: random.Random, find_largest: Method, snapshots: SnapshotScheduler) -> Any:
     """Act as if the logs were twice as long as `log_bytes_max`, whose least value is too large for a run."""
-    config = copy(snapshots._context.config)
-    object.__setattr__(config, "log_bytes_max", snapshots._log_bytes() // 2)
-    before, snapshots._context.config = snapshots._context.config, config
-    try:
+    with _setting(snapshots._context, "log_bytes_max", snapshots._log_bytes() // 2):
         return find_largest(snapshots)
-    finally:
-        snapshots._context.config = before
 
 
 def _little_room(rng: random.Random, free_bytes: Method, storage: DiskStorage) -> int:
@@ -347,7 +368,6 @@ SITES = {
     "job yields": Site(Workspace, "execute", _end_slice, SELDOM),
     "apply lags": Site(GroupGateway, "apply", _lag, ALWAYS),
     "expiry comes in bursts": Site(GroupGateway, "expire_keys", _expire_in_bursts, ALWAYS),
-    "readers are deferred": Site(Request, "is_deferred", _defer, ALWAYS),
     "peer is backed up": Site(Links, "queued_bytes", _returns(GIB), SELDOM),
     "clients exceed memory": Site(FrontEnd, "over_memory", _returns(True), SELDOM),
     "log has no room": Site(Health, "has_room", _returns(False), (0.005, 0.05)),
@@ -361,6 +381,8 @@ SITES = {
     "topology is late": Site(TopologyFollower, "applied", _adopt_late, (0.1, 0.4)),
 }  # fmt: skip
 REMOTE_SITES = {
+    "readers are deferred": Site(Request, "is_deferred", _defer, ALWAYS),
+    "voter is a sibling": Site(ReadPath, "_voting_sibling", _find_sibling, (0.3, 1.0)),
     "prefetch fails": Site(prefetcher._Job, "run", _fail_prefetch, OFTEN),
     "prefetch waits": Site(prefetcher._Job, "run", _wait_for_disk, OFTEN),
     "logs outgrow pins": Site(LogCompactor, "bytes_max", _returns(0), OFTEN),
@@ -386,7 +408,7 @@ REMOTE_SITES = {
     "division is slow": Site(divisions, "run_job", _end_late, (0.5, 1.0)),
 }  # fmt: skip
 """The sites that few runs come to, such as those of transfers.  They cost nothing in the others."""
-REMOTE_SHARE = 0.35
+REMOTE_SHARE = 0.5
 """The chance of each to be on, in a run that has any other site."""
 _ALL = SITES | REMOTE_SITES
 
