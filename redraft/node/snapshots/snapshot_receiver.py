@@ -254,6 +254,7 @@ class SnapshotReceiver:
             defer(writer.abort)
             header = _load_stream(incoming, applier)
             incoming.is_installing = True
+            reached("a received snapshot is being synced")
             defer(partial(store.discard, group, writer.path))
             run_job(writer.submit, writer.finish)
             # If the log has caught up meanwhile, the replica goes on from its own state and snapshot.

@@ -2,6 +2,7 @@
 
 - Frozen slots are guarded, and their contents don't change.
 - The target of a migration accepts exactly these contents, with the same expiry times.
+- A target keeps no imported key once its clock has another base, whether or not that key expires.
 - The target's clock is then no earlier than the source's was, and it won't reuse a collection's id.
 
 A disk engine is read only in whole slots and collections, which leaves its caches as they are.
@@ -12,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from redraft.commands.gates import IMPORTS_BY_ONE_BASE
 from redraft.replica.apply import Applier
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -34,12 +36,17 @@ class MovedSlots:
         self._frozen: dict[int, _Frozen] = {}
         """Maps each frozen migration to its slots as of the freeze."""
         self._accepted: set[int] = set()
+        self._bases: dict[int, int] = {}
         applies.observers.append(self._applied)
 
     def _applied(self, group: int, applier: Applier) -> None:
         keyspace = applier.keyspace
+        base_ms, self._bases[group] = self._bases.get(group), applier.clock_base_ms
         if keyspace.ownership is None:
             return
+        if base_ms != applier.clock_base_ms and applier.semantics >= IMPORTS_BY_ONE_BASE:
+            has_keys = any(each.counts for each in keyspace.ownership.incoming.values())
+            Checker.SLOTS.require(not has_keys, f"group {group} keeps keys that it imported by another base")
         for number, outgoing in keyspace.ownership.outgoing.items():
             if not outgoing.frozen:
                 self._frozen.pop(number, None)

@@ -27,7 +27,7 @@ REPEATS = (0, 0, 0, 2, 6)
 STEP_PROBABILITY_MIN = 0.03
 """The least chance that a targeted step is hit, however often it has come up."""
 FOCUS = re.compile("napshot|Offer|Split|SPLIT")
-FOCUS_SHARES = (0.0, 0.2, 0.5)
+FOCUS_SHARES = (0.0, 0.3, 0.6)
 TRANSFERS_PROBABILITY = 0.6
 """The share of the runs without disk engines in which nodes keep needing snapshots.  All others have that."""
 TRANSFERS_MS = (300, 800)
@@ -46,8 +46,8 @@ class Aim:
         self._calm_until_us = 0
         self._repeats = defaultdict[tuple[str, int], list[Fault]](list)
         self._focus_share = rng.choice(FOCUS_SHARES)
-        time_share = rng.choice((0.1, 0.4)) if context.cluster.wrong_clocks is None else 0.0
-        self._is_time_target = defaultdict[str, bool](lambda: rng.random() < time_share)
+        self._time_share = rng.choice((0.1, 0.4)) if context.cluster.wrong_clocks is None else 0.0
+        self._is_time_target = defaultdict[str, bool](lambda: rng.random() < self._time_share)
         if rng.random() < TRANSFERS_PROBABILITY or context.cluster.disk_engines:
             context.schedule((0, 100), self._need_snapshots)
 
@@ -63,7 +63,8 @@ class Aim:
         self._seen[name] += 1
         chance, now_us = 1 / (self._seen[name] + 1), self._context.cluster.events.now_us
         is_due = self._is_target[name] and rng.random() < chance
-        if point.step and self._is_time_target[name] and rng.random() < chance:
+        is_move = self._time_share and name.startswith("step MOVE")
+        if point.step and (is_move or self._is_time_target[name]) and rng.random() < chance / 2:
             faults.strike(faults.misjudge_time, point)
         if FOCUS.search(name) and rng.random() < self._focus_share * chance**0.5:
             faults.strike(rng.choice(faults.of_operations + faults.of_links * bool(point.receiver)), point)

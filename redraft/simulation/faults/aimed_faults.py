@@ -290,13 +290,12 @@ class AimedFaults:
             self._after(self._rng.choice(PARTITIONS_MS), partial(setattr, machine, "job_delay_us", before))
 
     def outlast_leader(self, point: Point) -> None:
-        """Let the leaders change while the jobs that a message has caused are still running."""
+        """Let the leaders change while a node's jobs are delayed."""
         self.slow_worker(point)
-        others = [
-            each for each in self._cluster.machines if each not in {point.process.number, point.receiver}
-        ]
-        for heir in self._rng.sample(others, min(len(others), 2)):  # The first may not be a voter.
-            self._after(self._rng.choice((2, 30)), partial(self._transfer, point.process, heir))
+        slow = point.receiver or point.process.number
+        for process in self._cluster.processes:
+            if heirs := [each for each in self._cluster.machines if each not in {slow, process.number}]:
+                self._after(2, partial(self._transfer, process, self._rng.choice(heirs)))
 
     def kill_receiver(self, point: Point) -> None:
         if (process := self._cluster.machines[point.receiver or point.process.number].process) is not None:

@@ -18,7 +18,7 @@ from copy import copy
 from functools import partial
 from math import inf
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -29,6 +29,7 @@ from redraft.node.control.split_driver import SplitDriver
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.replica_storage import DiskStorage
+from redraft.node.message_dispatch import RaftMessages
 from redraft.node.node import Node
 from redraft.node.parts import NodeParts
 from redraft.node.peers import publisher
@@ -201,6 +202,16 @@ def _find_sibling(_rng: random.Random, voting_sibling: Method, reads: ReadPath, 
 def _defer(_rng: random.Random, is_deferred: Method, request: Request) -> Any:
     """Act as if half of the clients had closed their sending side."""
     return is_deferred(request) or (not isinstance(request, Question) and crc32(request.data) % 2 == 0)
+
+
+def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, *arguments: object) -> None:
+    """Let a tick fall between a change of leader and the flush that acts on it."""
+    work = raft._work
+    version = work.leaders.version
+    on_message(raft, *arguments)
+    if work.leaders.version != version:
+        for gateway in list(work.unanswered):
+            cast("GroupGateway", gateway).time_out(raft._context.request_clock.now_ms())
 
 
 def _lacks_memory(*_arguments: object) -> None:
@@ -383,6 +394,7 @@ SITES = {
 REMOTE_SITES = {
     "readers are deferred": Site(Request, "is_deferred", _defer, ALWAYS),
     "voter is a sibling": Site(ReadPath, "_voting_sibling", _find_sibling, (0.3, 1.0)),
+    "tick follows new leader": Site(RaftMessages, "on_message", _sweep_at_once, ALWAYS),
     "prefetch fails": Site(prefetcher._Job, "run", _fail_prefetch, OFTEN),
     "prefetch waits": Site(prefetcher._Job, "run", _wait_for_disk, OFTEN),
     "logs outgrow pins": Site(LogCompactor, "bytes_max", _returns(0), OFTEN),
