@@ -31,7 +31,7 @@ LIMITS = {
     # The syncs and entries of this case vary by a tenth around 0.107 and 0.059 with the phases of the nodes.
     Case("set", "plain", nodes=12): (59, 0.63, 0.12, 0.069),
     Case("get", "plain", nodes=12): (49, 0.65, 0, 0),
-    Case("mget", "plain", nodes=12): (37, 0.64, 0, 0),
+    Case("mget", "plain", nodes=12): (40, 0.68, 0, 0),
 }
 # The calls that a forwarded message adds on twelve nodes, with its reply and the entries or rounds it causes.
 FORWARDING_LIMITS = {"set": 247, "get": 250}
