@@ -62,12 +62,14 @@ FEATURES = {
     "faults at random times": (2, 5),
     "flushes": (1, 6),
     "full outboxes": (1, 4),
+    "lfu": (1, 5),
     "listings": (2, 5),
     "logins": (1, 4),
     "messages": (2, 5),
     "migrations": (3, 5),
     "mixed writes": (7, 8),
     "old nodes": (1, 4),
+    "old pipelines": (1, 8),
     "ordered pipelines": (1, 2),
     "outage": (1, 2),
     "overload": (1, 3),
@@ -75,6 +77,7 @@ FEATURES = {
     "skewed groups": (1, 2),
     "splits": (1, 3),
     "values": (2, 3),
+    "visitors": (1, 2),
 }
 """Each feature is on in so many of so many runs, unless the run's kind or another feature rules it out."""
 SITES_SHARES = ((0, 1), (1, 8), (1, 5), (1, 3))
@@ -201,7 +204,10 @@ class RandomRun(Run):
         # Older releases lack the commands of the other kinds.
         may_be_mixed = kind in {Kind.PLAIN, Kind.QUEUES, Kind.TRANSACTIONS, Kind.SCRIPTS} and not self._age
         is_mixed = may_be_mixed and self._has("old nodes")
+        is_mixed |= kind is Kind.RACES and not self._age and self._has("old pipelines")
         settings = _settings(rng, factor) | (cache_settings(rng) if kind is Kind.CACHES else {})
+        if kind is Kind.RACES and self._has("lfu"):  # No memory is limited, so nothing is evicted.
+            settings["maxmemory_policy"] = "allkeys-lfu"
         has_disks = self._age is ages.after_discard or (self._has("disk engines") and kind not in NO_CHANGES)
         return Shape(
             nodes,
@@ -343,25 +349,37 @@ class RandomRun(Run):
             events.step()
 
     def _start_front_end_clients(self) -> None:
+        shape = self.shape
+        if (
+            self.kind is Kind.RACES
+            and shape.all_slots
+            and not (shape.changes or shape.old_nodes or self._age)
+        ):
+            self.races.start_on_all_keys()  # It must end before any other client writes.
+            while not self.races.have_ended:
+                self.cluster.events.step()
         if self.shape.wrong_clocks is not None and not self.shape.all_slots:
             self.expiry_times.start(mean_ms=25)
         rng, is_for_queues = self._rng, self.kind is Kind.QUEUES
         self.transactions.protocols = self.queues.protocols = (2, 3)
+        if self._has("visitors"):
+            self.visitors.start(mean_ms=60)
         if not self.shape.all_slots and self._has("logins"):
             self.users.start(mean_ms=10)
         may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
         if may_publish and self._has("messages"):
-            self.messages.start(rng.choice((3, 6, 10)), think_ms=rng.choice((1, 5, 20)))
+            self.messages.start(rng.choice((3, 6, 10)), think_ms=rng.choice((1, 5, 20)), has_guests=True)
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
             return
         if self.kind is Kind.RACES:
             clients = self._turns.turn("pipelining clients", (0, 4, 6, 10, 16))
-            self.pipelines.start(clients)
+            self.pipelines.start(clients or 6 * bool(self.shape.old_nodes))
             if not self.shape.all_slots and self._has("queues"):
                 self.queues.start(workers=3, push_ms=20, disturbers=1)
-            self.races.start(at_once=1 if clients else rng.choice((2, 4)))
+            if not self.shape.old_nodes:
+                self.races.start(at_once=1 if clients else rng.choice((2, 4)))
             return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE

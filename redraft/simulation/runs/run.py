@@ -69,6 +69,7 @@ from redraft.simulation.workloads.timed_locks import TimedLocks
 from redraft.simulation.workloads.transactions import Transactions
 from redraft.simulation.workloads.users import Users
 from redraft.simulation.workloads.values import Values
+from redraft.simulation.workloads.visitors import Visitors
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.first_applies import FirstApplies
@@ -220,6 +221,7 @@ class Run(ABC):
         self.reads, self.writes = Reads(cluster, leases), Writes()
         self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
         self.diagnostics = Diagnostics(cluster, self.rng_of("diagnostics"))
+        self.visitors = Visitors(cluster, self.rng_of("visitors"))
         self.true_time = true_time = TrueTime(cluster)
         self.locks = TimedLocks(cluster, self.rng_of("locks"), true_time)
         self.expiry_times = ExpiryTimes(cluster, self.rng_of("expiry times"), true_time)
@@ -240,6 +242,7 @@ class Run(ABC):
             self.changes,
             self.messages,
             self.diagnostics,
+            self.visitors,
         )
         self.layouts = layouts.Layouts(cluster, self.rng_of("layouts"))
         self.administration = Administration(cluster, self.rng_of("operator"))
@@ -306,7 +309,7 @@ class Run(ABC):
             stack.enter_context(capture_logs(self.cluster.trace))
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
-            others = ReadValues(self.cluster), self.true_time, self.messages
+            others = ReadValues(self.cluster), self.true_time, self.messages, self.visitors
             for watcher in (self.points, self._applies, *checkers, *others):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults

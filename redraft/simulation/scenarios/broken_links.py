@@ -42,7 +42,7 @@ def _each_broken_link(stage: Stage) -> Iterator[tuple[int, int]]:
 
 def _write(stage: Stage, node: int, group: int, *, is_cluster_client: bool) -> bytes:
     answers: list[list[bytes] | None] = []
-    session = stage.process(node).server.session(is_cluster_client=is_cluster_client)
+    session = stage.process(node).server.session(port="primary" if is_cluster_client else "client")
     session.send([[b"DEL", b"link" + tags_of_group(stage.cluster, group)[0]]], answers.append)
     stage.until(lambda: answers, "the reply to a write")
     session.close()

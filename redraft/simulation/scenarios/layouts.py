@@ -29,7 +29,7 @@ class Readers:
         for process in cluster.processes:
             if self.node in {process.number, CLUSTER_CLIENTS} and process.node.ready:
                 cluster.machines[process.number].clock.worked_ms += REPORT_MS
-                session = process.server.session(is_cluster_client=self.node == CLUSTER_CLIENTS)
+                session = process.server.session(port="primary" if self.node == CLUSTER_CLIENTS else "client")
                 session.send(self._reads, lambda _replies, session=session: session.close())  # type: ignore[misc]
 
     def await_layout(self) -> None:

@@ -3,6 +3,9 @@
 Each transaction increments or reads some counters, so its reply shows its place in each key's history.  A
 subscriber must hear each message at most once, those of a connection in order, and those of transactions with
 a common key in the order of that key.  Only the last is excused, and only across a documented *lapse*.
+
+*Guests* subscribe to one channel for a moment.  A guest must also hear each message that a client of its own
+node has published between the confirmation and its UNSUBSCRIBE, and none after that is confirmed.
 """
 
 from __future__ import annotations
@@ -44,6 +47,9 @@ return found
 """
 CHANNELS = ((b"PUBLISH", b"ordered1"), (b"PUBLISH", b"ordered2"), (b"SPUBLISH", b"ordered3"))
 SUBSCRIPTIONS = ([b"SUBSCRIBE", b"ordered1"], [b"PSUBSCRIBE", b"ordered[2]"], [b"SSUBSCRIBE", b"ordered3"])
+GUEST_CHANNEL = (b"PUBLISH", b"ordered4")
+"""Only guests subscribe to this, so nodes keep its messages for subscriptions that become known late."""
+GUEST_SHARE, GUEST_MS = 0.15, 40
 SUBSCRIBING_SHARE = 0.05
 """The chance that new nodes get subscribers before a client acts.  Late ones have messages to catch up on."""
 Method = Callable[..., Any]
@@ -53,15 +59,29 @@ Method = Callable[..., Any]
 class Sent:
     """A message, and what its transaction did."""
 
+    process: Process
     connection: Session
+    channel: bytes
     sent_us: int
     uses: list[list[bytes]]
     """The INCR or GET of each key."""
     places: dict[bytes, int] = field(default_factory=dict)
     """For each key, twice the counter's value, plus 1 for a read."""
     has_failed: bool = False
+    has_succeeded: bool = False
     is_late: bool = False
     """Whether a node got it by catching up, which keeps the order only within a channel."""
+
+
+@dataclass
+class Guest:
+    process: Process
+    channel: bytes
+    heard: dict[int, int] = field(default_factory=dict)
+    first: int | None = None
+    """The number of the first message that was sent after the confirmation."""
+    owed: set[int] = field(default_factory=set)
+    has_left: bool = False
 
 
 class Messages:
@@ -80,17 +100,22 @@ class Messages:
         self._lapses_us: list[int] = []
         self._estimates: dict[object, Stamp] = {}
         self._think_us = 0
+        self._guests: list[Guest] = []
+        self._has_guests = False
 
-    def start(self, clients: int, *, think_ms: int) -> None:
+    def start(self, clients: int, *, think_ms: int, has_guests: bool = False) -> None:
+        self._has_guests = has_guests
         self._keys, self._think_us = names_in_each_group(self._cluster, b"published", 2), think_ms * MS
         for _ in range(clients):
-            self._act(None)
+            self._act()
 
     def call(self, process: Process, name: bytes = b"INCR", *, as_script: bool = False) -> Sent:
         """Send one transaction on a key that began in group 1."""
         key, session = b"published" + tags_of_group(self._cluster, 1)[0], process.server.session()
         publish = [*CHANNELS[0], b"%d" % len(self.sent)]
-        self.sent.append(sent := Sent(session, self._cluster.events.now_us, [[name, key]]))
+        self.sent.append(
+            sent := Sent(process, session, publish[1], self._cluster.events.now_us, [[name, key]])
+        )
         script = [[b"EVAL", SCRIPT, b"1", key, *publish, name, key]]
         commands = script if as_script else [[b"MULTI"], [name, key], publish, [b"EXEC"]]
         session.send(commands, lambda replies: self._note(sent, replies[-1]) if replies else None)
@@ -114,36 +139,72 @@ class Messages:
             heard[int(words[-1])] = self._cluster.events.now_us
             self.counts["hear_message"] += 1
 
-    def _act(self, session: Session | None) -> None:
+    def _visit(self, process: Process) -> None:
+        rng, session = self._rng, process.server.session()
+        publish, channel = rng.choice((GUEST_CHANNEL, GUEST_CHANNEL, rng.choice(CHANNELS)))
+        kind = b"S" if publish == b"SPUBLISH" else rng.choice((b"", b"P"))
+        self._guests.append(guest := Guest(process, channel))
+
+        def hear(pushed: bytes) -> None:
+            Checker.MESSAGES.require(not guest.has_left, f"a former subscriber has got {pushed!r}")
+            verb = words_in(pushed)[0].upper()
+            if verb == kind + b"SUBSCRIBE":
+                guest.first = len(self.sent)
+            elif verb == kind + b"UNSUBSCRIBE":
+                missed = guest.owed - guest.heard.keys()
+                Checker.MESSAGES.require(not missed, f"a guest of node {process.number} has missed {missed}")
+                guest.has_left = True
+                self.counts["unsubscribe"] += 1
+                self._cluster.events.after(GUEST_MS * MS, session.close)
+            self._hear(guest.heard, pushed)
+
+        def leave() -> None:
+            later = () if guest.first is None else enumerate(self.sent[guest.first :], guest.first)
+            guest.owed = {
+                number
+                for number, sent in later
+                if sent.has_succeeded and sent.process is process and sent.channel == channel
+            }
+            session.listen([[kind + b"UNSUBSCRIBE"]], hear)
+
+        session.listen([[kind + b"SUBSCRIBE", channel]], hear)
+        self._cluster.events.after(rng.randrange(GUEST_MS * MS), leave)
+
+    def _act(self, process: Process | None = None, session: Session | None = None) -> None:
         if not self._think_us:
             return
         if self._rng.random() < SUBSCRIBING_SHARE:
             self.subscribe()
-        if not (session and session.is_open):
+        if not (process and session and session.is_open):
             if not self._cluster.processes:
-                self._cluster.events.after(self._think_us, partial(self._act, None))
+                self._cluster.events.after(self._think_us, self._act)
                 return
-            session = self._rng.choice(self._cluster.processes).server.session()
+            process = self._rng.choice(self._cluster.processes)
+            session = process.server.session()
+        if self._has_guests and self._rng.random() < GUEST_SHARE:
+            self._visit(self._rng.choice(self._cluster.processes))
         first = len(self.sent)
-        operations = [self._draw(session) for _ in range(self._rng.choice((1, 1, 1, 2, 4)))]
+        operations = [self._draw(process, session) for _ in range(self._rng.choice((1, 1, 1, 2, 4)))]
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
             for number, end in enumerate(accumulate(map(len, operations)), first) if replies else ():
                 assert replies is not None
                 self._note(self.sent[number], replies[end - 1])
-            self._cluster.events.after(self._rng.randint(0, 2 * self._think_us), partial(self._act, session))
+            self._cluster.events.after(
+                self._rng.randint(0, 2 * self._think_us), partial(self._act, process, session)
+            )
 
         self.unanswered += 1
         session.send([command for each in operations for command in each], answered)
 
-    def _draw(self, session: Session) -> list[list[bytes]]:
+    def _draw(self, process: Process, session: Session) -> list[list[bytes]]:
         """Return the commands of a script, a transaction or a plain PUBLISH."""
         rng = self._rng
         keys = rng.sample(self._keys, min(len(self._keys), rng.choice((0, 1, 1, 1, 2, 2, 3))))
         uses = [[rng.choice((b"INCR", b"INCR", b"GET")), key] for key in keys]
-        publish = [*rng.choice(CHANNELS), b"%d" % len(self.sent)]
-        self.sent.append(Sent(session, self._cluster.events.now_us, uses))
+        publish = [*rng.choice(CHANNELS + (GUEST_CHANNEL,) * self._has_guests), b"%d" % len(self.sent)]
+        self.sent.append(Sent(process, session, publish[1], self._cluster.events.now_us, uses))
         if not keys:
             return [publish]
         if rng.random() < 0.5:
@@ -155,7 +216,8 @@ class Messages:
 
     def _note(self, sent: Sent, reply: bytes) -> None:
         sent.has_failed = reply in NULL_ARRAY or reply.startswith(NOT_EXECUTED)
-        if sent.uses and reply.startswith(b"*") and not sent.has_failed:
+        sent.has_succeeded = not (sent.has_failed or reply.startswith(b"-"))
+        if sent.uses and sent.has_succeeded:
             for (name, key), item in zip(sent.uses, items_of(reply), strict=False):
                 sent.places[key] = 2 * int(words_in(item)[0] or 0) + (name == b"GET")
 
@@ -163,12 +225,16 @@ class Messages:
 
     def check(self) -> None:
         require = Checker.MESSAGES.require
-        for process, heard in self.heard.items():
+        for process, heard in (*self.heard.items(), *((each.process, each.heard) for each in self._guests)):
             latest: dict[Session, int] = {}
+            in_channel: dict[tuple[Session, bytes], int] = {}
             highest: dict[bytes, tuple[int, int]] = {}
             for number, heard_us in heard.items():
                 sent, what = self.sent[number], f"node {process.number} has delivered message {number}"
                 require(not sent.has_failed, f"{what}, whose transaction has failed")
+                source = sent.connection, sent.channel
+                require(in_channel.get(source, -1) < number, f"{what} after a later one of its channel")
+                in_channel[source] = number
                 if sent.is_late:
                     continue
                 require(latest.get(sent.connection, -1) < number, f"{what} after a later one of its client")
@@ -190,7 +256,7 @@ class Messages:
     @contextmanager
     def watching(self) -> Iterator[None]:
         with (
-            wrapped(MessageOrder, _answered=self._answered),
+            wrapped(MessageOrder, _answered=self._answered, add=self._add),
             wrapped(Publications, end_overdue=self._end_overdue),
             wrapped(Services, publish=self._publish),
             wrapped(PendingDelegation, results=self._results),
@@ -211,6 +277,12 @@ class Messages:
             nodes = {each.node.api.node_id for each in self._cluster.processes} - {order._node.node_id}
             self._lapse_if((nodes | order._node.questions.link_ids().keys()) - results[0].keys())
         answered(order, *results)
+
+    def _add(self, add: Method, order: MessageOrder, message: Ordered) -> None:
+        """A node that has no room for another message delivers all at once."""
+        count = len(order.held)
+        add(order, message)
+        self._lapse_if(len(order.held) < count)
 
     def _end_overdue(self, end_overdue: Method, publications: Publications) -> None:
         count = len(publications._began_ms)

@@ -4,7 +4,8 @@ It is the only one to change its keys, so a model that executes its operations o
 replies.  A refused operation is left out of the model, and after an unknown outcome the client is of no use.
 
 Each client has only a few forms and commands, because all of them together would seldom meet.  Its connection
-has a drawn state, such as a database, a protocol, or a user whose permissions keep changing.
+has a drawn state, such as a database, a protocol, or a user whose permissions keep changing.  Some
+clients use the cluster ports, and those of an earlier release keep to its features.
 """
 
 from __future__ import annotations
@@ -14,8 +15,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from redraft.accel.words import slots_of_keys
 from redraft.base.limits import SHARED_OUTCOME_OPERATIONS_MAX
+from redraft.commands.command import CommandKind
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, OK, bulk
+from redraft.commands.semantics import NEWEST
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.simulation.checkers.serial_order import Commands, Model, are_alike
 from redraft.simulation.workloads.clients import is_about_delivery, outcome_of
 from redraft.simulation.workloads.loops import Loop, Loops
@@ -35,24 +41,31 @@ from redraft.tools.consistency.history import Outcome
 FORMS = (
     *("plain", "plain", "multi", "watch and multi", "script", "script", "script", "script in multi"),
     *("loop", "loop in multi", "message", "message in multi", "aside", "aside in multi", "large edit"),
-    *("malformed", "malformed in multi"),
+    *("malformed", "malformed in multi", "abandoned", "detour in multi"),
 )
+OLD_FORMS = ("plain", "multi", "watch and multi", "message", "message in multi", "abandoned", "script")
+CLUSTER_FORMS = tuple(each for each in FORMS if not each.startswith(("loop", "detour")))
+CLUSTER_SHARE = 0.1
+ENDINGS = {b"DISCARD": OK, b"RESET": b"+RESET", b"EXEC now": b"-EXECABORT"}
+"""The ways to abandon a block, and how their replies begin."""
+EMPTY_DATABASE = b"9"
 LENGTHS = (1, 2, 3, 4, 6, 10, 20)
 LONG_LENGTH, LONG_SHARE = SHARED_OUTCOME_OPERATIONS_MAX + 6, 0.02
 LISTING_SHARE = 0.3
 """The fraction of loops that list keys, for which they lock all keys.  This needs an owner for each slot."""
-ASIDES = ("PING", "ECHO $v", "OBJECT REFCOUNT $k", "OBJECT IDLETIME $k", "TOUCH $k", "SCRIPT EXISTS 0")
+ASIDES = ("PING", "ECHO $v", "OBJECT REFCOUNT $k", "OBJECT {1} $k", "TOUCH $k", "SCRIPT EXISTS 0")
 ASIDES_ON_ALL_KEYS = (
-    "KEYS {}*",
-    "KEYS {}*",
+    "KEYS {0}*",
+    "KEYS {0}*",
     "DBSIZE",
     "RANDOMKEY",
-    "SCAN 0 MATCH {}* COUNT <1|1000>",
-    "SORT_RO $k BY {}none:* ALPHA LIMIT 0 0",
+    "SCAN 0 MATCH {0}* COUNT <1|1000>",
+    "SORT_RO $k BY {0}none:* ALPHA LIMIT 0 0",
 )
 """Commands that need the node or all keys.  TIME would show the real clock, which no replay repeats."""
 MALFORMED = ("NONSENSE $k", "GET", "HSET $k $m", "OBJECT NONSENSE $k", "EVAL return", "ECHO", "MULTI $m")
 STATES = ("CLIENT NO-TOUCH ON", "CLIENT TRACKING ON [NOLOOP]", "AUTH piped any", "SELECT <7|8>", "READONLY")
+SUBSCRIPTION, SUBSCRIBED_SHARE = [b"SUBSCRIBE", b"silent"], 0.3
 WAITS = {"RPUSH": "BLMOVE $a $a LEFT LEFT 0.2", "XADD": "XREAD BLOCK 200 STREAMS $a $"}
 """Maps the command that creates a key to one that blocks on it, and changes nothing once it is served."""
 DATABASES, SHARED_DATABASES = 1024, 16
@@ -80,6 +93,22 @@ class Operation:
     has_succeeded: bool = False
 
 
+@dataclass(frozen=True)
+class Offer:
+    """What a new client may use."""
+
+    tags: list[bytes]
+    """The hash tags to choose from."""
+    favorite_tags: list[bytes]
+    """Those for the client's own keys."""
+    may_list: bool
+    """Whether all slots have owners."""
+    databases: int
+    semantics: int
+    counts_uses: bool
+    """Whether the eviction policy is LFU."""
+
+
 class Ledger:
     """What the clients of a run have in common."""
 
@@ -91,40 +120,41 @@ class Ledger:
 
 
 class PipelineClient:
-    """`tags` are the hash tags to choose from.  `may_list` says that all slots have owners."""
-
     def __init__(
-        self,
-        number: int,
-        tags: list[bytes],
-        rng: random.Random,
-        numbers: Iterator[int],
-        ledger: Ledger,
-        *,
-        may_list: bool,
-        databases: int,
+        self, number: int, offer: Offer, rng: random.Random, numbers: Iterator[int], ledger: Ledger
     ) -> None:
+        self._offer, self.is_old = offer, offer.semantics < NEWEST
+        self.is_cluster_client = not self.is_old and rng.random() < CLUSTER_SHARE
+        is_limited = self.is_old or self.is_cluster_client
+        tags, may_list = offer.tags, offer.may_list and not is_limited
         self._rng, self._numbers, self._ledger, self._may_list = rng, numbers, ledger, may_list
         self._prefix = prefix = b"%b%d." % (OWN, number)
-        own_tags = rng.choices(tags, k=rng.choice((1, 2, 4, 8)))
+        own_tags = rng.choices(
+            offer.favorite_tags, k=rng.choice((1, 1, 1, 2) if self.is_cluster_client else (1, 2, 4, 8))
+        )
         self.keys = [b"%b%d%b" % (prefix, at, rng.choice(own_tags)) for at in range(rng.choice((2, 3, 8)))]
         self._large_key = b"%blarge%b" % (prefix, rng.choice(own_tags))
         """The key of a string that a batch returns, with the rest of its pipeline, instead of editing it."""
-        self._forms = rng.sample(FORMS, rng.randint(1, 4)) + ["loop"] * (may_list and rng.random() < 0.3)
+        forms = OLD_FORMS if self.is_old else CLUSTER_FORMS if self.is_cluster_client else FORMS
+        if offer.semantics < CROSS_GROUP_TRANSACTIONS or (self.is_cluster_client and len(set(own_tags)) > 1):
+            forms = tuple(each for each in forms if "script" not in each)
+        self._forms = rng.sample(forms, rng.randint(1, 4)) + ["loop"] * (may_list and rng.random() < 0.3)
         self._lengths = rng.choice((LENGTHS, LENGTHS, LENGTHS[:2]))
         has_loops = any(each.startswith("loop") for each in self._forms)
 
         (self._reads, writes), more = rng.choice(list(zip(FAMILIES, MORE, strict=True)))
-        others = self._reads + writes + ANY_TYPE + rng.choice(([], more + MORE_OF_ANY_TYPE))
-        if not has_loops and rng.random() < 0.2:
+        others = (
+            self._reads + writes + ANY_TYPE + rng.choice(([], [] if self.is_old else more + MORE_OF_ANY_TYPE))
+        )
+        if not (has_loops or self.is_old) and rng.random() < 0.2:
             others += rng.sample(rng.choice(MORE), 3)
         self._templates = [
             writes[0],
             *rng.sample(others, rng.choice((0, 2, 6))),
             *rng.choice(([], ["DEL ($k)"])),
         ]
-        self._wait = WAITS.get(writes[0].split()[0]) if rng.random() < 0.3 else None
-        self._scripts = Scripts(rng, rng.choice((0.0, 0.5, 1.0, 1.0)))
+        self._wait = WAITS.get(writes[0].split()[0]) if rng.random() < 0.3 and not self.is_old else None
+        self._scripts = Scripts(rng, 1.0 if self.is_cluster_client else rng.choice((0.0, 0.5, 1.0, 1.0)))
         row_tag = rng.choice(own_tags[:1] + [b""] * may_list)
         self._loops = Loops(prefix, row_tag, self.keys, self._reads + writes, in_hash=rng.random() < 0.5)
         self._all_keys = [*self.keys, *self._loops.row, self._large_key]
@@ -134,15 +164,20 @@ class PipelineClient:
         """The commands that give a new connection its state."""
         self._counters = [SHARED + tag for tag in rng.sample(tags, rng.choice((0, 0, 1, 2)))]
         self._mark_tags = rng.choices(tags, k=rng.choice((0, 3)))
-        if may_list and not has_loops and SHARED_DATABASES + number < databases and rng.random() < 0.15:
+        if is_limited:
+            self.setup, self._counters, self._mark_tags = [[b"READONLY"]] * self.is_cluster_client, [], []
+        if may_list and not has_loops and SHARED_DATABASES + number < offer.databases and rng.random() < 0.15:
             self.setup = [[b"SELECT", b"%d" % (SHARED_DATABASES + number)]]
             self._counters, self._mark_tags = [], []
             self._templates.append("FLUSHDB")
         tracks = any(b"TRACKING" in each for each in self.setup)
         self.proto = 3 if not has_loops and (tracks or rng.random() < 0.2) else 2
+        if self.proto == 3 and rng.random() < SUBSCRIBED_SHARE:
+            self.setup.insert(0, SUBSCRIPTION)
         self._latest = Counter[bytes]()
         """The last value that the client has given each shared counter."""
         self.is_certain = True
+        self.port = "client"
 
     @property
     def selection(self) -> Commands:
@@ -173,7 +208,7 @@ class PipelineClient:
         """Record the keys of an operation."""
         words = {word for each in commands for word in each}
         keys = {word for word in words if word.startswith((self._prefix, SHARED, MARK))}
-        if not (names_all_keys and words.isdisjoint(_ON_ALL_KEYS)):
+        if self.is_old or not (names_all_keys and words.isdisjoint(_ON_ALL_KEYS)):
             keys = {ANY_KEY, *self._all_keys}
         for key in keys:
             self._ledger.companions[key] |= keys
@@ -191,6 +226,7 @@ class PipelineClient:
             )
             if form.startswith("script"):  # Scripts may not block.
                 commands = [each for each in commands if b"BLOCK" not in each] or [[b"PING"]]
+                commands += [[b"EXISTS", self.keys[0]]] * self.is_cluster_client  # It routes the script.
             if form != "plain" and templates is not self._reads:
                 commands += [[b"INCR", rng.choice(self._counters)]] if self._counters else []
                 if tags := self._mark_tags:
@@ -206,11 +242,28 @@ class PipelineClient:
                 commands = [loop.call(rng.sample(self.keys, rng.randint(0, 2)))]
         if form in {"message in multi", "aside in multi", "malformed in multi"}:
             commands.insert(rng.randint(0, len(commands)), self._draw_extra(form.split()[0]))
+        if form.startswith("detour"):
+            commands = self._with_detour(commands)
         sent = [self._scripts.call(commands)] if form.startswith("script") else commands
+        if form == "abandoned":
+            sent = [[b"MULTI"], *sent, ending := rng.choice(list(ENDINGS)).split()]
+            sent += [[b"HELLO", b"%d" % self.proto], *self.setup] if ending == [b"RESET"] else []
+            mark = None
         sent = [[b"MULTI"], *sent, [b"EXEC"]] if form.endswith("multi") else sent
         sent = [[b"WATCH", rng.choice(self.keys)], *sent] if form.startswith("watch") else sent
         self.note_companions(sent, names_all_keys=loop is None)
         return Operation(form, commands, sent, loop, mark)
+
+    def _with_detour(self, commands: Commands) -> Commands:
+        """Let a block use the other protocol or another database for a while."""
+        rng = self._rng
+        at = rng.randint(0, len(commands))
+        if rng.random() < 0.5:
+            there, back = ([b"HELLO", b"%d" % each] for each in (5 - self.proto, self.proto))
+            return [*commands[:at], there, *commands[at:], back]
+        key, back = rng.choice(self.keys), [b"SELECT", b"%d" % self.database]
+        detour = [[b"SELECT", EMPTY_DATABASE], [b"INCR", key], [b"DEL", key], back]
+        return commands[:at] + detour + commands[at:]
 
     def _draw_extra(self, kind: str) -> list[bytes]:
         match kind:
@@ -221,13 +274,20 @@ class PipelineClient:
             case "malformed":
                 return self._filled(self._rng.choice(MALFORMED))
         aside = self._rng.choice(ASIDES + ASIDES_ON_ALL_KEYS * self._may_list)
-        return self._filled(aside.format(self._prefix.decode()))
+        return self._filled(
+            aside.format(self._prefix.decode(), "FREQ" if self._offer.counts_uses else "IDLETIME")
+        )
 
     # ---- replies ----
 
-    def check(self, operation: Operation, reply: bytes) -> Outcome:
-        """Hold the last reply to an operation against the model, and return the operation's outcome."""
-        form = operation.form
+    def check(self, operation: Operation, replies: list[bytes]) -> Outcome:
+        """Hold the replies to an operation against the model, and return the operation's outcome."""
+        form, reply = operation.form, replies[-1]
+        if form == "abandoned":
+            at = len(operation.commands) + 1
+            is_right = replies[at].startswith(ENDINGS[b" ".join(operation.sent[at])])
+            Checker.REPLIES.require(is_right, f"{operation.sent} got {replies}")
+            return Outcome.FAILED
         if form.startswith("malformed"):
             Checker.REPLIES.require(reply.startswith(b"-"), f"{operation.sent} got {reply!r}")
             return Outcome.FAILED
@@ -237,13 +297,25 @@ class PipelineClient:
         if reply.startswith(DENIALS):
             self._check_denial(operation.sent, reply)
             outcome = Outcome.FAILED if operation.loop is None else Outcome.UNKNOWN
-        elif form.startswith("watch") and reply in NULL_ARRAY:
+        elif self._is_turned_away(reply) or (form.startswith("watch") and reply in NULL_ARRAY):
             outcome = Outcome.FAILED
         self.is_certain = outcome is not Outcome.UNKNOWN
         operation.has_succeeded = outcome is Outcome.OK
         if operation.has_succeeded:
             self._check_execution(operation, reply)
         return outcome
+
+    def _is_turned_away(self, reply: bytes) -> bool:
+        """Return whether a reply is a refusal that this client's port or release explains."""
+        if not (reply.startswith(b"-") and (self.is_cluster_client or self.is_old)):
+            return False
+        slots = set(slots_of_keys([*self.keys, self._large_key]))
+        if reply.startswith(b"-MOVED"):
+            return self.is_cluster_client and int(reply.split()[1]) in slots
+        if reply.startswith(b"-CROSSSLOT"):
+            may_span = not self.is_cluster_client and self._offer.semantics >= CROSS_GROUP_TRANSACTIONS
+            return len(slots) > 1 and not may_span
+        return False
 
     def _check_execution(self, operation: Operation, reply: bytes) -> None:
         form, replies, proto = operation.form, [reply], self.proto
@@ -256,9 +328,19 @@ class PipelineClient:
             replies, proto = self._scripts.replies_in(reply), 2
         elif form.endswith("multi"):
             replies = items_of(reply)
+        is_elsewhere = False
         for words, got in zip(operation.commands, replies, strict=True):
             if got.startswith(DENIALS):
                 self._check_denial([words], got)
+            elif self.port == "replica" and form.startswith("script") and _is_write(words):
+                Checker.REPLIES.require(got.startswith(b"-READONLY"), f"on a replica, {words} got {got!r}")
+            elif words[0] == b"HELLO":
+                proto = int(words[1])
+                Checker.REPLIES.require(got.startswith(b"%" if proto == 3 else b"*"), f"{words} got {got!r}")
+            elif words[0] == b"SELECT" or is_elsewhere:
+                is_elsewhere ^= words[0] == b"SELECT"
+                expected = OK if words[0] == b"SELECT" else b":1\r\n"
+                Checker.REPLIES.require(got == expected, f"in another database, {words} got {got!r}")
             elif words[-1].startswith(SHARED):
                 self._check_increment(words[1], int(got[1:]))
             elif (expected := self._expected(words, got, proto)) != got:
@@ -292,7 +374,7 @@ class PipelineClient:
                 return b"+PONG\r\n"
             case [b"DBSIZE"]:
                 return max(got, *model.execute([words]), key=lambda reply: int(reply[1:]))
-            case [b"OBJECT", b"IDLETIME", key] if got.startswith(b":"):
+            case [b"OBJECT", b"IDLETIME" | b"FREQ", key] if got.startswith(b":"):
                 return got if model.execute([[b"EXISTS", key]]) == [b":1\r\n"] else b"no such key"
             case [b"SCAN", _, _, pattern, *_]:
                 (cursor, *found), own = words_in(got), words_in(*model.execute([[b"KEYS", pattern]]))
@@ -305,3 +387,7 @@ class PipelineClient:
                 is_possible = name in own if name.startswith(self._prefix) else bool(name or not own)
                 return got if is_possible else b"an existing key"
         return model.execute([words], proto=proto)[0]
+
+
+def _is_write(words: list[bytes]) -> bool:
+    return COMMANDS_BY_NAME[words[0].lower()].resolve(words).kind is CommandKind.WRITE

@@ -15,26 +15,39 @@ from collections import Counter
 from functools import partial
 from itertools import count, islice
 
+from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
 from redraft.commands.semantics import NEWEST
 from redraft.simulation.workloads.clients import outcome_of
-from redraft.simulation.workloads.pipeline_client import ANY_KEY, MARK, OWN, Ledger, Operation, PipelineClient
+from redraft.simulation.workloads.pipeline_client import (
+    ANY_KEY,
+    MARK,
+    OWN,
+    Ledger,
+    Offer,
+    Operation,
+    PipelineClient,
+)
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.workloads.watchers import Watcher, Watchers
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.machine import Process
-from redraft.simulation.world.server import Session, words_in
+from redraft.simulation.world.server import Session, reply_count, words_in
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Outcome
 
 PIPELINES_PER_CLIENT = 4
 WATCHED_SHARE = 0.3
+BEAT_US = 6 * MS
+"""Clients that pause go on at a multiple of this time, so that their pipelines share bundles."""
 CUT_SHARE = 0.2
 """The fraction of pipelines that arrive in two pieces."""
 LEAVING_SHARE = 0.04
 """The fraction of pipelines whose client disconnects without waiting for the replies."""
+NEIGHBORS_SHARE, MIGRATING_SHARE = 0.1, 0.6
+"""The fractions of new clients whose keys are all in one group: any group, or one that is giving up slots."""
 PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -incrby")
 """The rules between which the restricted user is switched."""
 
@@ -47,7 +60,7 @@ class Pipelines:
         self._tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
         self._active = True
         self._clients: list[PipelineClient] = []
-        self._connections: dict[PipelineClient, tuple[Process, Session]] = {}
+        self._connections: dict[PipelineClient, tuple[Process, str, Session]] = {}
         self._numbers, self._ledger = count(10), Ledger()
         self._watchers = Watchers(cluster, applies, rng, self.counts)
         self._overtaken: list[tuple[Operation, Operation]] = []
@@ -83,21 +96,34 @@ class Pipelines:
             self._rng.choice(alive).server.call([[b"ACL", b"SETUSER", OWN, *rules]], lambda _replies: None)
 
     def _new_client(self) -> PipelineClient:
-        client = PipelineClient(
-            len(self._clients),
+        cluster = self._cluster
+        versions = [each.node.context.semantics for each in self._upgraded() or cluster.processes]
+        offer = Offer(
             self._tags,
-            self._rng,
-            self._numbers,
-            self._ledger,
-            may_list=0 not in self._cluster.map.group_of_slot,
-            databases=self._cluster.config.databases,
+            self._favorite_tags(),
+            may_list=0 not in cluster.map.group_of_slot,
+            databases=cluster.config.databases,
+            semantics=min(versions, default=NEWEST),
+            counts_uses=cluster.config.maxmemory_policy.endswith("lfu"),
         )
-        self._clients.append(client)
-        return client
+        self._clients.append(
+            PipelineClient(len(self._clients), offer, self._rng, self._numbers, self._ledger)
+        )
+        return self._clients[-1]
+
+    def _favorite_tags(self) -> list[bytes]:
+        """Sometimes keep to one group, so that a migration can separate the keys of a command in flight."""
+        rng, processes = self._rng, self._cluster.processes
+        node = processes[0].node.api if processes else None
+        if node is None or rng.random() >= (MIGRATING_SHARE if node.migrations else NEIGHBORS_SHARE):
+            return self._tags
+        owners = {tag: node.group_of_slot[key_slot(tag)] for tag in self._tags}
+        group = rng.choice([each.source for each in node.migrations] or list(owners.values()))
+        return [tag for tag, owner in owners.items() if owner == group] or self._tags
 
     def _disconnect(self, client: PipelineClient) -> None:
         if client in self._connections:
-            self._connections.pop(client)[1].close()
+            self._connections.pop(client)[2].close()
 
     # ---- turns ----
 
@@ -108,6 +134,7 @@ class Pipelines:
             self._disconnect(client)
             client, turns = self._new_client(), PIPELINES_PER_CLIENT
         rng, events, alive = self._rng, self._cluster.events, self._upgraded()
+        alive = self._cluster.processes if client.is_old else alive
         if not alive:
             events.after(100 * MS, partial(self._take_turn, client, turns))
             return
@@ -117,7 +144,7 @@ class Pipelines:
             session = rng.choice(alive).server.session()
             session.send([*client.selection, wait], lambda _replies: session.close())
             events.after(rng.randrange(10 * MS), partial(send, None))
-        elif rng.random() < WATCHED_SHARE:
+        elif rng.random() < WATCHED_SHARE and not client.is_old:
             keys = rng.sample(client.keys, rng.choice((1, 1, 1, 2)))
             self._watchers.begin(rng.choice(alive), client.selection, keys, client.model, send)
         else:
@@ -136,35 +163,46 @@ class Pipelines:
         if not process.alive or (turns and not self._active):
             self._end_turn(client, turns, watcher)
             return
-        if client not in self._connections or self._connections[client][0] is not process:
+        client.port = port = self._port_for(client, process) if turns else "client"
+        if self._connections.get(client, ())[:2] != (process, port):
             self._disconnect(client)
-            self._connections[client], setup = (process, process.server.session(client.proto)), client.setup
+            self._connections[client] = process, port, process.server.session(client.proto, port=port)
+            setup = client.setup
 
         def answered(replies: list[bytes] | None) -> None:
             self._unanswered -= 1
             marked.clear()
             client.is_certain = replies is not None
-            rest = islice(replies or (), len(setup), None)
+            rest = islice(replies or (), reply_count(setup), None)
             for each in operations:
                 if client.is_certain:
-                    outcome = client.check(each, list(islice(rest, len(each.sent)))[-1])
+                    outcome = client.check(each, list(islice(rest, reply_count(each.sent))))
                     self.counts[f"pipelined_{outcome.value}"] += 1
                     self.counts["pipelined_loop"] += each.has_succeeded and each.loop is not None
             check_changes()
             self._end_turn(client, turns, watcher)
 
         self._unanswered += 1
-        check_changes = self._watchers.expect_changes(client.keys, client.database, client.model)
-        session, cut = self._connections[client][1], rng.random() if rng.random() < CUT_SHARE else 1.0
+        check_changes = self._watchers.expect_changes(
+            [] if client.is_old else client.keys, client.database, client.model
+        )
+        session, cut = self._connections[client][2], rng.random() if rng.random() < CUT_SHARE else 1.0
         session.send([*setup, *(words for each in operations for words in each.sent)], answered, cut=cut)
         if turns and rng.random() < LEAVING_SHARE:
             self._cluster.events.after(rng.randrange(10 * MS), rng.choice((session.close, session.hang_up)))
         marked = [each for each in operations if each.mark]
         self._observe(client, marked)
 
+    def _port_for(self, client: PipelineClient, process: Process) -> str:
+        if not client.is_cluster_client:
+            return "client"
+        leads = process.node.leaders.leads(process.node.api.group_of_slot[key_slot(client.keys[0])])
+        return "primary" if leads or self._rng.random() < 0.3 else "replica"
+
     def _end_turn(self, client: PipelineClient, turns: int, watcher: Watcher | None) -> None:
         rng, following = self._rng, partial(self._take_turn, client, turns - 1)
-        pause = partial(self._cluster.events.after, rng.choice((1, 3 * MS)), following)
+        until_beat_us = BEAT_US - self._cluster.events.now_us % BEAT_US
+        pause = partial(self._cluster.events.after, rng.choice((1, until_beat_us)), following)
         if watcher is not None and client.is_certain:
             commands = [
                 [b"PING"],

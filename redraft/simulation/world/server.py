@@ -76,12 +76,12 @@ class Server:
         self._following = NextFlush.NOW
         self.front = bare_front_end(host.node.api, self._reactor)
 
-    def session(self, proto: int = 2, *, is_cluster_client: bool = False) -> Session:
+    def session(self, proto: int = 2, *, port: str = "client", is_new: bool = False) -> Session:
         """Return a free client connection, reusing an idle one if possible, like a connection pool.
 
-        A cluster client always gets a new connection, which it must close rather than release.
+        A client of another port always gets a new connection, which it must close rather than release.
         """
-        if not is_cluster_client and (alike := [each for each in self.idle if each.proto == proto]):
+        if port == "client" and not is_new and (alike := [each for each in self.idle if each.proto == proto]):
             self.idle.remove(alike[-1])
             return alike[-1]
         ours, theirs = socket.socketpair()
@@ -89,8 +89,8 @@ class Server:
         self._sockets = [*(each for each in self._sockets if each.fileno() >= 0), ours, theirs]
         self._replies.register(ours, select.EPOLLIN)
         session = self.sessions[ours.fileno()] = Session(self, ours, proto)
-        port = self.front.primary_port if is_cluster_client else self.front.client_port
-        self.host.run_in_turn(lambda: self.front.adopt(theirs, "127.0.0.1:0", port))
+        listener = getattr(self.front, f"{port}_port")
+        self.host.run_in_turn(lambda: self.front.adopt(theirs, "127.0.0.1:0", listener))
         return session
 
     def call(self, commands: Sequence[Words], then: OnReplies) -> None:
@@ -136,6 +136,8 @@ class Session:
         self._socket = sock
         self._received = b""
         self._count = 0
+        self._switches = False
+        """Whether the pipeline changes the protocol for a while, so that its sender must check the types."""
         self._then: OnReplies | None = None
         self._hear: Callable[[bytes], None] | None = None
         self._may_send = True
@@ -146,17 +148,22 @@ class Session:
     def send(self, commands: Sequence[Words], then: OnReplies, *, cut: float = 1.0) -> None:
         """Send a pipeline; `then` is called once, and not from within this call.
 
-        The fraction `cut` of its bytes arrives at once, and the rest a moment later.
+        The fraction `cut` of its bytes arrives at once, and the rest a moment later.  SUBSCRIBE needs RESP3,
+        and has no reply.
         """
         assert self._then is None, "one pipeline at a time"
+        self._switches = any(each[0] == b"HELLO" for each in commands)
         commands = [*self._greeting, *commands]
-        self._then, self._count = then, len(commands)
+        self._then, self._count = then, reply_count(commands)
         if not (self.is_open and self._may_send):
             self._answer(None)
             return
         if self._server.trace is not None:
             self._trace("sends", b", ".join(map(b" ".join, commands)))
-        data = b"".join(map(encode_request, commands))
+        self.write(b"".join(map(encode_request, commands)), cut=cut)
+
+    def write(self, data: bytes, *, cut: float = 1.0) -> None:
+        """Send any bytes, of which the fraction `cut` arrives first."""
         at = int(cut * len(data))
         self._write(data[:at])
         if data[at:]:
@@ -220,7 +227,7 @@ class Session:
                 self.end()
                 return
             self._greeting = []
-            for reply in replies:
+            for reply in () if self._switches else replies:
                 _check_protocol(reply, self.proto)
             self._server.host.effect()
             self._received = b""
@@ -247,6 +254,11 @@ class Session:
     def _trace(self, verb: str, data: bytes) -> None:
         assert self._server.trace is not None
         self._server.trace.line(f"at n{self._server.host.number}", f"a client {verb} {data[:TRACED_BYTES]!r}")
+
+
+def reply_count(commands: Sequence[Words]) -> int:
+    """Return how many replies commands get in RESP3, where subscriptions are confirmed by pushes."""
+    return sum(each[0] != b"SUBSCRIBE" for each in commands)
 
 
 def items_of(array: bytes) -> list[bytes]:

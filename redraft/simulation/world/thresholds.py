@@ -18,6 +18,11 @@ from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 
 FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
+    "messages": {
+        "base.limits": {"HELD_MESSAGES_BYTES_MAX": 8000},
+        "node.peers.broadcast_budget": {"BURST_FRAMES": 1, "FRAMES_PER_S": 10},
+        "node.peers.kept_messages": {"KEPT_BYTES_MAX": 6000},
+    },
     "collections": {
         "base.apply_format": {
             "ANY_BATCH_SIZE": 2, "LIST_BATCH_SIZE": 2, "LOOKUP_BATCH_SIZE": 2, "PACKED_ELEMENTS_MAX": 2,
