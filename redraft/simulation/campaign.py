@@ -46,7 +46,7 @@ class Way(Enum):
     CORE = "core"
 
 
-ROUND = (Way.SWEEP, Way.CLUSTER, Way.STATE) * 3 + (Way.CLUSTER, Way.CORE, Way.CLUSTER, Way.LOG)
+ROUND = (Way.SWEEP, Way.CLUSTER, Way.STATE, Way.CLUSTER, Way.CLUSTER) * 2 + (Way.CORE, Way.CLUSTER, Way.LOG)
 """The ways of consecutive seeds.  Taking turns gives even a short campaign its share of each."""
 RARE_STATE_SEEDS = 1000
 """The number of seeds within which a campaign without options must reach every rare state."""

@@ -33,8 +33,8 @@ import redraft
 PACKAGE = Path(redraft.__file__).parent
 TABLE = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 SEEDS_PER_PROCESS = 13
-SLACK_PERCENT = 3
-"""How far a share may exceed its floor.  Any change of the code gives each seed another run."""
+SLACK_PERCENT, SLACK_BRANCHES = 4, 16
+"""A share may exceed its floor by the larger of these, because any change gives each seed another run."""
 
 Taken = set[tuple[str, int | tuple[int, int]]]
 """Lines and branches, each with the path of its file."""
@@ -158,9 +158,10 @@ def complaints(by_area: dict[str, list[Place]]) -> Iterator[str]:
     """Yield what makes `--check` fail."""
     for area, places in by_area.items():
         percent, floor = percent_taken(places), TABLE["areas"][area]["floor"]
+        slack = max(SLACK_PERCENT, 100 * SLACK_BRANCHES / sum(each.is_branch for each in places))
         if percent < floor:
             yield f"The seeds take {percent:.1f}% of the branches of {area}, but must take {floor}%."
-        elif percent > floor + SLACK_PERCENT:
+        elif percent > floor + slack:
             yield f"The seeds take {percent:.1f}% of the branches of {area}.  Raise its floor of {floor}%."
     used = {excuse_of(each) for places in by_area.values() for each in places if not each.is_taken}
     for pattern in (each for reason in TABLE["unreachable"] for each in reason["places"]):

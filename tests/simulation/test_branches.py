@@ -16,11 +16,12 @@ def area(taken, missed):
 
 
 @pytest.mark.parametrize(
-    ("taken", "floor", "expected"), [(89, 90, "must take 90%"), (90, 90, ""), (92, 90, ""), (94, 90, "Raise")]
+    ("taken", "floor", "expected"),
+    [(890, 90, "must take 90%"), (900, 90, ""), (930, 90, ""), (950, 90, "Raise")],
 )
 def test_check_holds_each_share_against_its_floor(taken, floor, expected, monkeypatch):
     monkeypatch.setattr(branches, "TABLE", {"areas": {"a": {"floor": floor}}, "unreachable": []})
-    found = list(complaints({"a": area(taken, 100 - taken)}))
+    found = list(complaints({"a": area(taken, 1000 - taken)}))
     assert [expected in each for each in found] == [True] * bool(expected)
 
 

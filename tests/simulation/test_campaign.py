@@ -48,7 +48,7 @@ def test_consecutive_seeds_search_in_every_way_and_play_every_scenario(monkeypat
         Sweep, "_play_undisturbed", lambda _sweep, scenario, *_rest: played.add(scenario.name)
     )
     monkeypatch.setattr(Sweep, "_sweep", lambda _sweep, scenario, _total: swept.add(scenario.name))
-    for seed in range(777, 977):
+    for seed in range(777, 1077):
         if ROUND[seed % len(ROUND)] is Way.SWEEP:
             make_run(seed, RunOptions()).execute()
     assert swept == {name for name, scenario in SCENARIOS.items() if scenario.is_swept}
