@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
-from redraft.base.apply_format import ESTIMATED_BYTES_PER_STEP, STRING_PIECE_STEPS
+from redraft.base.apply_format import ESTIMATED_BYTES_PER_STEP, OPENED_SKETCH_BYTES, STRING_PIECE_STEPS
 from redraft.commands.arguments import parse_integer
 from redraft.commands.gates import REVISED_COSTS
 
@@ -44,6 +44,8 @@ class Cost(NamedTuple):
     """Since release 0.6, the tighter bound for a command that changes only some pieces of its key's value."""
     has_offset: bool = False
     """Whether the command is `NAME key offset value`, and its estimate grows only with the offset."""
+    bytes_per_word: int = 0
+    """The memory that the command builds for each argument, even if its keys don't exist."""
     before_0_5: Cost | None = None
     """The cost in entries of earlier releases, if it had another `estimate` or other `member_steps`."""
 
@@ -103,6 +105,7 @@ COMBINES: Final = Cost(passes(3), member_steps=4, visits=1)
 SORTS: Final = Cost(passes(4), member_steps=16, visits=1)
 MEASURES: Final = Cost(passes(4), member_steps=8, visits=8, before_0_5=Cost(passes(16), member_steps=64))
 """The cost of a geospatial command, which computes a distance for each member that it visits."""
+OPENS_SKETCHES: Final = PLAIN._replace(bytes_per_word=OPENED_SKETCH_BYTES)
 UNKNOWN: Final = Cost(lambda _words, _size, _record: inf, member_steps=16)
 
 

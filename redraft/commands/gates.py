@@ -370,3 +370,5 @@ LOG_HANDOVER: Final[Peers] = RELEASE_0_9
 """A replica that may not campaign sends OfferEntries.  Only the receiver needs the version."""
 IMPORTS_BY_ONE_BASE: Final[Replay] = RELEASE_0_9
 """A new base of a group's clock ends the attempts of the migrations to that group."""
+COSTS_PER_WORD: Final[Replay] = RELEASE_0_9
+"""A transaction is rehearsed if its commands build much memory for their many arguments."""

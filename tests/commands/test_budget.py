@@ -98,6 +98,13 @@ def test_a_write_that_repeats_a_value_is_refused_in_a_transaction_too(replicas, 
     replicas.assert_discards(line)
 
 
+def test_a_transaction_that_counts_too_many_sketches_writes_nothing():
+    """Each key of PFCOUNT takes memory, even if it doesn't exist."""
+    replicas = Replicas(version=semantics.NEWEST)
+    replicas.assert_discards("PFCOUNT" + " none" * 2000)
+    assert replicas.apply(multi("SET k 1", "PFCOUNT" + " none" * 300)) == [b"*2\r\n+OK\r\n:0\r\n"]
+
+
 def test_a_small_payload_may_not_unpack_beyond_the_budget(replicas):
     payload = add_footer(b"\0" + SparseString(100 * MIB, []).encode())
     assert EXCEEDED in replicas.apply(encode_request([b"RESTORE", b"k", b"0", payload]))[0]

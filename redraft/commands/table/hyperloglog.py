@@ -21,7 +21,7 @@ HYPERLOGLOGS: tuple[Command, ...] = (
         "pfcount", -2, "readonly", (1, -1, 1), "RW access",
         since="2.8.9", summary="Estimates the number of distinct elements of HyperLogLogs",
         usage="key [key ...]", complexity="O(N) where N is the number of keys",
-        handler=hyperloglog_commands.pfcount, may_replicate=True,
+        handler=hyperloglog_commands.pfcount, may_replicate=True, cost=costs.OPENS_SKETCHES,
     ),
     _hyperloglog(
         "pfmerge", -2, "write denyoom", (1, -1, 1),

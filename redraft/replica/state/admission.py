@@ -38,7 +38,7 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.costs import Edit, Estimate
-from redraft.commands.gates import EDIT_FORECASTS, REVISED_COSTS
+from redraft.commands.gates import COSTS_PER_WORD, EDIT_FORECASTS, REVISED_COSTS
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute, replies_bytes_max
@@ -51,7 +51,10 @@ from redraft.storage.keyspace.keyspace import Keyspace
 _REDRAFT: Final = COMMAND_IDS[b"redraft"]
 _COSTS: Final = {number | flag: row.cost for number, row in enumerate(COMMANDS) for flag in (0, LOOSE)}
 _NOT_LIGHT: Final = frozenset(number for number, cost in _COSTS.items() if not cost.is_light)
-_NOT_PLAIN: Final = frozenset(number for number, cost in _COSTS.items() if cost != costs.PLAIN)
+_NOT_PLAIN: Final = frozenset(
+    number for number, cost in _COSTS.items() if cost._replace(bytes_per_word=0) != costs.PLAIN
+)
+_PER_WORD: Final = {number: cost.bytes_per_word for number, cost in _COSTS.items() if cost.bytes_per_word}
 _ON_KEYS_AND_PLAIN: Final = frozenset(
     number for number in _COSTS.keys() - _NOT_PLAIN if COMMANDS[number & (LOOSE - 1)].key_specs
 )
@@ -68,9 +71,11 @@ _Repeated = tuple[Command, list[bytes], int]
 def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
     """Raise CommandError if a transaction exceeds the budget.  Each piece may hold several requests."""
     numbers = [number for data in joined_runs(requests) for number in scan_args(data)[0][::3]]
-    if _is_light(numbers):
+    if not _PER_WORD.keys().isdisjoint(numbers) and _has_many_words(ctx, requests):
+        fits = False
+    elif _is_light(numbers):
         return
-    if ctx.semantics < REVISED_COSTS:
+    elif ctx.semantics < REVISED_COSTS:
         fits = _fits_in_release_0_4(ctx.keyspace, requests)
     elif _ON_KEYS_AND_PLAIN.issuperset(numbers):
         fits = (
@@ -95,6 +100,18 @@ def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None
     is_small = bound <= limit and _BUILDING.isdisjoint(commands[::3])
     if not is_small and rehearse(ctx, branch.requests, execute) > limit:
         raise CommandError(too_much_memory(limit))
+
+
+def _has_many_words(ctx: Context, requests: Sequence[bytes]) -> bool:
+    """Return whether arguments alone take half of the budget, which the other checks would overlook."""
+    commands = [each for data in joined_runs(requests) for each in scan_args(data)[0]]
+    size = sum(
+        _PER_WORD.get(number, 0) * count for number, count in zip(commands[::3], commands[2::3], strict=True)
+    )
+    budget = ctx.keyspace.budget
+    return ctx.semantics >= COSTS_PER_WORD and 2 * size > min(
+        budget.bytes_left, budget.steps_left * BYTES_PER_STEP
+    )
 
 
 def _is_light(numbers: list[int]) -> bool:

@@ -18,14 +18,19 @@ from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST
 from redraft.replica.state.execute import execute_batch
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import words_in
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.tools.consistency.history import Outcome
 
 UNORDERED = (b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"HGETALL", b"KEYS")
 """The commands whose replies may have any order."""
+
+_REAL_BUDGET = {"BATCH_STEPS": budget.BATCH_STEPS, "REQUEST_STEPS_MAX": budget.REQUEST_STEPS_MAX}
+"""The model keeps these limits in a run that makes them tiny."""
 
 Commands = list[list[bytes]]
 
@@ -60,10 +65,11 @@ class Model:
     def execute(self, commands: Commands, now_ms: int = 1, proto: int = 2) -> list[bytes]:
         self._context.keyspace.index += 1
         self._context.begin(now_ms=now_ms, write=True, version=NEWEST)
-        self._context.keyspace.budget.begin_batch()
-        replies = execute_batch(
-            self._context, b"".join(map(encode_request, commands)), [(len(commands), proto)]
-        )
+        with replaced(budget, **_REAL_BUDGET):
+            self._context.keyspace.budget.begin_batch()
+            replies = execute_batch(
+                self._context, b"".join(map(encode_request, commands)), [(len(commands), proto)]
+            )
         assert len(replies) == len(commands)
         return all_whole(replies)
 
