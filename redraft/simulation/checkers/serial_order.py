@@ -13,6 +13,7 @@ from math import inf
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
+from redraft.base.apply_format import BATCH_STEPS, REQUEST_STEPS_MAX
 from redraft.base.long_reply import all_whole
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
@@ -29,7 +30,7 @@ from redraft.tools.consistency.history import Outcome
 UNORDERED = (b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"HGETALL", b"KEYS")
 """The commands whose replies may have any order."""
 
-_REAL_BUDGET = {"BATCH_STEPS": budget.BATCH_STEPS, "REQUEST_STEPS_MAX": budget.REQUEST_STEPS_MAX}
+_REAL_BUDGET = {"BATCH_STEPS": BATCH_STEPS, "REQUEST_STEPS_MAX": REQUEST_STEPS_MAX}
 """The model keeps these limits in a run that makes them tiny."""
 
 Commands = list[list[bytes]]
