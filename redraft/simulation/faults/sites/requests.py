@@ -1,0 +1,175 @@
+"""The sites in timers, links, and the way of a request through a node."""
+
+from __future__ import annotations
+
+import random
+from binascii import crc32
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, cast
+
+from redraft.base.limits import GIB
+from redraft.node.message_dispatch import RaftMessages
+from redraft.node.node import Node
+from redraft.node.parts import NodeParts
+from redraft.node.peers import publisher
+from redraft.node.peers.peer_links import Links
+from redraft.node.peers.sickness import LEVEL_MS
+from redraft.node.requests import prefetcher
+from redraft.node.requests.group_gateway import GroupGateway
+from redraft.node.requests.read_path import ReadPath
+from redraft.node.requests.request_router import RequestRouter
+from redraft.node.runtime.health import Health
+from redraft.node.runtime.questions import Question
+from redraft.node.runtime.request_clock import RequestClock
+from redraft.node.runtime.scheduler import Action, Scheduler
+from redraft.node.runtime.stalls import Stalls
+from redraft.replica.replica import Replica
+from redraft.replica.request import Request
+from redraft.server.frontend import FrontEnd
+from redraft.simulation.faults.sites.site import (
+    ALWAYS,
+    LATE_MS,
+    OFTEN,
+    SELDOM,
+    Method,
+    Site,
+    changed,
+    returns,
+    setting,
+)
+from redraft.simulation.world.patching import replaced
+from redraft.storage.engine.store_reader import SLOW_MS
+from redraft.topology.state import TOPOLOGY_GROUP
+
+SPELL_MS = 150
+"""The length of a state that must last to have an effect, such as a lag."""
+
+
+def _fire_early(
+    rng: random.Random, call_later: Method, of: Scheduler, action: Action, delay_ms: float = 0
+) -> Any:
+    """A timeout that is too short looks like a slow event.  A plain sleep may count on its length."""
+    awaits_event = getattr(getattr(action, "__self__", None), "event", None) is not None
+    return call_later(of, action, delay_ms * rng.random() ** 4 if awaits_event else delay_ms)
+
+
+def _fire_late(
+    rng: random.Random, call_later: Method, of: Scheduler, action: Action, delay_ms: float = 0
+) -> Any:
+    return call_later(of, action, delay_ms + rng.choice(LATE_MS))
+
+
+def _time_out_requests(_rng: random.Random, time_out: Method, gateway: GroupGateway, now_ms: float) -> None:
+    time_out(gateway, now_ms + gateway._services.context.config.capped_request_timeout_ms + 1)
+
+
+def _resend(_rng: random.Random, pump: Method, gateway: GroupGateway) -> None:
+    """Act as after a change of the route, which repeats all unanswered writes and reads."""
+    gateway._change_route(None)
+    pump(gateway)
+
+
+def _exceed_memory(_rng: random.Random, measure: Method, health: Health) -> None:
+    measure(health)
+    health.over_memory = True
+
+
+def _renew_slot_map(_rng: random.Random, tick: Method, node: Node) -> None:
+    """Act as after a migration of unused slots, which gives the same answers from another map."""
+    node.topology.group_of_slot = copy(node.topology.group_of_slot)
+    tick(node)
+
+
+def _back_up_log(rng: random.Random, follow_log: Method, stalls: Stalls) -> None:
+    follow_log(stalls)
+    stalls.is_log_backed_up = True
+    stalls.sync_ms += rng.choice((0, 0, LEVEL_MS + 1))
+
+
+def _is_in_spell(gateway: GroupGateway) -> bool:
+    """Return True for every third stretch of SPELL_MS, which differs by node and group."""
+    context = gateway._services.context
+    return (context.now_ms() // SPELL_MS + context.node_id + gateway.group_id) % 3 == 0
+
+
+def _lag(_rng: random.Random, apply: Method, gateway: GroupGateway, replica: Replica) -> Any:
+    if gateway.group_id == TOPOLOGY_GROUP or not _is_in_spell(gateway):
+        return apply(gateway, replica)
+    gateway._services.context.scheduler.call_later(partial(gateway._work.wake, gateway))
+    return False
+
+
+def _expire_in_bursts(
+    _rng: random.Random, expire_keys: Method, gateway: GroupGateway, **_options: bool
+) -> None:
+    """Act as if active expiry were turned off for a while, and a node then needed the memory."""
+    with setting(gateway._services.context, "active_expire", not _is_in_spell(gateway)):
+        expire_keys(gateway, is_urgent=True)
+
+
+def _find_sibling(_rng: random.Random, voting_sibling: Method, reads: ReadPath, leader: int) -> Any:
+    """Act as if the group's voters were processes on this node's machine."""
+    share = SimpleNamespace(processes=dict.fromkeys(reads._gateway.group.voters))
+    with changed(reads._node.context, "share", share):
+        return voting_sibling(reads, leader)
+
+
+def _defer(_rng: random.Random, is_deferred: Method, request: Request) -> Any:
+    """Act as if half of the clients had closed their sending side."""
+    return is_deferred(request) or (not isinstance(request, Question) and crc32(request.data) % 2 == 0)
+
+
+def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, *arguments: object) -> None:
+    """Let a tick fall between a change of leader and the flush that acts on it."""
+    work = raft._work
+    version = work.leaders.version
+    on_message(raft, *arguments)
+    if work.leaders.version != version:
+        for gateway in list(work.unanswered):
+            cast("GroupGateway", gateway).time_out(raft._context.request_clock.now_ms())
+
+
+def _lacks_memory(*_arguments: object) -> None:
+    raise MemoryError
+
+
+def _fail_prefetch(_rng: random.Random, run: Method, job: Any) -> None:
+    job.store = SimpleNamespace(get_many=_lacks_memory, read_page=_lacks_memory)
+    with suppress(OSError):  # The thread would pass it to `done`, which ignores it.
+        run(job)
+
+
+def _wait_for_disk(rng: random.Random, run: Method, job: Any) -> None:
+    job.now_ms = iter((0, 2 * SLOW_MS)).__next__
+    with replaced(prefetcher, _disk_reads=rng.random):
+        run(job)
+
+
+SITES = {
+    "timeout comes early": Site(Scheduler, "call_later", _fire_early),
+    "timer fires late": Site(Scheduler, "call_later", _fire_late, SELDOM),
+    "requests time out": Site(GroupGateway, "time_out", _time_out_requests, SELDOM),
+    "batches are resent": Site(GroupGateway, "pump", _resend, SELDOM),
+    "clients are not read": Site(RequestRouter, "overloaded", returns(True), SELDOM),
+    "log is backed up": Site(Stalls, "follow_log", _back_up_log, SELDOM),
+    "link is congested": Site(publisher, "is_congested", returns(True), SELDOM),
+    "memory is exceeded": Site(Health, "measure", _exceed_memory, (0.05, 0.3)),
+    "slot map is renewed": Site(Node, "tick", _renew_slot_map, SELDOM),
+    "leader is unknown": Site(NodeParts, "has_leader", returns(False), (0.005, 0.05)),
+    "apply lags": Site(GroupGateway, "apply", _lag, ALWAYS),
+    "expiry comes in bursts": Site(GroupGateway, "expire_keys", _expire_in_bursts, ALWAYS),
+    "peer is backed up": Site(Links, "queued_bytes", returns(GIB), SELDOM),
+    "clients exceed memory": Site(FrontEnd, "over_memory", returns(True), SELDOM),
+    "log has no room": Site(Health, "has_room", returns(False), (0.005, 0.05)),
+    "node has resumed": Site(RequestClock, "has_resumed", returns(True), OFTEN),
+}  # fmt: skip
+REMOTE_SITES = {
+    "readers are deferred": Site(Request, "is_deferred", _defer, ALWAYS),
+    "voter is a sibling": Site(ReadPath, "_voting_sibling", _find_sibling, (0.3, 1.0)),
+    "tick follows new leader": Site(RaftMessages, "on_message", _sweep_at_once, ALWAYS),
+    "prefetch fails": Site(prefetcher._Job, "run", _fail_prefetch, OFTEN),
+    "prefetch waits": Site(prefetcher._Job, "run", _wait_for_disk, OFTEN),
+}  # fmt: skip
