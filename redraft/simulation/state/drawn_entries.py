@@ -14,8 +14,9 @@ The episode begins with the semantics of any release, and may switch to later on
 from __future__ import annotations
 
 import sys
+from array import array
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from itertools import count
 from typing import Any
 
@@ -48,7 +49,7 @@ from redraft.replica.request_batch import (
     encode_payload,
     mark,
 )
-from redraft.replica.state import change_streams, group_reads, stored_reads
+from redraft.replica.state import change_streams, execute_native, group_reads, stored_reads
 from redraft.replica.state import group_transactions as steps
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.eviction import Sampler, has_evictable_keys
@@ -125,9 +126,19 @@ _ROWS = [row for row in COMMANDS if row.kind is not CommandKind.LOCAL and row.ha
 
 
 @contextmanager
+def _little_memory() -> Iterator[None]:
+    """As with the real values, any reply that C makes must be too short for a memory limit to refuse it."""
+    in_c = execute_native.Limits._make(array("Q", execute_native.LIMITS))
+    with (
+        replaced(request_batch, MEMORY_LEVELS=MEMORY_LEVELS),
+        replaced(execute_native, LIMITS=in_c._replace(read_bytes=MEMORY_LEVELS[0] // 5).pack()),
+    ):
+        yield
+
+
+@contextmanager
 def _tiny(names: list[str]) -> Iterator[None]:
     with ExitStack() as stack:
-        stack.enter_context(replaced(request_batch, MEMORY_LEVELS=MEMORY_LEVELS))
         originals = {name: getattr(apply_format, name) for name in names}
         for module in [module for name, module in sys.modules.items() if name.startswith("redraft.")]:
             own = [name for name in names if vars(module).get(name) is originals[name]]
@@ -172,7 +183,8 @@ class DrawnEntries:
         kinds = self._kinds + [self._transact] * rng.randrange(3)
         kinds += [self._write_set] * rng.randrange(2)
         chore: Iterator[None] = iter(())
-        with _tiny([name for name in LIMITS if rng.random() < 0.3]):
+        memory = _little_memory() if self._pressure and rng.random() < 0.7 else nullcontext()
+        with memory, _tiny([name for name in LIMITS if rng.random() < 0.3]):
             self._apply(move_command("UNFREEZE", 0))  # From now on the group refuses the keys of others.
             for _ in range(ENTRIES):
                 self._now_ms += rng.choice((0, 1, 30, 30, 400))
@@ -203,7 +215,7 @@ class DrawnEntries:
         terms: dict[str, Any] = {
             "deny_oom": is_unusual() and rng.choice(denials),
             "settings": SMALL_SETTINGS if is_unusual() else DEFAULT_SETTINGS,
-            "memory_bytes_max": is_unusual() * rng.choice(MEMORY_LEVELS),
+            "memory_bytes_max": is_unusual() * rng.choice(request_batch.MEMORY_LEVELS[:4]),
             "on_disk": is_unusual(),
         }
         self._trace(f"{requests!r:.{TRACED_BYTES}} with semantics {version} and {terms}")
