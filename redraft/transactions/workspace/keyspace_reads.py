@@ -24,7 +24,9 @@ from redraft.commands.reply import NIL
 from redraft.replica.state.stored_reads import NOW, ConflictError, RandomKeys, WholeKeyspace
 from redraft.storage.engine.interface import scan_position
 from redraft.storage.engine.value_record import payload
+from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.topology.slots import SLOTS
+from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.loops import AHEAD_KEYS_MAX
 
@@ -35,7 +37,10 @@ _FINISHED: Final = b"0"
 
 
 class KeyspaceReads:
-    """The whole-keyspace reads of one workspace.  Methods raise CommandError for a group's error reply."""
+    """The whole-keyspace reads of one workspace.
+
+    Methods raise AbortError if a read exceeds the request budget, and CommandError for other error replies.
+    """
 
     def __init__(self, reads: GuessingReads, semantics: int) -> None:
         self._reads, self._semantics = reads, semantics
@@ -113,6 +118,8 @@ class KeyspaceReads:
             {group: query_at(views[group].clock_ms if group in views else NOW) for group in groups}
         )
         for reply in replies:
+            if reply.startswith((b"-" + TOO_MUCH_WORK, b"-OOM")):
+                raise AbortError(reply)
             if reply.startswith(b"-"):
                 raise CommandError.of(reply)
         return replies

@@ -11,12 +11,14 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.databases import prefix_of
+from redraft.base.resp import error
 from redraft.commands.context import Context
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.engine import native_overlay
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.value_record import collection_id, with_id
+from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.transactions.workspace import workspace
@@ -205,6 +207,19 @@ def test_commands_on_all_keys_see_the_writes_of_the_script(site: Site) -> None:
     until cursor == '0'
     return table.concat(found) .. redis.call('dbsize') .. redis.call('del', 'b') .. redis.call('randomkey')"""
     assert client.ask("EVAL", script, "0") == b"$7\r\nbcbc21c\r\n"
+
+
+@pytest.mark.parametrize("call", ["call('keys', '*')", "pcall('keys', '*')", "call('scan', 0, 'count', 900)"])
+def test_a_script_writes_nothing_if_a_group_refuses_to_list_its_keys(site: Site, monkeypatch, call) -> None:
+    client = site.client()
+    for number in range(300):
+        client.ask("SET", f"key{number}", "")
+    monkeypatch.setattr("redraft.commands.context.REQUEST_STEPS_MAX", 50)
+    monkeypatch.setattr(budget, "REQUEST_STEPS_MAX", 50)
+    monkeypatch.setattr(budget, "BATCH_STEPS", 20)
+    reply = client.ask("EVAL", f"redis.call('set', 'a', '') redis.{call}", "0")
+    assert reply == error(budget.TOO_MUCH_WORK)
+    assert client.ask("EXISTS", "a") == b":0\r\n"
 
 
 def test_write_set_has_its_golden_bytes() -> None:
