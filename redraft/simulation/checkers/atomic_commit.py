@@ -6,6 +6,9 @@
 - A group forgets a commit, and a node asks for that, only after all groups have committed.
 - A group withholds a transaction's keys until its end, and serves their slots until it forgets the vote.
 - A yes needs unused receipts.  They are undecided until their write ends, and stay only if it commits.
+- A yes needs unchanged watched keys, and locks them.
+- No attempt commits that its coordinator has ended as not executed.
+- COMMIT gives the replies that the clients got before it.
 
 A mixed transaction is checked write by write instead (`redraft.simulation.checkers.mixed_outcomes`).
 
@@ -24,9 +27,10 @@ import msgspec
 
 from redraft.accel.scan import key_slot
 from redraft.commands.context import Context
+from redraft.commands.reply import OK
 from redraft.replica.apply import Applier
 from redraft.replica.state import group_transactions, receipts
-from redraft.replica.state.group_transactions import NO, is_yes
+from redraft.replica.state.group_transactions import NO, decode_replies, is_yes
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.simulation.checkers.mixed_outcomes import MixedOutcomes
 from redraft.simulation.world.first_applies import FirstApplies
@@ -34,7 +38,9 @@ from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.keyspace.group_votes import LOCKING, Branch, Phase, Tally, TransactionId, Vote
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
+from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.commit.steps import Steps
+from redraft.transactions.requests.outcomes import AbortError
 
 _ReceiptStates = dict[bytes, tuple[receipts.Receipt, bool, object]]
 """Maps each encoded receipt to itself, whether its write awaits a decision, and its session's reply."""
@@ -48,6 +54,11 @@ class _Transaction:
     no: set[int] = field(default_factory=set)
     committed: set[int] = field(default_factory=set)
     dropped: set[int] = field(default_factory=set)
+    is_denied: bool = False
+    """Whether the coordinator has said that nothing was executed."""
+    promised: Replies = field(default_factory=dict, repr=False)
+    """The replies that the clients may have got before COMMIT."""
+    replies: dict[int, list[bytes]] = field(default_factory=dict, repr=False)
 
 
 class AtomicCommit:
@@ -67,6 +78,7 @@ class AtomicCommit:
             wrapped(group_transactions, execute_step=self._execute),
             wrapped(Steps, send=self._send, forget=self._forget),
             wrapped(MixedCommit, verdicts=self._verdicts),
+            wrapped(Commit, vote=self._vote, predict=self._predict, finish=self._finish),
         ):
             yield
 
@@ -102,7 +114,36 @@ class AtomicCommit:
                 self._report(name, self.mixed[name].failed(verdict.writes))
             elif not isinstance(verdict.outcome, Exception):
                 self._report(name, self.mixed[name].answered(verdict.writes))
+                self._promise(name, verdict.outcome)
             yield verdict
+
+    def _vote(self, vote: Callable[..., object], commit: Commit, *rest: Any, **more: Any) -> object:
+        try:
+            return vote(commit, *rest, **more)
+        except (ConflictError, AbortError) as failure:
+            is_unknown = isinstance(failure, AbortError) and failure.reply.startswith(b"-TIMEOUT")
+            self._transactions[commit.id].is_denied = not is_unknown
+            self._check_dropped(commit.id)
+            raise
+
+    def _predict(self, predict: Callable[..., Replies | None], commit: Commit) -> Replies | None:
+        self._promise(commit.id, (replies := predict(commit)) or {})
+        return replies
+
+    def _finish(self, finish: Callable[..., None], commit: Commit, **more: Any) -> None:
+        """Note that the clients of a transaction without a prediction rely on OK from every request."""
+        counts = {group: sum(len(each.requests) for each in own) for group, own in commit._branches.items()}
+        self._promise(commit.id, {group: [OK] * count for group, count in counts.items()})
+        finish(commit, **more)
+
+    def _promise(self, name: TransactionId, replies: Replies) -> None:
+        """Note early replies, and compare all that are known.  Those of unexecuted writes are empty."""
+        known = self._transactions[name]
+        known.promised = known.promised or replies
+        for group in sorted(known.promised.keys() & known.replies.keys()):
+            for early, late in zip(known.promised[group], known.replies[group], strict=False):
+                if early and late and early != late:
+                    self._report(name, [f"group {group} replies {late!r:.200}, not {early!r:.200}"])
 
     def _execute(
         self, step: Callable[..., bytes], ctx: Context, words: list[bytes], execute: Any, *rest: object
@@ -128,11 +169,26 @@ class AtomicCommit:
                 self._report(name, mixed.voted(group, set(map(int, reply.split()[1:]))))
             elif words[2] == b"ASK":
                 self._report(name, mixed.voted(group, None))
+            if words[2] == b"PREPARE" and is_yes(reply):
+                self._check_watched(ctx, name)
+            elif words[2] == b"COMMIT" and reply.startswith(b"$") and ctx.keyspace.interceptor is None:
+                self._transactions[name].replies[group] = decode_replies(reply)
+                self._promise(name, {})
         for name in sorted(before.keys() - votes.keys()):
             self._removed(group, name, before[name])
         if earlier and ctx.keyspace.interceptor is None:  # An operator may have skipped a write set.
             self._check_receipts(ctx, group, TransactionId.decode(words[3]), earlier, b"".join(executed))
         return reply
+
+    def _check_watched(self, ctx: Context, name: TransactionId) -> None:
+        vote = ctx.keyspace.transactions.votes[name]
+        for at, branch in enumerate(vote.branches):
+            for key, index in branch.watched if vote.is_mixed or at not in vote.left_out else ():
+                if vote.keys is None or key in vote.keys:
+                    has_changed = ctx.keyspace.has_changed(key_slot(key), key, index)
+                    self._require(not has_changed, name, f"it gets a yes although {key!r} has changed")
+                else:  # A mixed vote may have left out the writes that watch the key.
+                    self._require(vote.is_mixed, name, f"its vote does not lock the watched {key!r}")
 
     def _receipt_states(self, ctx: Context, group: int, name: TransactionId) -> _ReceiptStates:
         votes, mixed, states = ctx.keyspace.transactions, self.mixed.get(name), _ReceiptStates()
@@ -204,8 +260,11 @@ class AtomicCommit:
 
     def _check_dropped(self, name: TransactionId) -> None:
         known = self._transactions[name]
-        is_decided = known.yes.keys() == known.groups
-        self._require(not (known.dropped and is_decided), name, "it is aborted although all have voted yes")
+        is_decided, is_aborted = (
+            known.yes and known.yes.keys() == known.groups,
+            known.dropped or known.is_denied,
+        )
+        self._require(not (is_aborted and is_decided), name, "it is aborted although all have voted yes")
 
     def _require(self, condition: bool, name: TransactionId, what: str) -> None:
         if not condition:

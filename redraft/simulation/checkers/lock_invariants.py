@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import combinations, takewhile
 from typing import NamedTuple
 
+from redraft.accel.scan import key_slot
+from redraft.accel.words import split_request
 from redraft.replica.apply import Applier
+from redraft.replica.state import tallies
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.violations import Checker
-from redraft.storage.keyspace.group_votes import Claim, TransactionId
+from redraft.storage.engine.value_record import due_of
+from redraft.storage.keyspace.group_votes import LOCKING, Claim, Phase, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
+
+_MEMBERS = dict.fromkeys((b"hdel", b"sadd", b"srem", b"zrem"), slice(2, None))
+_MEMBERS |= {b"hset": slice(2, None, 2), b"zadd": slice(None, 2, -2)}
+"""Maps each command that may share a lock to the arguments that name its members."""
 
 
 class _Seen(NamedTuple):
@@ -32,6 +40,8 @@ class LockInvariants:
             if before is not None and votes.votes:
                 _check_expiry(applier.keyspace)
                 _check_order(applier, before)
+                if not before.voted.issuperset(votes.votes):
+                    _check_sharing(applier.keyspace)
 
 
 def _check_expiry(keyspace: Keyspace) -> None:
@@ -41,6 +51,38 @@ def _check_expiry(keyspace: Keyspace) -> None:
         first is None or not keyspace.transactions.locks([first[1]], [first[2]]),
         f"the next key to expire is locked: {first}",
     )
+
+
+def _check_sharing(keyspace: Keyspace) -> None:
+    """Check that transactions which lock the same key commute."""
+    locking = [vote for vote in keyspace.transactions.votes.values() if vote.phase in LOCKING]
+    for one, other in combinations(locking, 2):
+        if one.keys is None or other.keys is None:
+            is_apart = one.slot_set.isdisjoint(other.slot_set) or [] in (one.keys, other.keys)
+            Checker.LOCK_RULES.require(is_apart, "a transaction shares a slot that is locked as a whole")
+            continue
+        for key in sorted(set(one.keys).intersection(other.keys)):
+            ours, theirs = _written_members(one, key), _written_members(other, key)
+            record = None if keyspace.engine.on_disk else keyspace.engine.get(key_slot(key), key)
+            commute = ours is not None and theirs is not None and ours.isdisjoint(theirs)
+            Checker.LOCK_RULES.require(
+                commute and not (record and due_of(record)), f"{one} and {other} can't share {key!r}"
+            )
+
+
+def _written_members(vote: Vote, key: bytes) -> set[bytes] | None:
+    """Return the members of a key that a transaction writes, or None if it uses the key in another way."""
+    branches = tallies.without(vote.branches, vote.left_out)
+    requests = [
+        words for each in branches for words in map(split_request, each.requests) if words[1:2] == [key]
+    ]
+    if (
+        vote.phase is Phase.LOCKED
+        or not requests
+        or any(each[0].lower() not in _MEMBERS for each in requests)
+    ):
+        return None
+    return {member for words in requests for member in words[_MEMBERS[words[0].lower()]]}
 
 
 def _check_order(applier: Applier, before: _Seen) -> None:

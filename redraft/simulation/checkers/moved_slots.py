@@ -19,7 +19,7 @@ from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.engine.value_record import collection_id, shifted
 
-Contents = dict[bytes, tuple[bytes, object]]
+Contents = dict[bytes, tuple[bytes, list[tuple[bytes, bytes]]]]
 """Maps each key to its record and members."""
 
 
@@ -57,7 +57,7 @@ class MovedSlots:
             if known is None or known.attempt != outgoing.attempt:
                 self._frozen[number] = _frozen(applier, outgoing.attempt, outgoing.slots)
             else:
-                _compare(known.contents, _contents(applier, known.slots), f"while {number} was frozen")
+                _compare(known.contents, contents_of(applier, known.slots), f"while {number} was frozen")
         for number, decision in keyspace.ownership.decided.items():
             if decision.accepted and number not in self._accepted:
                 self._accepted.add(number)
@@ -66,7 +66,7 @@ class MovedSlots:
 
 
 def _frozen(applier: Applier, attempt: int, slots: list[int]) -> _Frozen:
-    return _Frozen(attempt, slots, _contents(applier, slots), applier.clock_ms, applier.clock_base_ms)
+    return _Frozen(attempt, slots, contents_of(applier, slots), applier.clock_ms, applier.clock_base_ms)
 
 
 def _check_arrival(number: int, source: _Frozen, target: Applier) -> None:
@@ -74,7 +74,7 @@ def _check_arrival(number: int, source: _Frozen, target: Applier) -> None:
     expected = {
         key: (shifted(record, shift_ms), members) for key, (record, members) in source.contents.items()
     }
-    _compare(expected, _contents(target, source.slots), f"in migration {number}")
+    _compare(expected, contents_of(target, source.slots), f"in migration {number}")
     Checker.SLOTS.require(
         target.clock_ms >= source.clock_ms + shift_ms, f"migration {number} has turned the clock back"
     )
@@ -84,10 +84,10 @@ def _check_arrival(number: int, source: _Frozen, target: Applier) -> None:
     )
 
 
-def _contents(applier: Applier, slots: Iterable[int]) -> Contents:
+def contents_of(applier: Applier, slots: Iterable[int]) -> Contents:
     engine = applier.keyspace.engine
     return {
-        key: (record, (number := collection_id(record)) and list(engine.members(slot, number).range()))
+        key: (record, list(engine.members(slot, number).range()) if (number := collection_id(record)) else [])
         for slot in filter(engine.slot_size, slots)
         for key, record in list(engine.items(slot))
     }

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 
 from redraft.node.control.migration_driver import CLOCK_WAIT_MS, CLOCK_WAITS_MAX
 from redraft.replica.replica import Replica
+from redraft.simulation.checkers.keyspace_invariants import check_keyspace
 from redraft.simulation.checkers.states import require_equal, used_slots
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
@@ -175,6 +176,7 @@ def check_replicas(cluster: Cluster) -> None:
         if (record := topology.group(group)) is not None:
             for replica in replicas.values():
                 check_slots(group, replica.applier.keyspace, set(slots_in(record.slots)))
+                check_keyspace(replica.applier.keyspace)
 
 
 def check_slots(group: int, keyspace: Keyspace, owned: set[int]) -> None:

@@ -5,6 +5,9 @@ state comes from a *reference*, which applies the whole log in memory and is nev
 
 A replica is also checked when it is the first in its run to reach a combination of steps of migrations and
 transactions.  A real snapshot would rarely hit these, so the reference is then saved and loaded on trial.
+
+After each turn, a replica's counters must equal those that other replicas had at the same index.  A
+difference is thus found even if later entries overwrite it.
 """
 
 from __future__ import annotations
@@ -43,6 +46,8 @@ class States:
         """Each group's references.  None can go back, so an earlier index may need another."""
         self._records: dict[int, GroupRecord] = {}
         self._indexes: dict[tuple[int, int], int] = {}
+        self._counters: dict[tuple[int, int], object] = {}
+        """The first counters that were seen, by group and index."""
         self._phases: set[object] = set()
         self._skipping: set[int] = set()
         """The groups that have skipped a crashing request, which their logs don't show."""
@@ -62,6 +67,11 @@ class States:
                 self._records |= process.node.topology.records
                 self.check(f"node {process.number}", replica, saves=phase not in self._phases)
                 self._phases.add(phase)
+            counters = _counters(applier)
+            first = self._counters.setdefault((group, applier.applied_index), counters)
+            if counters != first and applier.applied_index and group not in self._skipping:
+                where = f"node {process.number} has group {group}, and as of entry {applier.applied_index}"
+                raise ViolationError(Checker.REPLICAS, f"{where} it counts {counters}, not {first}")
 
     def check(self, who: str, replica: Replica, *, saves: bool = False) -> None:
         """Compare a replica's state, and its term and members as of that state, with the committed log."""
@@ -131,6 +141,13 @@ def migration_phase(applier: Applier) -> object:
         frozenset(each.accepted for each in ownership.decided.values()),
         not ownership.closed,
     )
+
+
+def _counters(applier: Applier) -> object:
+    keyspace, votes = applier.keyspace, applier.keyspace.transactions
+    of_keys = keyspace.counts, keyspace.collections_made, keyspace.expired_keys, keyspace.expired_fields
+    of_locks = len(votes.votes), len(votes.claims), votes.commits
+    return of_keys, of_locks, applier.clock_ms, len(keyspace.recent_writes.current), keyspace.outbox.size
 
 
 def _transaction_phase(applier: Applier) -> object:

@@ -4,25 +4,30 @@
 - A batch is executed in one entry only, with the same replies on every replica and in every replay.
 - The origin gets the replies of that execution.
 - No leader accepts a batch whose requests were reported as not executed, or were sent in another batch.
+- A batch reaches every leader with the same bytes.
+- Delegated jobs are committed in one entry only, and never if their origin has got them back to run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 from redraft.base.long_reply import Reply, whole
+from redraft.commands.reply import OK
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import UNGUARDED
 from redraft.replica.proposals import InflightBatch, Proposals
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.request_batch import RequestBatch, batch_identity
+from redraft.replica.state import receipts
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
+from redraft.storage.keyspace.group_votes import GroupVotes
 
 Method = Callable[..., Any]
 
@@ -40,6 +45,9 @@ class Batch:
     replies: list[bytes] | None = None
     may_differ: bool = False
     """Whether an operator may have made some replicas skip its requests."""
+    jobs_index: int = 0
+    """The entry that has committed the delegated jobs for which the batch stands, or 0."""
+    has_returned_jobs: bool = False
 
     def require(self, condition: bool, what: str) -> None:
         if not condition:
@@ -52,6 +60,10 @@ class Batch:
             not (self.is_accepted and self.is_refused), "counts as not executed, but a leader has accepted it"
         )
 
+    def check_jobs(self) -> None:
+        is_rerun = self.index or self.has_returned_jobs
+        self.require(not (self.jobs_index and is_rerun), "has committed jobs, which its origin runs again")
+
     def check_replies(self, replies: list[Reply], where: str) -> None:
         if not self.may_differ and (found := list(map(whole, replies))) != self.replies:
             self.require(
@@ -63,11 +75,15 @@ class Batch:
 class Writes:
     def __init__(self) -> None:
         self.executed: list[Batch] = []
+        self.on_answer: list[Callable[[Batch], None]] = []
+        """Callbacks that receive each batch whose origin is about to deliver its replies."""
         self._batches: dict[tuple[int, ...], Batch] = {}
         """The batches by (group, origin, incarnation, sequence number)."""
         self._unanswered: dict[Request, Batch] = {}
         self._in_entry: set[tuple[int, ...]] = set()
         """The batches that the entry being applied has executed so far."""
+        self._stored: list[tuple[GroupVotes, receipts.Receipt]] = []
+        """The receipts that the batch being executed has stored with their results."""
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -78,6 +94,7 @@ class Writes:
             wrapped(Replica, enqueue=self._enqueue),
             wrapped(Applier, _apply_batches=self._apply_batches, _execute=self._execute),
             wrapped(TopologyApplier, _execute=self._execute),
+            wrapped(receipts, store=self._store),
         ):
             yield
 
@@ -100,6 +117,10 @@ class Writes:
             batch, *_ = [self._unanswered.pop(request) for request in sent.requests]
             if not sent.is_recall:  # A recall may get the results of the delegated jobs instead.
                 batch.check_replies(replies, "at its origin")
+                for observe in self.on_answer:
+                    observe(batch)
+            batch.has_returned_jobs = sent.is_recall and replies == [OK]
+            batch.check_jobs()
         return complete(proposals, sequence, replies)
 
     def _fail(self, fail: Method, request: Request, error: bytes) -> None:
@@ -122,6 +143,7 @@ class Writes:
 
     def _enqueue(self, enqueue: Method, replica: Replica, data: bytes) -> None:
         if (batch := self._batches.get((replica.group.group_id, *batch_identity(data)))) is not None:
+            batch.require(data == batch.data, "has changed since it was made")
             batch.is_accepted = True
             batch.check_refusal()
         enqueue(replica, data)
@@ -130,12 +152,28 @@ class Writes:
         self._in_entry.clear()
         apply(*args)
 
+    def _store(
+        self, store: Method, votes: GroupVotes, own: Sequence[receipts.Receipt], *, is_decided: bool
+    ) -> None:
+        self._stored += [(votes, each) for each in own if is_decided]
+        store(votes, own, is_decided=is_decided)
+
+    def _check_receipts(self, applier: Applier, index: int) -> None:
+        for votes, each in self._stored:
+            batch = self._batches.get((applier.guard.group, each.origin, each.incarnation, each.sequence))
+            if batch is not None and votes is applier.keyspace.transactions:  # A rehearsal has its own votes.
+                batch.require(batch.jobs_index in {0, index}, "has jobs that are committed twice")
+                batch.jobs_index = index
+                batch.check_jobs()
+
     def _execute(self, execute: Method, applier: Applier, logged: RequestBatch) -> Any:
+        self._stored.clear()
         replies, index = execute(applier, logged), applier.applied_index + 1
         name = applier.guard.group, logged.origin, logged.incarnation, logged.sequence
         # Only the state of a running replica knows its group.
         if applier.guard is UNGUARDED or (batch := self._batches.get(name)) is None:
             return replies
+        self._check_receipts(applier, index)
         if not batch.index:
             batch.index, batch.replies = index, list(map(whole, replies))
             self.executed.append(batch)
@@ -143,6 +181,7 @@ class Writes:
             index == batch.index and name not in self._in_entry,
             f"was executed in entry {batch.index}, and again in entry {index}",
         )
+        batch.check_jobs()
         self._in_entry.add(name)
         batch.may_differ |= applier.keyspace.interceptor is not None
         batch.check_replies(replies, "when it was applied again")

@@ -305,6 +305,8 @@ class RandomRun(Run):
             self.layouts.start(mean_ms=self.rng_of("layout changes").choice((300, 600, 1500)))
         if kind is Kind.CACHES:
             self.caches.start(mean_ms=rng.choice((2, 5, 20)), congestions=(0, 0.05, 0.3))
+        if kind is Kind.PLAIN and not self.cluster.has_front_ends:
+            self.feeds.start(self.rng_of("listeners"))
         if self.shape.front_ends and kind is not Kind.CHANGES:
             self._start_front_end_clients()
             self._step_until(events.processed + int((self._steps - events.processed) * CALM_SHARE))

@@ -26,6 +26,8 @@ from redraft.replica.state import change_streams
 from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.availability import Availability
+from redraft.simulation.checkers.change_feed import ChangeFeeds
+from redraft.simulation.checkers.changed_keys import ChangedKeys
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
@@ -33,12 +35,15 @@ from redraft.simulation.checkers.job_writes import JobWrites
 from redraft.simulation.checkers.leadership import Leadership
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
+from redraft.simulation.checkers.logins import Logins
 from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.power_cuts import PowerCuts
 from redraft.simulation.checkers.probes import ProbedQueues
 from redraft.simulation.checkers.read_sets import ReadSets
 from redraft.simulation.checkers.read_values import ReadValues
 from redraft.simulation.checkers.reads import Reads
+from redraft.simulation.checkers.resting import Resting
+from redraft.simulation.checkers.served_reads import ServedReads
 from redraft.simulation.checkers.shared_fates import SharedFates
 from redraft.simulation.checkers.states import States
 from redraft.simulation.checkers.true_time import TrueTime
@@ -219,6 +224,7 @@ class Run(ABC):
         )
         leases = Leases(cluster)
         self.reads, self.writes = Reads(cluster, leases), Writes()
+        self.feeds = ChangeFeeds(cluster, ChangedKeys(self._applies), self.writes)
         self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
         self.diagnostics = Diagnostics(cluster, self.rng_of("diagnostics"))
         self.visitors = Visitors(cluster, self.rng_of("visitors"))
@@ -264,10 +270,11 @@ class Run(ABC):
             Availability(cluster)
             Contacts(cluster)
         Leadership(cluster)
+        cluster.on_turn += [LockInvariants().turned, Resting().turned]
         if cluster.has_front_ends:
             contention = Contention()
             self._counts += [contention.counts, Delegations(cluster).counts]
-            cluster.on_turn += [LockInvariants().turned, contention.turned]
+            cluster.on_turn.append(contention.turned)
 
     def rng_of(self, purpose: str) -> random.Random:
         """Return a separate random generator for `purpose`, so that its draws don't perturb the others."""
@@ -310,7 +317,8 @@ class Run(ABC):
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
             others = ReadValues(self.cluster), self.true_time, self.messages, self.visitors
-            for watcher in (self.points, self._applies, *checkers, *others):
+            of_nodes = self.feeds, Logins(self.cluster), ServedReads(self._applies)
+            for watcher in (self.points, self._applies, *checkers, *others, *of_nodes):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
             # are too short to leave gaps in the change feed.
@@ -363,6 +371,7 @@ class Run(ABC):
             self._converge()
         self.queues.drain()
         self.caches.settle()
+        self.feeds.settle()
         self.searches.settle()
         self.changes.settle()
         self.clients.read_all()

@@ -19,8 +19,8 @@ from redraft.replica.snapshot_conversion import (
     open_checkpoint,
 )
 from redraft.replica.state.migration.write_history import observe
+from redraft.simulation.checkers.keyspace_invariants import check_keyspace
 from redraft.simulation.checkers.states import require_equal
-from redraft.simulation.state.keyspace_invariants import check_keyspace
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.engine.disk_engine import DiskEngine

@@ -11,6 +11,7 @@ from redraft.commands.semantics import NEWEST
 from redraft.raft.entry import EntryKind
 from redraft.replica.request_batch import encode_clock_offset, encode_payload
 from redraft.simulation.checkers.atomic_commit import AtomicCommit
+from redraft.simulation.checkers.changed_keys import ChangedKeys
 from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.progress import check_slots
 from redraft.simulation.runs.run import Summary
@@ -64,6 +65,7 @@ class StateRun:
                     DrawnEntries(schedule).play(summary)
                 continue
             MovedSlots(applies)
+            ChangedKeys(applies)
             commits = AtomicCommit(applies)
             with (
                 capture_logs(schedule.trace),
