@@ -171,7 +171,7 @@ class AtomicCommit:
                 self._report(name, mixed.voted(group, None))
             if words[2] == b"PREPARE" and is_yes(reply):
                 self._check_watched(ctx, name)
-            elif words[2] == b"COMMIT" and reply.startswith(b"$") and ctx.keyspace.interceptor is None:
+            elif words[2] == b"COMMIT" and executed and ctx.keyspace.interceptor is None:
                 self._transactions[name].replies[group] = decode_replies(reply)
                 self._promise(name, {})
         for name in sorted(before.keys() - votes.keys()):

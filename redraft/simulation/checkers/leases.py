@@ -6,6 +6,7 @@ checks find the cause without one.
 - A leader's lease and its grants end no later than the promises that a quorum has really made.
   A TimeoutNow voids those promises for the rest of the term.
 - While a leader relies on its lease, no voter breaks a promise to it, and no leader of a later term exists.
+- A node has saved the length of its promises before it makes one.
 - A follower that holds a lease has all entries that a leader has committed.
 """
 
@@ -55,6 +56,8 @@ class Leases:
         if type(message) is Ping:
             self._pinged_ms.setdefault((sender, message.round), cluster.machines[sender].clock.now_ms())
         elif type(message) is Pong and (leader := cluster.node(receiver)) and (peer := cluster.node(sender)):
+            is_saved = cluster.machines[sender].metadata.promise_ms >= peer.context.config.timing.promise_ms
+            Checker.LEASES.require(is_saved, f"node {sender} would forget its promise at a restart")
             drift = leader.context.config.clock_drift_percent_max / 100
             length_ms = peer.context.config.timing.promise_ms * (1 - drift) + ROUNDING_MS
             until_ms = self._pinged_ms.get((receiver, message.round), -inf) + length_ms

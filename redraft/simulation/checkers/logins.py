@@ -1,4 +1,8 @@
-"""Checks that no node would accept a login by older users once a change of them has been acknowledged."""
+"""Checks that a change of the users is in force everywhere, whether or not a client logs in.
+
+- Once a change is acknowledged, no node trusts an older version of the users.
+- A node confirms only a version that it has saved.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from redraft.node.control.cluster_users import ClusterUsers, Edit
+from redraft.node.transport.node_messages import AclVersion
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import wrapped
@@ -18,6 +23,7 @@ class Logins:
         self._version = 0
         """A version of the users that an acknowledged change has reached."""
         cluster.on_turn.append(self._check)
+        cluster.on_message.append(self._sent)
 
     def watching(self) -> AbstractContextManager[None]:
         return wrapped(ClusterUsers, change=self._change)
@@ -28,6 +34,12 @@ class Logins:
         self._version = max(self._version, version)
         for process in self._cluster.processes:
             self._check(process)
+
+    def _sent(self, sender: int, _receiver: int, _group: int, message: object) -> None:
+        if type(message) is AclVersion:
+            saved = self._cluster.machines[sender].metadata.topology
+            is_saved = saved is not None and saved.acl.version >= message.version
+            Checker.REPLIES.require(is_saved, f"node {sender} confirms users that it has not saved")
 
     def _check(self, process: Process) -> None:
         if self._version and (users := process.node.users).acl.version < self._version:

@@ -1,6 +1,6 @@
 """Holds each read that a replica answers against the state of its keys, whatever values they have.
 
-- No key of the read is locked, frozen or another group's.
+- No key of the read is locked, frozen or another group's.  A read of whole slots finds no lock in them.
 - The keys of a read over several groups have not changed since its node sent the parts.  All replies thus
   show that instant.
 - A long read gives the reply that it would have given at once.
@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
@@ -20,13 +20,13 @@ from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.replica.apply import Applier
 from redraft.replica.state import group_reads
-from redraft.replica.state.request_slots import keys_of_request, keys_of_requests
+from redraft.replica.state.request_slots import keys_of_request, keys_of_requests, slots_of_request
 from redraft.replica.state.slot_guard import ScannedRequest, requests_of
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.server import words_in
 from redraft.simulation.world.violations import Checker, ViolationError
-from redraft.storage.keyspace.group_votes import LOCKING
+from redraft.storage.keyspace.group_votes import LOCKING, Vote
 from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.transactions.reads import lookups, single_reads
 
@@ -62,7 +62,16 @@ class ServedReads:
             return replies
         for request, reply in zip(requests_of(data), replies, strict=False):
             since, start = self._sent.get((applier.guard.group, data[start : request.end])), request.end
-            for key in _answered_keys(request, reply):
+            if type(reply) is bytes and (
+                reply in (REFUSED, POSTPONED, *NULL_ARRAY) or reply.startswith(b"-")
+            ):
+                continue
+            keys = _answered_keys(request, reply)
+            if keys is None:
+                slots = slots_of_request(request.number, request.slot, request.words)
+                is_free = all(vote.slot_set.isdisjoint(slots) for vote in _locking(keyspace))
+                Checker.READS.require(is_free, f"{request.words} has read slots with locked keys")
+            for key in sorted(keys or ()):
                 if _is_withheld(keyspace, key):
                     raise ViolationError(Checker.READS, f"{request.words} has read the withheld {key!r}")
                 if since is not None and keyspace.has_changed(key_slot(key), key, since):
@@ -71,11 +80,10 @@ class ServedReads:
         return replies
 
 
-def _answered_keys(request: ScannedRequest, reply: Reply) -> Sequence[bytes]:
-    if type(reply) is bytes and (reply in (REFUSED, POSTPONED, *NULL_ARRAY) or reply.startswith(b"-")):
-        return ()
+def _answered_keys(request: ScannedRequest, reply: Reply) -> Collection[bytes] | None:
+    """Return the keys that a reply shows, or None for all keys of the request's slots."""
     if request.words[:2] != [b"REDRAFT", group_reads.NAME]:
-        return sorted(keys_of_request(request.number, request.words) or ())
+        return keys_of_request(request.number, request.words)
     replies = group_reads.decode_found(whole(reply)).replies
     asked = zip(group_reads.requests_of_lookup(request.words), replies, strict=False)
     return keys_of_requests(b"".join(each for each, found in asked if found)) or ()
@@ -86,8 +94,13 @@ def _is_withheld(keyspace: Keyspace, key: bytes) -> bool:
     moves = ownership.outgoing.values() if ownership is not None else ()
     if not keyspace.serves(slot) or any(each.frozen and slot in each.slots for each in moves):
         return True
-    votes = (vote for vote in keyspace.transactions.votes.values() if vote.phase in LOCKING)
-    return any(slot in vote.slot_set if vote.keys is None else key in vote.keys for vote in votes)
+    return any(
+        slot in vote.slot_set if vote.keys is None else key in vote.keys for vote in _locking(keyspace)
+    )
+
+
+def _locking(keyspace: Keyspace) -> list[Vote]:
+    return [vote for vote in keyspace.transactions.votes.values() if vote.phase in LOCKING]
 
 
 def _make_slices(make: Method, executor: ReadExecutor, read: Read, long_read: LongRead) -> None:

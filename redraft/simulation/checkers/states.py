@@ -67,9 +67,11 @@ class States:
                 self._records |= process.node.topology.records
                 self.check(f"node {process.number}", replica, saves=phase not in self._phases)
                 self._phases.add(phase)
+            if replica.raft.is_uninitialized or group in self._skipping:
+                continue
             counters = _counters(applier)
             first = self._counters.setdefault((group, applier.applied_index), counters)
-            if counters != first and applier.applied_index and group not in self._skipping:
+            if counters != first and applier.applied_index:
                 where = f"node {process.number} has group {group}, and as of entry {applier.applied_index}"
                 raise ViolationError(Checker.REPLICAS, f"{where} it counts {counters}, not {first}")
 
