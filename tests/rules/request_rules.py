@@ -189,6 +189,11 @@ CONFIRMATION_WAITS_FOR_BACKLOG = Rule(
     "backlog.",
     without_it="The node learns of the subscription after it has discarded the messages.",
 )
+CHANGES_REACH_LISTENERS = Rule(
+    "A node with tracking clients gets each changed key once and in log order, unless it is warned of a "
+    "loss. While a group keeps its leader, this happens before the node answers the write.",
+    without_it="A client that has just written a key still finds the old value in its cache.",
+)
 MISSED_CHANGES_INVALIDATE_ALL = Rule(
     "A node that may have missed changes invalidates all keys that its clients track.",
     without_it="A client keeps a stale copy in its cache.",

@@ -9,9 +9,10 @@ When keyspace notifications are enabled, all nodes listen, but only nodes with m
 tracking clients *ask* for the changes.  The others receive them on a best-effort basis, within a
 `BroadcastBudget`.
 
-A listener that asks receives each change exactly once, in log order, and before its node answers the write.
-Otherwise it is notified that changes may have been lost.  That happens after a gap, when a link breaks, when
-groups are added or removed, and repeatedly while a group's leader is unreachable.
+A listener that asks receives each change exactly once and in log order.  Tracking clients get it before their
+node answers the write, except from a new leader that has yet to catch up.  Otherwise the listener is notified
+that changes may have been lost.  That happens after a gap, when a link breaks, when groups are added or
+removed, when a replica can't continue the leader's reports, and repeatedly while a leader is unreachable.
 
 Most of these lose nothing in the end, so `on_gap` separately reports the changes that will never arrive.
 """
@@ -201,8 +202,12 @@ class ChangeFeed:
             self._send(replica, backlog, changes)
             if changes and self._event_classes and self._must_ask:
                 self._broadcast(KeysChanged(group, previous, through, False, changes))
-        elif changes and group in self._heard and previous <= self._delivered[group]:
-            self.on_changes(0, NO_GROUP, KeysChanged(group, previous, through, False, changes))
+        elif changes and group in self._heard:
+            if previous <= self._delivered[group]:
+                self.on_changes(0, NO_GROUP, KeysChanged(group, previous, through, False, changes))
+            elif self._is_tracking:
+                # The leader has yet to report earlier entries, but this node is about to answer these writes.
+                self._lost()
         missed, backlog.recorder.missed = backlog.recorder.missed, [] if "m" in self._event_classes else None
         if missed and self.listener is not None:
             self.listener.missed(missed)

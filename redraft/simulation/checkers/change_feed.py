@@ -7,7 +7,8 @@ the keys that are owed at that moment, because the listener then forgets all tha
 - The changes of a group arrive in order, and those of an entry only once.
 - When a report reaches an entry, the entry's keys have arrived or are excused.  If they are skipped in the
   middle of a group's reports, the subscribers are told of a gap.
-- A node with tracking clients answers a write only when the keys up to its entry have arrived or are excused.
+- A node with tracking clients answers a write only when its entry's keys have arrived or are excused, unless
+  a later term has begun.
 - Once the faults have ended, a node that asks for the changes gets them all.
 """
 
@@ -29,6 +30,7 @@ from redraft.simulation.checkers.changed_keys import ChangedKeys
 from redraft.simulation.checkers.writes import Batch, Writes
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import replaced, wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
 
@@ -40,6 +42,7 @@ DELIVERED_MS = 3000
 @dataclass(slots=True)
 class _Owed:
     index: int
+    term: int
     keys: set[bytes]
     warnings: int
     """The number of warnings that the listener had got before the entry."""
@@ -69,14 +72,14 @@ class _Listener:
         if self._inner is not None:
             self._inner.lost()
 
-    def first_owed(self, group: int) -> _Owed | None:
-        """Return the first entry of a group whose keys have neither arrived nor been excused."""
-        return next((each for each in self.owed[group] if each.warnings == self.warnings), None)
+    def unexcused(self, group: int) -> list[_Owed]:
+        """Return the entries of a group whose keys have neither arrived nor been excused."""
+        return [each for each in self.owed[group] if each.warnings == self.warnings]
 
 
 class ChangeFeeds:
-    def __init__(self, cluster: Cluster, changed: ChangedKeys, writes: Writes) -> None:
-        self._cluster, self._is_switching = cluster, False
+    def __init__(self, cluster: Cluster, applies: FirstApplies, changed: ChangedKeys, writes: Writes) -> None:
+        self._cluster, self._applies, self._is_switching = cluster, applies, False
         changed.observers.append(self._applied)
         writes.on_answer.append(self._answered)
 
@@ -109,7 +112,7 @@ class ChangeFeeds:
             feed = process.node.change_feed if hasattr(process, "node") else None  # It may still be starting.
             if feed is not None and feed.is_listening and feed.listener is not None:
                 listener = _listener_of(feed)
-                listener.owed[group].append(_Owed(index, keys, listener.warnings))
+                listener.owed[group].append(_Owed(index, self._applies.term, keys, listener.warnings))
 
     def _on_changes(
         self, handle: Callable[..., None], feed: ChangeFeed, peer: int, of: int, report: KeysChanged
@@ -136,21 +139,25 @@ class ChangeFeeds:
                 )
 
     def _answered(self, batch: Batch) -> None:
-        assert self._cluster.running is not None
-        feed = self._cluster.running.node.change_feed
-        if feed._is_tracking and batch.group in feed._heard:
-            owed = _listener_of(feed).first_owed(batch.group)
-            batch.require(owed is None or owed.index > batch.index, f"is answered before the change {owed}")
+        cluster, group = self._cluster, batch.group
+        feed = cluster.running.node.change_feed if cluster.running is not None else None
+        if feed is not None and feed._is_tracking and group in feed._heard:
+            for owed in _listener_of(feed).unexcused(group):
+                if owed.index == batch.index:
+                    terms = (cluster.invariants.term_of(each.number, group) for each in cluster.processes)
+                    batch.require(max(terms) > owed.term, f"is answered before the change {owed}")
 
     def settle(self) -> None:
         """Wait until the nodes that ask for changes have all those that they are owed now."""
         self._is_switching = False
         feeds = [each.node.change_feed for each in self._cluster.processes]
         listeners = [_listener_of(feed) for feed in feeds if feed._is_tracking or feed._is_subscribed]
-        due = [(each, group, each.first_owed(group)) for each in listeners for group in list(each.owed)]
+        due = [
+            (each, group, owed) for each in listeners for group in each.owed for owed in each.unexcused(group)
+        ]
 
         def undelivered() -> list[_Owed]:
-            return [owed for each, group, owed in due if owed and each.first_owed(group) is owed]
+            return [owed for each, group, owed in due if owed in each.unexcused(group)]
 
         if undelivered() and not self._cluster.events.run(
             DELIVERED_MS * MS, lambda: not undelivered(), every_us=20 * MS

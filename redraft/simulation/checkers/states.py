@@ -31,6 +31,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import collection_id
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace.recent_writes import Precision
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.records import GroupRecord
 from redraft.topology.slots import slots_in
@@ -149,7 +150,9 @@ def _counters(applier: Applier) -> object:
     keyspace, votes = applier.keyspace, applier.keyspace.transactions
     of_keys = keyspace.counts, keyspace.collections_made, keyspace.expired_keys, keyspace.expired_fields
     of_locks = len(votes.votes), len(votes.claims), votes.commits
-    return of_keys, of_locks, applier.clock_ms, len(keyspace.recent_writes.current), keyspace.outbox.size
+    recent = keyspace.recent_writes  # Release 0.1 tracks only slots, so its table of keys is not saved.
+    written = len(recent.current) if recent.precision is not Precision.SLOT else 0
+    return of_keys, of_locks, applier.clock_ms, written, keyspace.outbox.size
 
 
 def _transaction_phase(applier: Applier) -> object:

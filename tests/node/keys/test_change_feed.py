@@ -1,0 +1,31 @@
+"""The change feed tells a node of each change, or warns it, before that node answers the write."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+from redraft.node.keys.change_feed import ChangeListener
+from redraft.node.transport.keyspace_messages import KeysChanged
+from redraft.node.transport.node_messages import NO_GROUP
+from tests.rules import checks, request_rules
+from tests.support.node.cluster_in_memory import elected_cluster, follower
+
+
+@checks(request_rules.CHANGES_REACH_LISTENERS)
+def test_follower_that_is_ahead_of_the_leaders_reports_warns_before_it_answers_a_write(monkeypatch):
+    """The follower began to record after the last reported entry, so it can't deliver its own changes."""
+    cluster = elected_cluster()
+    leader, number = cluster.leader(), follower(cluster)
+    cluster.call(number, [b"SET", b"earlier", b"1"], write=True)
+    cluster.run(200)
+    monkeypatch.setattr(cluster.nodes[leader].change_feed, "_send", lambda *_: None)
+    feed, index = cluster.nodes[number].change_feed, cluster.nodes[number].replicas[1].applier.applied_index
+    feed.listener = listener = Mock(ChangeListener)
+    feed.set_tracking(on=True)
+    feed.on_changes(leader, NO_GROUP, KeysChanged(1, index - 1, index - 1, True, []))
+    listener.reset_mock()
+
+    cluster.call(number, [b"SET", b"key", b"1"], write=True)
+    cluster.run(200)
+
+    listener.lost.assert_called_once()
