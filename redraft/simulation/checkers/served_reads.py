@@ -107,7 +107,7 @@ def _make_slices(make: Method, executor: ReadExecutor, read: Read, long_read: Lo
     applier, (request,) = read.replica.applier, read.requests
     first = next(requests_of(request.data))
     # On disk, a second read would fill the cache, and so hide the paths for cold data.
-    if applier.disk is None and b"RAND" not in first.words[0].upper():
+    if applier.disk is None and b"RAND" not in b" ".join(first.words).upper():
         data, marks = request.data[: first.end], [(1, request.proto)]
         with suppress(ExpiredKeyError):
             (expected,) = Applier.read(applier, data, marks, read.clock_ms, reply_bytes_max=GIB)
