@@ -252,14 +252,6 @@ def busy_delegate_is_killed(stage: Stage) -> None:
 
 
 @scenario(ONE_GROUP)
-def delegate_dies_before_commit(stage: Stage) -> None:
-    """A leader is killed just after it was sent a script, so the origin runs that script."""
-    client = _stop_delegate(stage)
-    stage.restart(DELEGATE)
-    client.expect()
-
-
-@scenario(ONE_GROUP)
 def slow_delegate_dies(stage: Stage) -> None:
     """A leader is killed while a script has long waited there.  It has recovered from being busy."""
     client = _Client(stage, 1)

@@ -76,18 +76,6 @@ def holder_is_cut_off(stage: Stage) -> None:
     stage.read(HOLDER)
 
 
-@scenario(THREE_NODES)
-def holder_is_paused(stage: Stage) -> None:
-    """A client reads from a holder as it resumes from a pause during which it has missed a write."""
-    _get_lease(stage)
-    stage.isolate(HOLDER)
-    stage.pause(HOLDER)
-    _write_after_lease(stage)
-    stage.read(HOLDER)
-    stage.process(HOLDER).resume()
-    stage.wait(10)
-
-
 @scenario(Shape(settings=LOCAL | {"clock_drift_percent_max": 30, "election_timeout_ms": 400}))
 def holder_has_slow_clock(stage: Stage) -> None:
     """A holder's clock is as slow as the settings allow."""

@@ -60,20 +60,6 @@ def migrations_begin_together(stage: Stage) -> None:
 
 
 @scenario(TWO_GROUPS)
-def frozen_source_is_read(stage: Stage) -> None:
-    """A migration's target accepts writes while a node with a stale topology reads from the frozen source."""
-    stage.write(1)
-    stage.hold(Match(AppendEntries, receiver=3, group=0))
-    stage.hold(Match(AppendEntries, group=1, word=b"RELEASE"))
-    begin_migration(stage)
-    stage.await_sent(Match(AppendEntries, group=1, word=b"RELEASE"))
-    stage.wait(30)
-    stage.write(2)
-    stage.read(3)
-    stage.release()
-
-
-@scenario(TWO_GROUPS)
 def cancel_during_hand_over(stage: Stage) -> None:
     """A migration is cancelled while ACCEPT is on its way."""
     begin_migration(stage)

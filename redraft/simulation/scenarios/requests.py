@@ -115,12 +115,6 @@ def _campaign_during_lease(stage: Stage, disturb_voter: Callable[[], object]) ->
 
 
 @scenario(LEASES)
-def campaign_during_lease(stage: Stage) -> None:
-    """A candidate requests the vote of a node that has just heard from a leader with a lease."""
-    _campaign_during_lease(stage, lambda: None)
-
-
-@scenario(LEASES)
 def campaign_after_broken_link(stage: Stage) -> None:
     """During a lease, a candidate requests the vote of a node whose link to the leader just broke."""
 

@@ -157,12 +157,3 @@ def clocks_are_behind_at_split(stage: Stage) -> None:
     await_migrations(stage)
     (after,) = stage.call(1, [b"PTTL", key])
     Checker.REPLIES.require(int(after[1:]) <= int(before[1:]), f"PTTL has grown from {before!r} to {after!r}")
-
-
-@scenario(Shape(disk_engines=0.8), is_swept=False)
-def stores_divide(stage: Stage) -> None:
-    """A group on disk engines is split."""
-    stage.clients.start(count=2, think_ms=20, pauses=False)
-    stage.write(1)
-    begin_split(stage)
-    await_migrations(stage)

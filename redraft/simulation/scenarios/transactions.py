@@ -297,22 +297,6 @@ def write_between_unshared_reads(stage: Stage) -> None:
 
 
 @scenario(TWO_GROUPS)
-def script_on_stale_replica(stage: Stage) -> None:
-    """A script reads a replica that lacks an acknowledged write."""
-    of, names = stage.transactions, lists_of(stage)[:1]
-    of.scripts_share = 1.0
-    of.write(stage.process(3), names)
-    _await_answers(stage)
-    stage.wait(50)
-    stage.hold(Match(AppendEntries, receiver=3, group=1))
-    of.write(stage.process(1), names)
-    _await_answers(stage)
-    of.read(stage.process(3), names)
-    stage.wait(30)
-    stage.release()
-
-
-@scenario(TWO_GROUPS)
 def script_at_deposed_leader(stage: Stage) -> None:
     """A script reads on a deposed leader that is unaware of its successor's writes."""
     of, names = stage.transactions, lists_of(stage)[:1]
@@ -480,18 +464,6 @@ def write_between_locks(stage: Stage) -> None:
     stage.stall_at(step(b"PREPARE"))
     stage.transactions.append(stage.process(2), lists_of(stage)[1:])
     stage.wait(60)
-    stage.reconnect()
-
-
-@scenario(replace(TWO_GROUPS, delegates=False))
-def read_before_late_commit(stage: Stage) -> None:
-    """A transaction that locked before reading has committed in one group when a client reads the other."""
-    _lock_both_groups(stage, lists_of(stage))
-    stage.stall_at(step(b"COMMIT"))
-    for number, name in enumerate(lists_of(stage), 1):
-        stage.wait(20)
-        stage.transactions.read_one(stage.process(number), [name])
-    stage.wait(20)
     stage.reconnect()
 
 

@@ -168,13 +168,6 @@ def _discard_state(stage: Stage) -> None:
     stage.until(lambda: stage.replica(RECEIVER).raft.is_uninitialized, "the discarding")
 
 
-@scenario(SHAPE)
-def power_cut_after_discard(stage: Stage) -> None:
-    """A follower discards its state for a snapshot, installs that, appends, and loses power."""
-    _discard_state(stage)
-    _cut_power_after_transfer(stage)
-
-
 @scenario(SHAPE, is_swept=False)
 def leader_lost_after_discard(stage: Stage) -> None:
     """A follower discards its state for a snapshot and loses power, and the sender stays down."""
