@@ -105,23 +105,24 @@ def _locking(keyspace: Keyspace) -> list[Vote]:
 
 def _make_slices(make: Method, executor: ReadExecutor, read: Read, long_read: LongRead) -> None:
     applier, (request,) = read.replica.applier, read.requests
-    first = next(requests_of(request.data))
+    first, replies = next(requests_of(request.data)), list[Reply]()
     # On disk, a second read would fill the cache, and so hide the paths for cold data.
     if applier.disk is None and b"RAND" not in b" ".join(first.words).upper():
         data, marks = request.data[: first.end], [(1, request.proto)]
         with suppress(ExpiredKeyError):
-            (expected,) = Applier.read(applier, data, marks, read.clock_ms, reply_bytes_max=GIB)
-            long_read.slices = _compared(long_read.slices, whole(expected))
+            replies = Applier.read(applier, data, marks, read.clock_ms, reply_bytes_max=GIB)
+            long_read.slices = _appending(long_read.slices, replies)
             next(long_read.slices)
     make(executor, read, long_read)
+    if len(replies) == 2:
+        expected, found = map(whole, replies)
+        is_same = b"-" in (found[:1], expected[:1]) or sorted(words_in(found)) == sorted(words_in(expected))
+        Checker.READS.require(is_same, f"{first.words} replies {found!r:.300}, not {expected!r:.300}")
 
 
-def _compared(slices: Slices, expected: bytes) -> Slices:
-    """Yield once, so that closing this generator closes `slices`, and then run these."""
+def _appending(slices: Slices, replies: list[Reply]) -> Slices:
+    """Run `slices`, and append their reply.  After one `next`, closing this generator closes them too."""
     with closing(slices):
         yield
-        reply = yield from slices
-    found = whole(reply)
-    is_same = b"-" in (found[:1], expected[:1]) or sorted(words_in(found)) == sorted(words_in(expected))
-    Checker.READS.require(is_same, f"a long read replies {found!r:.300}, not {expected!r:.300}")
-    return reply
+        replies.append((yield from slices))
+    return replies[-1]
