@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
-from redraft.commands.semantics import RELEASED
+from redraft.commands.semantics import RELEASE_0_1, RELEASE_0_2, RELEASE_0_7, RELEASED
 from redraft.simulation.faults.aim import Aim
 from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
 from redraft.simulation.faults.rare_outcomes import SITES
@@ -69,7 +69,7 @@ FEATURES = {
     "migrations": (3, 5),
     "mixed writes": (7, 8),
     "old nodes": (1, 4),
-    "old pipelines": (1, 8),
+    "old pipelines": (1, 5),
     "ordered pipelines": (1, 2),
     "outage": (1, 2),
     "overload": (1, 3),
@@ -84,6 +84,8 @@ SITES_SHARES = ((0, 1), (1, 8), (1, 5), (1, 3))
 """The possible shares of the runs in which each site of rare outcomes is on."""
 THRESHOLDS_SHARES = ((1, 10), (1, 3), (2, 3))
 """The same for each family of thresholds."""
+OLD_RELEASES = (*RELEASED[:-1], RELEASE_0_1, RELEASE_0_1, RELEASE_0_2, RELEASE_0_7)
+"""The releases for which the server keeps the most code of their own have more turns."""
 AGES = (
     None,
     None,
@@ -214,7 +216,7 @@ class RandomRun(Run):
             groups,
             settings | self._read_mode | {"ordered_pipelines": self._has("ordered pipelines")},
             old_nodes=[number for number in range(1, nodes + 1) if is_mixed and rng.random() < 0.6],
-            old_semantics=turns.turn("release", RELEASED[:-1]),
+            old_semantics=turns.turn("release", OLD_RELEASES),
             front_ends=front_ends,
             all_slots=has_transactions and self._has("flushes"),
             one_tag=rng.random() < 0.5,
@@ -365,7 +367,7 @@ class RandomRun(Run):
         rng, is_for_queues = self._rng, self.kind is Kind.QUEUES
         self.transactions.protocols = self.queues.protocols = (2, 3)
         if self._has("visitors"):
-            self.visitors.start(mean_ms=60)
+            self.visitors.start(mean_ms=25, may_write=not shape.all_slots)
         if not self.shape.all_slots and self._has("logins"):
             self.users.start(mean_ms=10)
         may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
@@ -501,6 +503,10 @@ def _settings(rng: random.Random, factor: int) -> dict[str, Any]:
         "request_timeout_ms": rng.choice((600, 1500)),
         "snapshot_bytes_per_s": rng.choice((64 << 10, 0)),
         "notify_keyspace_events": rng.choice(("", "", "", "AKE", "AKEm")),
+        "protected_mode": "yes",
+        "sentinel_auth": rng.random() < 0.5,
+        "script_memory_limit": 32 << 20,
+        "commandlog_request_larger_than": rng.choice((40, 1 << 20)),
         **_tuning(rng),
     }
 

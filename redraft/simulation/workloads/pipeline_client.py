@@ -185,6 +185,10 @@ class PipelineClient:
         return [each for each in self.setup if each[0] == b"SELECT"]
 
     @property
+    def is_restricted(self) -> bool:
+        return any(each[0] == b"AUTH" for each in self.setup)
+
+    @property
     def database(self) -> int:
         return sum(int(number) for _select, number in self.selection)
 
@@ -350,8 +354,7 @@ class PipelineClient:
                 )
 
     def _check_denial(self, commands: Commands, reply: bytes) -> None:
-        is_restricted = any(each[0] == b"AUTH" for each in self.setup)
-        Checker.REPLIES.require(is_restricted, f"{commands} got {reply!r}")
+        Checker.REPLIES.require(self.is_restricted, f"{commands} got {reply!r}")
 
     def _check_increment(self, key: bytes, value: int) -> None:
         Checker.REPLIES.require(value > self._latest[key], f"a pipeline saw {key!r} go back to {value}")

@@ -18,6 +18,7 @@ from itertools import count, islice
 from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
 from redraft.commands.semantics import NEWEST
+from redraft.simulation.checkers.progress import ANSWERED_MS
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.pipeline_client import (
     ANY_KEY,
@@ -44,8 +45,10 @@ BEAT_US = 6 * MS
 """Clients that pause go on at a multiple of this time, so that their pipelines share bundles."""
 CUT_SHARE = 0.2
 """The fraction of pipelines that arrive in two pieces."""
-LEAVING_SHARE = 0.04
-"""The fraction of pipelines whose client disconnects without waiting for the replies."""
+LEAVING_SHARES = (0.04, 0.04, 0.2)
+"""The possible fractions of pipelines whose connection ends without waiting for the replies."""
+STALLED_SHARE, STALL_US = 0.15, 30 * MS
+"""The fraction of pipelines whose client is slow to read the replies, and its longest delay."""
 NEIGHBORS_SHARE, MIGRATING_SHARE = 0.1, 0.6
 """The fractions of new clients whose keys are all in one group: any group, or one that is giving up slots."""
 PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -incrby")
@@ -59,6 +62,7 @@ class Pipelines:
         self._cluster, self._rng = cluster, rng
         self._tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
         self._active = True
+        self._leaving_share = rng.choice(LEAVING_SHARES)
         self._clients: list[PipelineClient] = []
         self._connections: dict[PipelineClient, tuple[Process, str, Session]] = {}
         self._numbers, self._ledger = count(10), Ledger()
@@ -91,6 +95,9 @@ class Pipelines:
         if not self._active:
             return
         self._cluster.events.after(self._rng.randrange(300 * MS), self._change_permissions)
+        self._set_permissions()
+
+    def _set_permissions(self) -> None:
         if alive := self._upgraded():
             rules = [b"on", b"nopass", b"~*", b"&*", *self._rng.choice(PERMISSIONS).split()]
             self._rng.choice(alive).server.call([[b"ACL", b"SETUSER", OWN, *rules]], lambda _replies: None)
@@ -187,9 +194,14 @@ class Pipelines:
             [] if client.is_old else client.keys, client.database, client.model
         )
         session, cut = self._connections[client][2], rng.random() if rng.random() < CUT_SHARE else 1.0
+        if rng.random() < STALLED_SHARE:
+            session.stall(rng.randrange(STALL_US))
         session.send([*setup, *(words for each in operations for words in each.sent)], answered, cut=cut)
-        if turns and rng.random() < LEAVING_SHARE:
-            self._cluster.events.after(rng.randrange(10 * MS), rng.choice((session.close, session.hang_up)))
+        if turns and rng.random() < self._leaving_share:
+            leave = rng.choice((session.close, session.hang_up, session.kill, session.kill))
+            self._cluster.events.after(rng.choice((0, rng.randrange(STALL_US))), leave)
+        if turns and client.is_restricted:
+            self._set_permissions()
         marked = [each for each in operations if each.mark]
         self._observe(client, marked)
 
@@ -248,8 +260,17 @@ class Pipelines:
             if client.is_certain:
                 self._send(self._rng.choice(self._cluster.processes), client, client.final_reads(), 0, None)
 
+    def _check_front_ends(self) -> None:
+        def leftovers() -> list[str]:
+            return [text for each in self._cluster.processes for text in each.server.leftovers]
+
+        if self._cluster.has_front_ends:
+            self._cluster.events.run(ANSWERED_MS * MS, lambda: not leftovers(), every_us=10 * MS)
+            Checker.ANSWERS.require(not leftovers(), ", ".join(leftovers()))
+
     def check(self) -> None:
         self._watchers.check()
+        self._check_front_ends()
         repeated = [increment for increment, times in self._ledger.increments.items() if times > 1]
         Checker.SERIALIZABILITY.require(not repeated, f"increments were lost: {repeated}")
         for earlier, later in self._overtaken:

@@ -10,7 +10,9 @@ from __future__ import annotations
 import select
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import Protocol
 
 from redraft.base.resp import ITEMS_PER_ELEMENT, encode_request, split_replies
@@ -70,27 +72,33 @@ class Server:
         self.partly_answered_us = 0
         """When a pipeline last got some of its replies, but not yet all."""
         self._sockets: list[socket.socket] = []
+        self._ports = count(1)
         self._replies = select.epoll()
         self._reactor = _Reactor()
         self._reactor.add_flush(self._flush_node)  # The node flushes before the front end, as in production.
         self._following = NextFlush.NOW
         self.front = bare_front_end(host.node.api, self._reactor)
 
-    def session(self, proto: int = 2, *, port: str = "client", is_new: bool = False) -> Session:
+    def session(self, proto: int = 2, *, port: str = "client", address: str = "") -> Session:
         """Return a free client connection, reusing an idle one if possible, like a connection pool.
 
-        A client of another port always gets a new connection, which it must close rather than release.
+        A client of another port or with an address of its own gets a new connection, which it must close.
         """
-        if port == "client" and not is_new and (alike := [each for each in self.idle if each.proto == proto]):
+        if (
+            port == "client"
+            and not address
+            and (alike := [each for each in self.idle if each.proto == proto])
+        ):
             self.idle.remove(alike[-1])
             return alike[-1]
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         self._sockets = [*(each for each in self._sockets if each.fileno() >= 0), ours, theirs]
         self._replies.register(ours, select.EPOLLIN)
-        session = self.sessions[ours.fileno()] = Session(self, ours, proto)
+        address = address or f"127.0.0.2:{next(self._ports)}"
+        session = self.sessions[ours.fileno()] = Session(self, (ours, theirs), address, proto)
         listener = getattr(self.front, f"{port}_port")
-        self.host.run_in_turn(lambda: self.front.adopt(theirs, "127.0.0.1:0", listener))
+        self.host.run_in_turn(lambda: self.front.adopt(theirs, address, listener))
         return session
 
     def call(self, commands: Sequence[Words], then: OnReplies) -> None:
@@ -115,6 +123,19 @@ class Server:
     def _flush_node(self) -> None:
         self._following = self.host.node.flush()
 
+    @property
+    def leftovers(self) -> list[str]:
+        """What the front end must not have once all its clients are answered or gone."""
+        front = self.front
+        in_use = sum(each.input_bytes + each.output.waiting for each in front.connections.values())
+        found = {
+            "joined pipelines": front.joined_pipelines,
+            "shares of bundles": len(front.fast_path._continued) + len(front.fast_path._pops),
+            "bytes of refused commands": front.redirects.buffered_bytes,
+            "bytes of no client": front.memory.buffered_bytes - in_use,
+        }
+        return [f"node {self.host.number} has {number} {what}" for what, number in found.items() if number]
+
     def close(self) -> None:
         """Close a dead process's sockets as the kernel would, without a graceful shutdown."""
         for session in list(self.sessions.values()):
@@ -129,11 +150,11 @@ class Server:
 class Session:
     """A client's end of a connection, with one pipeline at a time."""
 
-    def __init__(self, server: Server, sock: socket.socket, proto: int) -> None:
-        self.proto = proto
+    def __init__(self, server: Server, ends: Sequence[socket.socket], address: str, proto: int) -> None:
+        self.proto, self._address = proto, address
         self._greeting = [[b"HELLO", b"3"]] if proto == 3 else []
         self._server = server
-        self._socket = sock
+        self._socket, self._other_end = ends
         self._received = b""
         self._count = 0
         self._switches = False
@@ -170,8 +191,12 @@ class Session:
             self._server.events.after(REST_US, partial(self._write, data[at:]))
 
     def _write(self, data: bytes) -> None:
+        def send() -> None:
+            with suppress(BrokenPipeError):  # A client that doesn't read hasn't seen the connection end.
+                self._socket.sendall(data)
+
         if self._may_send:
-            self._in_turn(partial(self._socket.sendall, data))
+            self._in_turn(send)
 
     def listen(self, commands: Sequence[Words], hear: Callable[[bytes], None]) -> None:
         """Subscribe, and pass all that arrives from now on to `hear`."""
@@ -182,6 +207,29 @@ class Session:
         """Return the connection to the pool."""
         if self.is_open and self._may_send:
             self._server.idle.append(self)
+
+    def stall(self, duration_us: int) -> None:
+        """Read nothing for a while, with a socket so full that the node can't send either."""
+
+        def fill() -> None:
+            size = 0
+            with suppress(OSError):
+                while True:
+                    size += self._other_end.send(bytes(RECEIVE_BYTES), socket.MSG_DONTWAIT)
+            self._server._replies.unregister(self._socket)
+            self._server.events.after(duration_us, partial(self._in_turn, partial(drain, size)))
+
+        def drain(size: int) -> None:
+            filler = self._socket.recv(size) if size else b""
+            assert filler == bytes(size), "nothing was unread when the socket was filled"
+            self._server._replies.register(self._socket, select.EPOLLIN)
+
+        self._in_turn(fill)
+
+    def kill(self) -> None:
+        """Have an operator end the connection, so that the node drops it with its commands in flight."""
+        if self.is_open:
+            self._server.call([[b"CLIENT", b"KILL", self._address.encode()]], lambda _replies: None)
 
     def hang_up(self) -> None:
         """Close the sending side; a reply may still come."""
