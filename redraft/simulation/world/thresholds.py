@@ -22,6 +22,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "base.limits": {"HELD_MESSAGES_BYTES_MAX": 8000},
         "node.peers.broadcast_budget": {"BURST_FRAMES": 1, "FRAMES_PER_S": 10},
         "node.peers.kept_messages": {"KEPT_BYTES_MAX": 6000},
+        "node.peers.publisher": {"ARRIVALS_MAX": 2},
     },
     "collections": {
         "base.apply_format": {

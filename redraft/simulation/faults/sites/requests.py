@@ -16,8 +16,9 @@ from redraft.node.node import Node
 from redraft.node.parts import NodeParts
 from redraft.node.peers import publisher
 from redraft.node.peers.peer_links import Links
+from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.sickness import LEVEL_MS
-from redraft.node.requests import prefetcher
+from redraft.node.requests import peer_replies, prefetcher
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.request_router import RequestRouter
@@ -46,6 +47,7 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 SPELL_MS = 150
 """The length of a state that must last to have an effect, such as a lag."""
+TOO_LARGE = b"-OOM The replies are too large to be forwarded\r\n"
 
 
 def _fire_early(
@@ -132,6 +134,12 @@ def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, 
             cast("GroupGateway", gateway).time_out(raft._context.request_clock.now_ms())
 
 
+def _exceed_frame(rng: random.Random, complete: Method, *arguments: object) -> None:
+    """Give a forwarded read too little room for its replies, with an error that all clients accept."""
+    with replaced(peer_replies, FORWARDED_REPLY_BYTES_MAX=rng.randrange(20), REPLY_TOO_LARGE=TOO_LARGE):
+        complete(*arguments)
+
+
 def _lacks_memory(*_arguments: object) -> None:
     raise MemoryError
 
@@ -172,4 +180,7 @@ REMOTE_SITES = {
     "tick follows new leader": Site(RaftMessages, "on_message", _sweep_at_once, ALWAYS),
     "prefetch fails": Site(prefetcher._Job, "run", _fail_prefetch, OFTEN),
     "prefetch waits": Site(prefetcher._Job, "run", _wait_for_disk, OFTEN),
+    "replies exceed a frame": Site(peer_replies.ForwardedRead, "complete", _exceed_frame, (0.01, 0.05)),
+    "parts exceed a frame": Site(peer_replies.ForwardedRead, "complete_part", _exceed_frame, OFTEN),
+    "answer has no room": Site(PeerQuestions, "has_room", returns(False), SELDOM),
 }  # fmt: skip

@@ -4,23 +4,46 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection
+from functools import partial
 from math import inf
 from typing import Any
 
+from redraft.accel.multiplexer import JOINED
+from redraft.accel.scan import KIND_WRITE
+from redraft.base.resp import error
+from redraft.commands.errors import CROSSSLOT
+from redraft.node.node_api import NodeApi
+from redraft.node.runtime.overload import Overload
 from redraft.node.runtime.scheduler import current_task
+from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.request import refuse_all
+from redraft.replica.state.request_slots import slots_of_requests
+from redraft.server.clients.pipeline import fan_out, single_commands
+from redraft.server.clients.waiting import BlockedOn
+from redraft.server.execution import long_commands, queued_commands
 from redraft.server.execution.joined_pipeline import JoinedPipeline
+from redraft.server.execution.operations import MESSAGES
+from redraft.server.execution.planner import Planner
+from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
+from redraft.server.sessions.session import Session
 from redraft.simulation.faults.sites.site import (
+    OFTEN,
     SELDOM,
     Method,
     Site,
+    raises,
     returns,
 )
+from redraft.simulation.world.patching import replaced
+from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.plan import WatchedKey
 from redraft.transactions.requests.transaction import Retries
+from redraft.transactions.scripting import interpreter
 from redraft.transactions.workspace.workspace import Workspace
 
 
@@ -41,6 +64,62 @@ def _end_slice(_rng: random.Random, execute: Method, *arguments: object, **optio
     return execute(*arguments, **options)
 
 
+def _refuse(connection: Session, requests: list[tuple[int, bytes]], *, write: bool, then: Method) -> None:
+    """Replace `Session.fan_out`, and act as a group that has just given up some of a command's slots."""
+    (part,) = single_commands(requests, connection.proto, write=write, client=connection)
+    part.submitted_ms = connection.front.node.request_clock_ms()
+    connection.block(BlockedOn.GROUPS)
+    fan_out(
+        [part],
+        lambda _part: refuse_all([part], connection.front.node.clients.refused),
+        # A block with a command on all keys is refused, and clients accept only the usual errors for that.
+        lambda replies: then([CLUSTERDOWN] if replies == [error(CROSSSLOT)] else replies),
+    )
+
+
+def _route_by_old_map(
+    rng: random.Random, way_of: Method, planner: Planner, command: ScannedCommand, **options: bool
+) -> Any:
+    """Act as if a migration had separated a command's keys after it was sent."""
+    way, connection = way_of(planner, command, **options), planner._connection
+    if way != JOINED or not MESSAGES.isdisjoint(each.number for each in command.block):
+        return way
+    groups = {connection.port.slot_map[slot] for slot in slots_of_requests(command.request)}
+    if len(groups) < 2:
+        return way
+    requests, write = [(rng.choice(sorted(groups - {0})), command.request)], command.kind == KIND_WRITE
+    return partial(_refuse, connection, requests, write=write, then=connection.send_replies)
+
+
+def _exec_by_old_map(
+    rng: random.Random, execute: Method, connection: Session, queue: CommandQueue, watched: list[WatchedKey]
+) -> None:
+    """Do the same to a block with WATCH or local commands.  Its watched keys must not seem to have moved."""
+    groups = {each.group for each in watched} or {rng.choice(connection.port.leaders.all_groups)}
+    if queue.runs_as_script or len(groups) > 1 or queued_commands._is_stamped(connection, queue):
+        execute(connection, queue, watched)
+        return
+    command = ScannedCommand(b"", b"", EXEC, KIND_WRITE, 0, 1, 0)
+    way = queued_commands._way_in_group(connection, queue, command, groups.pop(), watched)
+    if isinstance(way, int):
+        _refuse(connection, [(way, command.request)], write=True, then=connection.send_replies)
+    elif callable(way):
+        with replaced(Session, fan_out=_refuse):
+            way()
+
+
+def _refuse_long(_rng: random.Random, check: Method, *arguments: object, **options: bool) -> None:
+    check(*arguments[:-1], 0, **options)
+
+
+def _exhaust_lua(
+    rng: random.Random, enter: Method, lua: interpreter.Interpreter, *_arguments: object
+) -> None:
+    """Lack memory before a call or within the sandbox, with an error that all clients accept."""
+    with replaced(interpreter, OUT_OF_MEMORY="OOM A script lacks memory"):
+        enter(lua, rng.choice((0, lua.memory_bytes_max)), raises(lua._lua_error), ())
+
+
 SITES = {
     "group is lost": Site(Steps, "has_lost_group", returns(True)),
     "group is silent": Site(Steps, "first_silent", _any_group, SELDOM),
@@ -54,5 +133,15 @@ SITES = {
     "jobs are recalled": Site(Delegation, "is_wanted", returns(False), SELDOM),
     "step joins workspace": Site(JoinedPipeline, "_is_cheaper_alone", returns(False), (1.0,)),
     "job yields": Site(Workspace, "execute", _end_slice, SELDOM),
+    "node is starved": Site(Overload, "is_starved", returns(True)),
+    "jobs have queued too long": Site(QueueHistory, "wait_ms_max", returns(-1.0), SELDOM),
+    "locks are not awaited": Site(Steps, "lock_patience_ms", returns(0.0)),
+    "copies lack memory": Site(queued_commands, "has_room_for_copies", returns(False), (0.01, 0.05)),
+    "script lacks memory": Site(interpreter.Interpreter, "_enter", _exhaust_lua, (0.01, 0.05)),
 }  # fmt: skip
-REMOTE_SITES: dict[str, Site] = {}
+REMOTE_SITES = {
+    "keys were in one group": Site(Planner, "_way", _route_by_old_map, (0.05, 0.3)),
+    "block was in one group": Site(queued_commands, "_execute_in_several_groups", _exec_by_old_map, OFTEN),
+    "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
+    "group is set aside": Site(NodeApi, "refusal_of", returns(CLUSTERDOWN), SELDOM),
+}  # fmt: skip
