@@ -284,8 +284,9 @@ class FrontEnd(Services):
 
     @property
     def waiting(self) -> bool:
-        """Whether any command waits for the next wave, or for a group to serve its slot."""
-        return self.redirects.waiting or self.fast_path.waves.arrived > 0
+        """Whether any command is past its checks, but waits for a wave or a hold, or has been refused."""
+        is_held = self.fast_path.waves.arrived > 0 or self.node.reservations.delays_commands
+        return is_held or self.redirects.buffered_bytes > 0
 
     @property
     def over_memory(self) -> bool:

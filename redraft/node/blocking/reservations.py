@@ -131,6 +131,10 @@ class Reservations:
         else:
             self._waiting.append((holds, then))
 
+    @property
+    def delays_commands(self) -> bool:
+        return bool(self._waiting)
+
     # ---- refused commands ----
 
     def refused(self, request: Hashable, keys: Collection[bytes]) -> None:

@@ -29,7 +29,7 @@ class Clients(Protocol):
 
     @property
     def waiting(self) -> bool:
-        """Whether any accepted commands have yet to be submitted, or resubmitted after a redirect."""
+        """Whether any accepted commands have yet to be submitted, or to be answered after a redirect."""
         ...
 
     @property

@@ -230,8 +230,10 @@ class FastPath:
         bundle.afterwards = {}
         for position, role, requests in afterwards:
             number, fd, count, size = members[position]
-            if (connection := front.connections.get(number)) is None:
-                continue
+            # A transaction publishes its messages even if its client has been closed during a wave.
+            connection = front.connections.get(number) or cast(
+                "Session", self._continued[number, bundle.group].client
+            )
             stamped = None
             if role == Role.EXEC and b"publish" in requests.lower() and front.node.stamps_messages:
                 shares = shares or bundle.data_by_connection()

@@ -112,7 +112,8 @@ class JoinedPipeline(LightTask):
     def __init__(self, connection: Session, operations: list[Operation], *, is_taken_over: bool) -> None:
         self._connection, self._coordinator = connection, connection.front.coordinator
         self._node = node = connection.front.node
-        self._was_fenced, self._checked_user = connection.is_fenced, connection.user
+        self._was_fenced, self._checked_user = connection.is_fenced and not is_taken_over, connection.user
+        """A request may be taken over just because the cluster has become a standby since it was checked."""
         self._undelivered = deque(operations)
         self._replies: list[Reply] = []
         self._reply_bytes = 0

@@ -280,10 +280,13 @@ class Planner:
         # to the same group.
         if self._slot_map is not port.slot_map:
             data = b"".join([command.sent for command in self._commands])
-            port.scanner.scan(data)
+            if (consumed := port.scanner.scan(data)[0]) < len(data):
+                # `proto_max_bulk_len` was lowered.  The reader will report the command that exceeds it.
+                later, offset = connection.reader.unscanned or (b"", 0)
+                connection.reader.put_back(data[consumed:] + later[offset:], 0)
             self._commands, self._slot_map = _scanned(port.scanner, data, 0), port.slot_map
         connection.rest_of_scan = None
-        if not self._commands:  # `proto_max_bulk_len` was lowered, so the new scan found nothing.
+        if not self._commands:
             return
         # These attributes become the fields of this step's `Calls` record.
         self._answered: list[ScannedCommand] = []

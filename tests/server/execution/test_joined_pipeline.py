@@ -13,7 +13,9 @@ import pytest
 from redraft.base.limits import MIB
 from redraft.base.resp import split_replies
 from redraft.commands.reply import OK, bulk
+from redraft.replica.proposals import FENCED
 from redraft.replica.state.group_transactions import YES
+from redraft.topology.role import ClusterRole
 from redraft.transactions.workspace import workspace
 from tests.rules import checks, request_rules, transaction_rules
 from tests.support.server.harness import Site, request
@@ -348,3 +350,25 @@ def test_reads_of_all_groups_share_their_rounds(site, calls, requests):
     site.node.held = False
     site.node.release()
     client.expect(expected)
+
+
+def test_pipeline_that_a_new_standby_has_refused_does_not_write_later():
+    """The node has drained its writes while the pipeline, which it runs step by step, waits for a read."""
+    with Site(ordered_pipelines=True) as site:
+        node, client = site.node, site.client()
+        node.held = True
+        post(client, "MSET a 1 b 1; EXISTS a b; MSET a 2 b 2")
+        node.role, node.drains_writes = ClusterRole(1, 1, is_standby=True, owner="other"), True
+        for _ in range(20):
+            while write := next((each for each in node.waiting if each.write), None):
+                node.waiting.remove(write)
+                if b"PREPARE" in write.data:
+                    write.fail(FENCED)
+                else:
+                    node.execute(write)
+            site.tick(10)
+        node.held = node.drains_writes = False
+        node.release()
+        site.tick()
+        assert [client.reply()[:9] for _ in range(3)] == [b"-READONLY", b":0\r\n", b"-READONLY"]
+        assert site.client().ask("EXISTS", "a", "b") == b":0\r\n"

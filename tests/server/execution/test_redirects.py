@@ -8,7 +8,7 @@ from itertools import cycle
 
 import pytest
 
-from redraft.base.limits import REDIRECT_RETRY_MS
+from redraft.base.limits import MIB, REDIRECT_RETRY_MS
 from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.errors import CROSSSLOT, PARTLY_EXECUTED
@@ -65,6 +65,19 @@ def test_refused_command_goes_at_once_where_the_map_says_already(migrating: Migr
     assert [each.group for each in migrating.node.waiting] == [3]
     migrating.node.release()
     client.expect(b"+OK\r\n")
+
+
+def test_node_waits_for_a_refused_write_that_follows_a_read(migrating: MigratingSite) -> None:
+    """A change of the cluster's role must not overtake the write, although no write is in flight."""
+    client, key, node = migrating.client(), migrating.key(1), migrating.node
+    moved = next(name for name in map(str, range(99)) if node.owners[slot_of(name)] == 1)
+    node.held = True
+    client.send(request("MGET", key, moved) + request("SET", key, "x"))
+    node.migrate([slot_of(moved)], 2)
+    node.release(1)
+    migrating.tick(1)
+    assert not any(each.write for each in node.waiting)
+    assert migrating.front.waiting
 
 
 def test_command_on_a_frozen_slot_is_retried_until_it_is_served(migrating: MigratingSite) -> None:
@@ -462,6 +475,18 @@ def test_watched_keys_that_migrate_to_several_groups_fail_the_transaction(migrat
         client.expect(b"+OK\r\n")
         start_transaction(client, ("INCR", f"{{{tag}}}a"))
         assert client.ask("EXEC") == GONE
+
+
+def test_waiting_command_is_not_dropped_after_its_limit_is_lowered(migrating: MigratingSite) -> None:
+    """A new slot map has it scanned again.  Without an error, the next reply would pass for its own."""
+    client, operator = migrating.client(), migrating.client()
+    operator.ask("CLIENT", "PAUSE", "100", "WRITE")
+    client.send(request("SET", migrating.key(1), "x" * (MIB + 1)))
+    migrating.front.client_port.limit_bulk(MIB)
+    migrating.node.migrate([slot_of(migrating.key(1))], 2)
+    migrating.tick(200)
+    assert client.read().startswith(b"-ERR Protocol error")
+    assert client.closed
 
 
 # ---- the whole keyspace ----

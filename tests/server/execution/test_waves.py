@@ -110,3 +110,16 @@ def test_no_wave_starts_after_client_pause_was_answered(site):
     assert sizes(site) == started
     site.node.release()
     assert client.reply() == b":2\r\n"
+
+
+def test_transaction_publishes_although_its_client_was_killed_in_the_wave(site):
+    subscriber = site.client()
+    subscriber.ask("SUBSCRIBE", "news")
+    send_together(site, 10, "SET", "b", "1")
+    client = site.client()
+    client.send(request("MULTI") + request("INCR", "b") + request("PUBLISH", "news", "2") + request("EXEC"))
+    client.connection.close()
+    run_timers(site, WAVE_MS)
+    site.node.release()
+    site.tick()
+    assert subscriber.reply() == request("message", "news", "2")

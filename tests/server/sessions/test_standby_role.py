@@ -6,6 +6,7 @@ import pytest
 
 from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.node.runtime.questions import send
+from redraft.node.transport.keyspace_messages import Hold
 from tests.rules import checks, cluster_rules
 from tests.support.backup.site import Site
 from tests.support.node.cluster_in_memory import Link
@@ -69,6 +70,16 @@ def test_begin_ends_queued_transactions_and_blocked_pops(site):
     assert code(popping.next()) == "READONLY"
     owner.call("XADD", "stream", "1-1", "f", "v")
     assert reading.next() == [["stream", [["1-1", ["f", "v"]]]]]
+
+
+def test_write_that_yields_to_a_woken_client_does_not_follow_begin(site):
+    writer = site.client(2)
+    writer.call("PING")
+    site.fronts[2].node.reservations.on_message(3, 0, Hold(1, [b"b"]))
+    writer.post("SET", "b", 2)
+    owner = begin(site)
+    site.run(2000)
+    assert (code(writer.next()), owner.call("GET", "b")) == ("TRYAGAIN", "1")
 
 
 @checks(cluster_rules.OLD_EPOCH_FENCED)

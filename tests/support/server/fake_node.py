@@ -159,7 +159,7 @@ class FakeReplica:
     key_count = Replica.key_count
 
     can_propose = True
-    is_current = False
+    is_current = has_timed_holds = False
 
     def __init__(self, keyspace: Keyspace) -> None:
         self.applier = Applier(keyspace, None)  # type: ignore[arg-type]
