@@ -104,8 +104,10 @@ def roles_change_under_faults(stage: Stage) -> None:
     faults: list[Callable[[int], None]] = [stage.isolate, stage.pause, partial(stage.restart, power=True)]
 
     def write(owner: bytes) -> None:
-        words = rng.choice(_writes(keys, b"%d" % rng.getrandbits(40)))
-        _send(stage, rng.choice(stage.cluster.processes).number, owner, words)
+        choices = [*_writes(keys, b"%d" % rng.getrandbits(40)), [b"EXISTS", *keys]]
+        commands = rng.choices(choices, k=rng.choice((1, 1, 3, 6)))
+        commands = rng.choice((commands, commands, [[b"MULTI"], *commands, [b"EXEC"]]))
+        _send(stage, rng.choice(stage.cluster.processes).number, owner, *commands)
 
     for owner, change in ((b"", b"BEGIN a source"), (b"a", b"BEGIN b source"), (b"b", b"PROMOTE")):
         victim, other = rng.sample(sorted(stage.cluster.machines), 2)
