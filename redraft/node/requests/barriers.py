@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from math import inf
 
+from redraft.base.wiring import unwired
 from redraft.node.requests.pending_work import GroupQueues, PendingWork
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.node.runtime.timers import Action
@@ -37,15 +38,14 @@ class Barrier(Event[None]):
         super().__init__()
         self.groups, self.are_keys_free, self.is_gathered = groups, are_keys_free, is_gathered
         self.was_free = True
-        self.give_way: Callable[[], None] | None = None
+        self.give_way: Callable[[], None] = unwired
         """Called when the keys turn out to be locked or reserved, to let their holder's requests pass."""
 
     def is_ready(self) -> bool:
         """Return whether the keys are free, and let all groups go on if that has just ended."""
         was_free, self.was_free = self.was_free, self.are_keys_free()
         if was_free and not self.was_free:
-            if self.give_way is not None:
-                self.give_way()
+            self.give_way()
             for group in self.groups:
                 group.retry()
         return self.was_free and not any(group.delays_writes for group in self.groups)

@@ -377,8 +377,9 @@ class GuessingReads(ReadSet):
         if keys and self.locked is None and self._may_fetch_more():
             group = self.slot_map[key_slot(keys[-1])]
             keys = keys + self._by_group(self._listed.after(keys[-1])).get(group, [])
-        is_gathered = keys and self._node.semantics >= GATHERED_READS
-        return (Gather if is_gathered else Records)(keys, self.unlocked(keys))
+        if keys and self._node.semantics >= GATHERED_READS:
+            return Gather(keys, self.unlocked(keys))
+        return super()._records_query(keys)
 
     def _keep(self, group: int, query: Records, found: Any) -> None:
         if not isinstance(query, Gather):
