@@ -10,7 +10,7 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.violations import Checker
 
 COMMANDS = (
-    "MONITOR",
+    *["MONITOR"] * 3,
     "CLIENT PAUSE 15 WRITE",
     "CLIENT PAUSE 15 ALL",
     "CLIENT KILL TYPE pubsub",

@@ -17,7 +17,10 @@ from redraft.transactions.scripting.programs import dump_libraries, sha1hex
 
 class Exchange(NamedTuple):
     steps: str
-    """Commands with a pattern for each reply, as in `PING => \\+PONG`.  One without must get no reply."""
+    """Commands with a pattern for each reply, as in `PING => \\+PONG`.  One without must get no reply.
+
+    An operator sends those that begin with `!`, on another connection.
+    """
     port: str = "client"
     greeting: bytes = b""
     audited: int = 0
@@ -97,6 +100,15 @@ EXCHANGES = (
         r"ACL SETUSER narrow on nopass ~untouched* +@all => \+OK; AUTH narrow any => \+OK; "
         "SORT $k BY * STORE $k => -ERR BY option"
     ),
+    Exchange(
+        r"ACL SETUSER counter on nopass +dbsize => \+OK; AUTH counter any => \+OK; DBSIZE => :; "
+        "SCAN 0 => -NOPERM"
+    ),
+    Exchange(
+        rf"ACL SETUSER $n on nopass ~* +@all => \+OK; AUTH $n any => \+OK; {_MULTI}; {_SET}; "
+        rf"PING => {_QUEUED}; !ACL SETUSER $n -set -ping => \+OK; EXEC => \*2\r\n-NOPERM.*-NOPERM; "
+        "ACL DELUSER $n => :1"
+    ),
     Exchange("ACL DELUSER $n => :0", audited=1),
     Exchange(
         f"{_MULTI}; CLIENT KILL USER $n => {_QUEUED}; GET $k => {_QUEUED}; EXEC => \\*2\r\n-", audited=1
@@ -114,7 +126,7 @@ EXCHANGES = (
 ON_ANY_RELEASE = (
     Exchange(r"DEL $k $x => :0; EXISTS $k $x => :0; UNLINK $k $u => :0; EXISTS $k $u => :0"),
     Exchange(r"SUNION $k $u => \*0"),
-    Exchange(r"MSETNX $k $u $x => -ERR wrong; SMOVE $k $x 1 => :0|-CROSSSLOT; SORT_RO $k BY $x* => \*0|-"),
+    Exchange(r"SMOVE $k $x 1 => :0|-CROSSSLOT; SORT_RO $k BY none* => \*0|-"),
     Exchange(r"SUNIONSTORE $k $x => :0|-CROSSSLOT; ZUNION 2 $k $x => \*0|-CROSSSLOT"),
     Exchange(
         r"HEXPIRE $k 1 FIELDS 1 f => \*1|-ERR; "
@@ -132,6 +144,7 @@ WITH_SCRATCH_KEYS = (
         r"XREADGROUP GROUP g c STREAMS $s > => \*1; "
         r"XREADGROUP GROUP g d BLOCK 200 CLAIM 50 STREAMS $s > => \*1.*1-0|\*-1; DEL $s => :1"
     ),
+    Exchange(rf"SET $s {'x' * 700} => \+OK; STRLEN $s => :700; DEL $s => :1"),
     Exchange(rf"MSETEX 1 $s {'x' * 400} EX 1000 => :1; STRLEN $s => :400; DEL $s => :1"),
     Exchange(
         rf"SET $s 1 => \+OK; {_MULTI}; GET $s => {_QUEUED}; OBJECT FREQ $s => {_QUEUED}; "

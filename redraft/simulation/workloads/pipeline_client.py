@@ -64,7 +64,13 @@ ASIDES_ON_ALL_KEYS = (
 )
 """Commands that need the node or all keys.  TIME would show the real clock, which no replay repeats."""
 MALFORMED = ("NONSENSE $k", "GET", "HSET $k $m", "OBJECT NONSENSE $k", "EVAL return", "ECHO", "MULTI $m")
-STATES = ("CLIENT NO-TOUCH ON", "CLIENT TRACKING ON [NOLOOP]", "AUTH piped any", "SELECT <7|8>", "READONLY")
+STATES = (
+    "CLIENT NO-TOUCH ON",
+    "CLIENT TRACKING ON [NOLOOP]",
+    *["AUTH piped any"] * 2,
+    "SELECT <7|8>",
+    "READONLY",
+)
 SUBSCRIPTION, SUBSCRIBED_SHARE = [b"SUBSCRIBE", b"silent"], 0.3
 WAITS = {"RPUSH": "BLMOVE $a $a LEFT LEFT 0.2", "XADD": "XREAD BLOCK 200 STREAMS $a $"}
 """Maps the command that creates a key to one that blocks on it, and changes nothing once it is served."""

@@ -51,8 +51,9 @@ STALLED_SHARE, STALL_US = 0.15, 30 * MS
 """The fraction of pipelines whose client is slow to read the replies, and its longest delay."""
 NEIGHBORS_SHARE, MIGRATING_SHARE = 0.1, 0.6
 """The fractions of new clients whose keys are all in one group: any group, or one that is giving up slots."""
-PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -incrby")
+PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -incrby -xadd")
 """The rules between which the restricted user is switched."""
+DELETED_SHARE = 0.1
 
 
 class Pipelines:
@@ -100,7 +101,9 @@ class Pipelines:
     def _set_permissions(self) -> None:
         if alive := self._upgraded():
             rules = [b"on", b"nopass", b"~*", b"&*", *self._rng.choice(PERMISSIONS).split()]
-            self._rng.choice(alive).server.call([[b"ACL", b"SETUSER", OWN, *rules]], lambda _replies: None)
+            commands = [[b"ACL", b"DELUSER", OWN]] * (self._rng.random() < DELETED_SHARE)
+            commands.append([b"ACL", b"SETUSER", OWN, *rules])
+            self._rng.choice(alive).server.call(commands, lambda _replies: None)
 
     def _new_client(self) -> PipelineClient:
         cluster = self._cluster

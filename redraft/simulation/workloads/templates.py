@@ -51,7 +51,7 @@ _MORE_TEXTS = (
     "DECRBY $k $v; INCRBYFLOAT $k 0.5; SET $k $v; GETDEL $k; PFADD $k ($v); PFCOUNT ($k); PFMERGE $k ($k)",
     "<LPUSH|LPUSHX|RPUSHX> $k (<$m|$w>); LTRIM $k $i $i; LREM $k $i $m; LINSERT $k <BEFORE|AFTER> $m $v; "
     "LSET $k $i $v; LPOS $k $m; RPOPLPUSH $k $k; <BLPOP|BRPOP> ($k) 0.01; BLMOVE $k $k $e $e 0.01; "
-    "BLMPOP 0.01 $K $e [COUNT $m]; SORT_RO $k ALPHA [DESC] [LIMIT $m $m]",
+    "BLMPOP 0.01 $K $e [COUNT $m]; SORT_RO $k ALPHA [DESC] [LIMIT $m $m]; SORT_RO $a ALPHA GET $a*",
     "SADD $k ($w); SCARD $k; SMISMEMBER $k ($m); SINTERSTORE $k ($k); <SINTER|SDIFF> ($k); SORT $k ALPHA",
     "HSET $k ($v $w); HGETALL $k; HSTRLEN $k $m; HEXISTS $k $m; HGETDEL $k FIELDS 2 $m $m; "
     "HEXPIRE $k <$t|0> [NX|XX] FIELDS 2 $m $m; HPERSIST $k FIELDS 1 $m; "

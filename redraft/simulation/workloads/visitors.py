@@ -105,8 +105,8 @@ class Visitors:
         if not (exchange.lists_keys and 0 in self._cluster.map.group_of_slot):
             self._visit(exchange)
 
-    def _steps(self, exchange: Exchange, number: int) -> list[tuple[bytes, bytes]]:
-        """Return the encoded commands of a visit, each with the pattern of its reply."""
+    def _steps(self, exchange: Exchange, number: int) -> list[tuple[list[bytes], bytes]]:
+        """Return the commands of a visit, each with the pattern of its reply."""
         name, tag = (
             b"visit%dx" % number,
             self._keys[self._rng.choice(("$k", "$x"))].removeprefix(b"untouched"),
@@ -114,10 +114,7 @@ class Visitors:
         database = self._cluster.config.databases - 1 - number % UNSHARED_DATABASES
         words = self._keys | DUMPS | {"$n": name, "$s": name + tag, "$b": b"%d" % database}
         return [
-            (
-                encode_request([words.get(word, word.encode()) for word in shlex.split(command)]),
-                pattern.encode(),
-            )
+            ([words.get(word, word.encode()) for word in shlex.split(command)], pattern.encode())
             for command, _, pattern in (each.partition(" => ") for each in exchange.steps.split("; "))
         ]
 
@@ -125,20 +122,23 @@ class Visitors:
         self.counts["visit"] += 1
         rng, steps = self._rng, self._steps(exchange, self.counts["visit"])
         address = f"{'192.0.2.1' if exchange.is_remote else '127.0.0.1'}:{10_000 + self.counts['visit']}"
-        session = rng.choice(self._cluster.processes).server.session(port=exchange.port, address=address)
+        server = rng.choice(self._cluster.processes).server
+        session = server.session(port=exchange.port, address=address)
         unsent, patterns = [each for each, _ in steps], [pattern for _, pattern in steps if pattern]
-        is_stepwise = len(patterns) == len(steps) and rng.random() < STEPWISE_SHARE
+        has_operator = any(words[0].startswith(b"!") for words in unsent)
+        is_stepwise = has_operator or (len(patterns) == len(steps) and rng.random() < STEPWISE_SHARE)
         has_failed = False
 
         def send() -> None:
-            count = rng.randint(1, 2) if is_stepwise else len(unsent)
-            cut = (
-                rng.choice((1.0, 1.0, rng.random() ** 2))
-                if exchange.greeting in {b"", PROXY_SIGNATURE}
-                else 1.0
-            )
-            session.write(exchange.greeting + b"".join(unsent[:count]), cut=cut)
-            del unsent[:count]
+            count = 1 if has_operator else rng.randint(1, 3) if is_stepwise else len(unsent)
+            (name, *arguments), *_ = commands = [unsent.pop(0) for _ in unsent[:count]]
+            if name.startswith(b"!"):
+                server.call([[name[1:], *arguments]], lambda replies: hear(replies[0]) if replies else None)
+                return
+            data = exchange.greeting + b"".join(map(encode_request, commands))
+            may_cut = exchange.greeting in {b"", PROXY_SIGNATURE}
+            cut = rng.choice((1.0, 1.0, rng.random() ** 2)) if may_cut else 1.0
+            session.write(data, cut=cut)
             if not unsent and cut == 1 and rng.random() < HANG_UP_SHARE:
                 session.hang_up()
 

@@ -16,6 +16,7 @@ from itertools import count
 from typing import Protocol
 
 from redraft.base.resp import ITEMS_PER_ELEMENT, encode_request, split_replies
+from redraft.commands.errors import ABANDONED
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.node import Node
 from redraft.node.transport.reactor import Reactor
@@ -249,7 +250,7 @@ class Session:
             data = self._socket.recv(RECEIVE_BYTES)
         except ConnectionResetError:
             data = b""
-        if not data:
+        if not data or (ABANDONED in data and not self._may_send):  # It may count as gone once it hangs up.
             self.end()
             return
         self._received += data

@@ -18,7 +18,8 @@ from redraft.node.peers import publisher
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.sickness import LEVEL_MS
-from redraft.node.requests import peer_replies, prefetcher
+from redraft.node.requests import peer_replies, prefetcher, read_executor
+from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.request_router import RequestRouter
@@ -27,8 +28,12 @@ from redraft.node.runtime.questions import Question
 from redraft.node.runtime.request_clock import RequestClock
 from redraft.node.runtime.scheduler import Action, Scheduler
 from redraft.node.runtime.stalls import Stalls
+from redraft.node.transport.keyspace_messages import Hold
+from redraft.node.transport.node_messages import NO_GROUP
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
+from redraft.replica.state.request_slots import keys_of_requests
+from redraft.server.execution.fast_path import Bundle, FastPath
 from redraft.server.frontend import FrontEnd
 from redraft.simulation.faults.sites.site import (
     ALWAYS,
@@ -134,6 +139,37 @@ def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, 
             cast("GroupGateway", gateway).time_out(raft._context.request_clock.now_ms())
 
 
+def _kill_client(rng: random.Random, begin: Method, fast_path: FastPath, bundle: Bundle) -> None:
+    """Close a connection whose commands have been read, as an operator or an overloaded node may."""
+    if connection := rng.choice(list(fast_path.clients_of(bundle))):
+        connection.close()
+    begin(fast_path, bundle)
+
+
+def _hold_keys(rng: random.Random, submit: Method, fast_path: FastPath, bundle: Bundle) -> None:
+    """Act as if a peer had just woken a blocked client for one of a bundle's keys."""
+    node, number = fast_path._front.node, rng.getrandbits(30) + 1
+    if keys := sorted(keys_of_requests(bundle.named(bundle.data)) or ()):
+        node.reservations.on_message(0, NO_GROUP, Hold(number, [rng.choice(keys)]))
+        end = partial(node.reservations.on_message, 0, NO_GROUP, Hold(number, []))
+        node.scheduler.call_later(end, rng.choice(LATE_MS[:2]))
+    submit(fast_path, bundle)
+
+
+def _abandon(_rng: random.Random, fail_if_abandoned: Method, read: read_executor.Read) -> Any:
+    """Act as if a reader had gone, with an error that all clients accept."""
+    with replaced(Request, is_abandoned=True), replaced(read_executor, ABANDONED=b"TRYAGAIN It was canceled"):
+        return fail_if_abandoned(read)
+
+
+def _spend_budget(_rng: random.Random, pay: Method, expiry: Expiry, replica: Replica) -> Any:
+    budget, expiry._budget = expiry._budget, cast("Any", SimpleNamespace(available=0, spend=returns(None)))
+    try:
+        return pay(expiry, replica)
+    finally:
+        expiry._budget = budget
+
+
 def _exceed_frame(rng: random.Random, complete: Method, *arguments: object) -> None:
     """Give a forwarded read too little room for its replies, with an error that all clients accept."""
     with replaced(peer_replies, FORWARDED_REPLY_BYTES_MAX=rng.randrange(20), REPLY_TOO_LARGE=TOO_LARGE):
@@ -172,6 +208,8 @@ SITES = {
     "peer is backed up": Site(Links, "queued_bytes", returns(GIB), SELDOM),
     "clients exceed memory": Site(FrontEnd, "over_memory", returns(True), SELDOM),
     "log has no room": Site(Health, "has_room", returns(False), (0.005, 0.05)),
+    "client is killed": Site(FastPath, "_submit", _kill_client, (0.01, 0.05)),
+    "keys are held": Site(FastPath, "_submit", _hold_keys, SELDOM),
     "node has resumed": Site(RequestClock, "has_resumed", returns(True), OFTEN),
 }  # fmt: skip
 REMOTE_SITES = {
@@ -182,5 +220,8 @@ REMOTE_SITES = {
     "prefetch waits": Site(prefetcher._Job, "run", _wait_for_disk, OFTEN),
     "replies exceed a frame": Site(peer_replies.ForwardedRead, "complete", _exceed_frame, (0.01, 0.05)),
     "parts exceed a frame": Site(peer_replies.ForwardedRead, "complete_part", _exceed_frame, OFTEN),
+    "local client is killed": Site(FastPath, "_execute_local", _kill_client, SELDOM),
+    "reader has gone": Site(read_executor, "_fail_if_abandoned", _abandon, SELDOM),
+    "expiry is over its rate": Site(Expiry, "_pay", _spend_budget, OFTEN),
     "answer has no room": Site(PeerQuestions, "has_room", returns(False), SELDOM),
 }  # fmt: skip

@@ -40,10 +40,13 @@ from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
+from redraft.transactions.jobs import batch
+from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.plan import WatchedKey
-from redraft.transactions.requests.transaction import Retries
+from redraft.transactions.requests.transaction import LockedError, Retries
 from redraft.transactions.scripting import interpreter
+from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.workspace import Workspace
 
 
@@ -108,6 +111,16 @@ def _exec_by_old_map(
             way()
 
 
+def _miss_confirmation(rng: random.Random, unconfirmed_keys: Method, reads: GuessingReads) -> Any:
+    read = [key for view in reads.views.values() for key in view.records]
+    return [*unconfirmed_keys(reads), *rng.sample(read, min(1, len(read)))]
+
+
+def _exceed_receipt(_rng: random.Random, fill_receipts: Method, *arguments: object) -> Any:
+    with replaced(batch, DELEGATED_BYTES_MAX=0):
+        return fill_receipts(*arguments)
+
+
 def _refuse_long(_rng: random.Random, check: Method, *arguments: object, **options: bool) -> None:
     check(*arguments[:-1], 0, **options)
 
@@ -136,6 +149,9 @@ SITES = {
     "node is starved": Site(Overload, "is_starved", returns(True)),
     "jobs have queued too long": Site(QueueHistory, "wait_ms_max", returns(-1.0), SELDOM),
     "locks are not awaited": Site(Steps, "lock_patience_ms", returns(0.0)),
+    "locks are refused": Site(Commit, "lock", raises(LockedError), SELDOM),
+    "run yields": Site(Run, "execute", _end_slice),
+    "receipts are large": Site(batch.Batch, "_fill_receipts", _exceed_receipt, SELDOM),
     "copies lack memory": Site(queued_commands, "has_room_for_copies", returns(False), (0.01, 0.05)),
     "script lacks memory": Site(interpreter.Interpreter, "_enter", _exhaust_lua, (0.01, 0.05)),
 }  # fmt: skip
@@ -143,5 +159,7 @@ REMOTE_SITES = {
     "keys were in one group": Site(Planner, "_way", _route_by_old_map, (0.05, 0.3)),
     "block was in one group": Site(queued_commands, "_execute_in_several_groups", _exec_by_old_map, OFTEN),
     "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
+    "short pipelines lock": Site(ContendedKeys, "locking_steps_min", returns(1), (1.0,)),
+    "read is unconfirmed": Site(GuessingReads, "unconfirmed_keys", _miss_confirmation, OFTEN),
     "group is set aside": Site(NodeApi, "refusal_of", returns(CLUSTERDOWN), SELDOM),
 }  # fmt: skip
