@@ -124,8 +124,9 @@ EXCHANGES = (
     Exchange(_OTHER_PROTOCOL, greeting=b"SSH-2.0\r\n"),
 )
 ON_ANY_RELEASE = (
-    Exchange(r"DEL $k $x => :0; EXISTS $k $x => :0; UNLINK $k $u => :0; EXISTS $k $u => :0"),
-    Exchange(r"SUNION $k $u => \*0"),
+    Exchange("DEL $k $x => :0; EXISTS $k $x => :0; UNLINK $k $u => :0|-CROSSSLOT"),
+    Exchange("EXISTS $k $u => :0|-CROSSSLOT"),
+    Exchange(r"SUNION $k $u => \*0|-CROSSSLOT"),
     Exchange(r"SMOVE $k $x 1 => :0|-CROSSSLOT; SORT_RO $k BY none* => \*0|-"),
     Exchange(r"SUNIONSTORE $k $x => :0|-CROSSSLOT; ZUNION 2 $k $x => \*0|-CROSSSLOT"),
     Exchange(

@@ -18,7 +18,7 @@ from redraft.node.peers import publisher
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.sickness import LEVEL_MS
-from redraft.node.requests import peer_replies, prefetcher, read_executor
+from redraft.node.requests import peer_replies, prefetcher, read_executor, replica_prefetch
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.read_path import ReadPath
@@ -176,6 +176,11 @@ def _exceed_frame(rng: random.Random, complete: Method, *arguments: object) -> N
         complete(*arguments)
 
 
+def _miss_many(rng: random.Random, submit_write: Method, *arguments: object) -> None:
+    with replaced(replica_prefetch, JOBS_MAX=rng.choice((-1, 0))):
+        submit_write(*arguments)
+
+
 def _lacks_memory(*_arguments: object) -> None:
     raise MemoryError
 
@@ -218,6 +223,7 @@ REMOTE_SITES = {
     "tick follows new leader": Site(RaftMessages, "on_message", _sweep_at_once, ALWAYS),
     "prefetch fails": Site(prefetcher._Job, "run", _fail_prefetch, OFTEN),
     "prefetch waits": Site(prefetcher._Job, "run", _wait_for_disk, OFTEN),
+    "write misses many keys": Site(replica_prefetch.ReplicaPrefetch, "submit_write", _miss_many, OFTEN),
     "replies exceed a frame": Site(peer_replies.ForwardedRead, "complete", _exceed_frame, (0.01, 0.05)),
     "parts exceed a frame": Site(peer_replies.ForwardedRead, "complete_part", _exceed_frame, OFTEN),
     "local client is killed": Site(FastPath, "_execute_local", _kill_client, SELDOM),

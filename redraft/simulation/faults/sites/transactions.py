@@ -80,6 +80,10 @@ def _refuse(connection: Session, requests: list[tuple[int, bytes]], *, write: bo
     )
 
 
+def _groups_of(connection: Session, command: ScannedCommand) -> set[int]:
+    return {connection.port.slot_map[slot] for slot in slots_of_requests(command.request)}
+
+
 def _route_by_old_map(
     rng: random.Random, way_of: Method, planner: Planner, command: ScannedCommand, **options: bool
 ) -> Any:
@@ -87,8 +91,7 @@ def _route_by_old_map(
     way, connection = way_of(planner, command, **options), planner._connection
     if way != JOINED or not MESSAGES.isdisjoint(each.number for each in command.block):
         return way
-    groups = {connection.port.slot_map[slot] for slot in slots_of_requests(command.request)}
-    if len(groups) < 2:
+    if len(groups := _groups_of(connection, command)) < 2:
         return way
     requests, write = [(rng.choice(sorted(groups - {0})), command.request)], command.kind == KIND_WRITE
     return partial(_refuse, connection, requests, write=write, then=connection.send_replies)
@@ -99,12 +102,12 @@ def _exec_by_old_map(
 ) -> None:
     """Do the same to a block with WATCH or local commands.  Its watched keys must not seem to have moved."""
     groups = {each.group for each in watched} or {rng.choice(connection.port.leaders.all_groups)}
-    if queue.runs_as_script or len(groups) > 1 or queued_commands._is_stamped(connection, queue):
-        execute(connection, queue, watched)
-        return
     command = ScannedCommand(b"", b"", EXEC, KIND_WRITE, 0, 1, 0)
-    way = queued_commands._way_in_group(connection, queue, command, groups.pop(), watched)
-    if isinstance(way, int):
+    way = queued_commands._way_in_group(connection, queue, command, min(groups), watched)
+    needs_job = queue.runs_as_script or queued_commands._is_stamped(connection, queue)
+    if needs_job or len(groups) > 1 or len(_groups_of(connection, command)) < 2:
+        execute(connection, queue, watched)
+    elif isinstance(way, int):
         _refuse(connection, [(way, command.request)], write=True, then=connection.send_replies)
     elif callable(way):
         with replaced(Session, fan_out=_refuse):
@@ -126,11 +129,13 @@ def _refuse_long(_rng: random.Random, check: Method, *arguments: object, **optio
 
 
 def _exhaust_lua(
-    rng: random.Random, enter: Method, lua: interpreter.Interpreter, *_arguments: object
-) -> None:
+    rng: random.Random, enter: Method, lua: interpreter.Interpreter, size: int, call: Method, words: object
+) -> Any:
     """Lack memory before a call or within the sandbox, with an error that all clients accept."""
+    if call in (lua._compile, lua._load):  # Such a failure would not abort the script's transaction.
+        return enter(lua, size, call, words)
     with replaced(interpreter, OUT_OF_MEMORY="OOM A script lacks memory"):
-        enter(lua, rng.choice((0, lua.memory_bytes_max)), raises(lua._lua_error), ())
+        return enter(lua, rng.choice((0, lua.memory_bytes_max)), raises(lua._lua_error), ())
 
 
 SITES = {
