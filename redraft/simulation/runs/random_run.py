@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
-from redraft.commands.semantics import RELEASE_0_1, RELEASE_0_2, RELEASE_0_7, RELEASED
+from redraft.commands.semantics import RELEASED
 from redraft.simulation.faults.aim import Aim
 from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
 from redraft.simulation.faults.rare_outcomes import SITES
@@ -84,8 +84,8 @@ SITES_SHARES = ((0, 1), (1, 8), (1, 5), (1, 3))
 """The possible shares of the runs in which each site of rare outcomes is on."""
 THRESHOLDS_SHARES = ((1, 10), (1, 3), (2, 3))
 """The same for each family of thresholds."""
-OLD_RELEASES = (*RELEASED[:-1], RELEASE_0_1, RELEASE_0_1, RELEASE_0_2, RELEASE_0_7)
-"""The releases for which the server keeps the most code of their own have more turns."""
+OLD_RELEASES = (*RELEASED[:-1], RELEASED[0], *RELEASED[:2])
+"""The first two releases have more turns, because the server keeps the most code for them."""
 AGES = (
     None,
     None,

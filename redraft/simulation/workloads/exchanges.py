@@ -146,7 +146,7 @@ WITH_SCRATCH_KEYS = (
         r"XREADGROUP GROUP g d BLOCK 200 CLAIM 50 STREAMS $s > => \*1.*1-0|\*-1; DEL $s => :1"
     ),
     Exchange(rf"SET $s {'x' * 700} => \+OK; STRLEN $s => :700; DEL $s => :1"),
-    Exchange(rf"MSETEX 1 $s {'x' * 400} EX 1000 => :1; STRLEN $s => :400; DEL $s => :1"),
+    Exchange(rf"MSETEX 1 $s {'x' * 400} => :1; STRLEN $s => :400; DEL $s => :1"),
     Exchange(
         rf"SET $s 1 => \+OK; {_MULTI}; GET $s => {_QUEUED}; OBJECT FREQ $s => {_QUEUED}; "
         rf"DEL $s => {_QUEUED}; EXEC => \*3\r\n\$1\r\n1\r\n(:|-ERR An LFU).*:1"

@@ -59,7 +59,7 @@ class Visitors:
         self._cluster, self._rng = cluster, rng
         self._mean_us = 0
         self._keys: dict[str, bytes] = {}
-        self._exchanges = EXCHANGES + ON_ANY_RELEASE
+        self._exchanges: tuple[Exchange, ...] = EXCHANGES + ON_ANY_RELEASE
         self._sets_password = False
         self._audit = BufferingHandler(maxsize)
 
