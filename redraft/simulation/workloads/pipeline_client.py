@@ -113,6 +113,8 @@ class Offer:
     semantics: int
     counts_uses: bool
     """Whether the eviction policy is LFU."""
+    is_plain: bool
+    """Whether the client keeps to short commands and blocks, so that its pipelines share bundles."""
 
 
 class Ledger:
@@ -170,6 +172,8 @@ class PipelineClient:
         """The commands that give a new connection its state."""
         self._counters = [SHARED + tag for tag in rng.sample(tags, rng.choice((0, 0, 1, 2)))]
         self._mark_tags = rng.choices(tags, k=rng.choice((0, 3)))
+        if offer.is_plain:
+            self._forms, self._templates, self.setup = ["multi", "plain"], writes[:1], []
         if is_limited:
             self.setup, self._counters, self._mark_tags = [[b"READONLY"]] * self.is_cluster_client, [], []
         if may_list and not has_loops and SHARED_DATABASES + number < offer.databases and rng.random() < 0.15:

@@ -47,6 +47,8 @@ CUT_SHARE = 0.2
 """The fraction of pipelines that arrive in two pieces."""
 LEAVING_SHARES = (0.04, 0.04, 0.2)
 """The possible fractions of pipelines whose connection ends without waiting for the replies."""
+PLAIN_SHARES = (0.0, 0.0, 0.2, 0.9)
+"""The possible fractions of clients that send only short commands and blocks."""
 STALLED_SHARE, STALL_US = 0.15, 30 * MS
 """The fraction of pipelines whose client is slow to read the replies, and its longest delay."""
 NEIGHBORS_SHARE, MIGRATING_SHARE = 0.1, 0.6
@@ -63,7 +65,7 @@ class Pipelines:
         self._cluster, self._rng = cluster, rng
         self._tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
         self._active = True
-        self._leaving_share = rng.choice(LEAVING_SHARES)
+        self._leaving_share, self._plain_share = rng.choice(LEAVING_SHARES), rng.choice(PLAIN_SHARES)
         self._clients: list[PipelineClient] = []
         self._connections: dict[PipelineClient, tuple[Process, str, Session]] = {}
         self._numbers, self._ledger = count(10), Ledger()
@@ -115,6 +117,7 @@ class Pipelines:
             databases=cluster.config.databases,
             semantics=min(versions, default=NEWEST),
             counts_uses=cluster.config.maxmemory_policy.endswith("lfu"),
+            is_plain=self._rng.random() < self._plain_share,
         )
         self._clients.append(
             PipelineClient(len(self._clients), offer, self._rng, self._numbers, self._ledger)
