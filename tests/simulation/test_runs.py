@@ -144,8 +144,9 @@ def test_simulation_of_caches_detects_a_step_that_is_left_out(owner, name, monke
 
 
 @pytest.mark.slow
-def test_clients_of_queues_meet_each_other_often() -> None:
+def test_clients_of_queues_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """The floors are a fraction of the usual means per run, so that no timer decides."""
+    monkeypatch.setitem(FEATURES, "backups", ALWAYS)
     totals = check(range(1, 9), RunOptions(kind=Kind.QUEUES, steps=SHORT))
     for name, floor in {
         "pop_from_queue": 5,
