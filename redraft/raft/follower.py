@@ -28,8 +28,11 @@ def on_append_entries(state: State, sender: int, message: AppendEntries, now_ms:
     log = state.log
     last_index = log.last_index
     if prev_index < state.commit_index:
-        # Skip committed entries: they match the leader's (Raft §5.4.3), and may be compacted here.
-        known = min(state.commit_index - prev_index, len(entries))
+        # Skip committed entries: they match a current leader's (Raft §5.4.3), and may be compacted here.
+        known = state.commit_index - prev_index
+        if known >= len(entries) or entries[known - 1].term != log.term(state.commit_index):
+            acknowledge_committed(state, sender)
+            return
         entries = entries[known:]
         prev_index = state.commit_index
     elif prev_index > last_index or log.term(prev_index) != prev_term:
@@ -94,6 +97,20 @@ def acknowledge(state: State, sender: int, match_index: int) -> None:
                 awaiting_sync[-1] = (to, AppendReply(state.term, True, match_index, 0, 0))
             return
     awaiting_sync.append((sender, AppendReply(state.term, True, match_index, 0, 0)))
+
+
+def acknowledge_committed(state: State, sender: int) -> None:
+    """Acknowledge the committed entries without having compared them with the leader's.
+
+    A snapshot can become durable before the term in which its entries were committed.  After a crash, the
+    replica may therefore follow a deposed leader that has other entries (figure 8).  That leader can tell
+    from the last entry's term.
+    """
+    index = state.commit_index
+    if (term := state.log.term(index)) == state.term:
+        acknowledge(state, sender, index)
+    else:
+        state.send_after_sync(sender, AppendReply(state.term, True, index, 0, term))
 
 
 def reject_stale_term(state: State, sender: int, index: int) -> None:

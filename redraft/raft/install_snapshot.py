@@ -20,7 +20,13 @@ from __future__ import annotations
 
 from redraft.base.rare_states import reached
 from redraft.raft.configuration import Configuration
-from redraft.raft.follower import acknowledge, follow, reject_stale_term, reject_uninitialized
+from redraft.raft.follower import (
+    acknowledge,
+    acknowledge_committed,
+    follow,
+    reject_stale_term,
+    reject_uninitialized,
+)
 from redraft.raft.log_view import matches_term
 from redraft.raft.membership import is_removed
 from redraft.raft.messages import InstallSnapshot
@@ -40,7 +46,7 @@ def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now
     else:
         # The log already contains the snapshot's entries, and the snapshot proves them committed.
         state.commit_index = max(state.commit_index, message.index)
-        acknowledge(state, sender, state.commit_index)
+        acknowledge_committed(state, sender)
     return False
 
 

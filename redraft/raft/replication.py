@@ -174,7 +174,7 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
         else:
             _on_rejection(state, progress, match_index, message.hint_index, message.hint_term)
         return
-    if match_index > state.log.last_index:
+    if match_index > state.log.last_index or (message.hint_term and _conflicts(state, message)):
         # The follower has a later leader's snapshot, but crashed before it had synced that leader's term.
         state.become_follower(state.term, 0, state.now_ms)
         return
@@ -194,6 +194,11 @@ def on_append_reply(state: State, sender: int, message: AppendReply) -> None:
         try_transfer(state)
     if progress.removed_index and progress.knows_removal:
         state.progress.pop(sender, None)
+
+
+def _conflicts(state: State, reply: AppendReply) -> bool:
+    """Return whether a follower has acknowledged another entry than the leader has at that index."""
+    return reply.match_index > state.commit_index and state.log.term(reply.match_index) != reply.hint_term
 
 
 def _reinitialize(state: State, peer: int, progress: Progress, lost_index: int) -> None:

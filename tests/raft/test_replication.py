@@ -8,7 +8,7 @@ import pytest
 
 from redraft.raft.core import Raft, RaftOptions, Role
 from redraft.raft.entry import Entry, EntryKind
-from redraft.raft.messages import AppendEntries, AppendReply, RequestVote, VoteReply
+from redraft.raft.messages import AppendEntries, AppendReply, InstallSnapshot, RequestVote, VoteReply
 from redraft.simulation.core.memory_log import MemoryLog
 from tests.rules import checks, raft_rules
 from tests.support.raft.figures import entries_of, terms_of
@@ -66,6 +66,26 @@ def test_leader_steps_down_for_a_follower_whose_snapshot_outlasted_its_term() ->
     leader = lead(raft_of(1, term=2))
     leader.step(2, AppendReply(leader.term, True, leader.last_index + 1, 0, 0), 10.0)
     assert (leader.leader_id, leader.commit_index) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [append(2, 1, 1), append(2, 1, 1, 2), append(2, 1, 1, 2, 2), InstallSnapshot(2, 1, 1, 1, 0, b"s")],
+)
+def test_deposed_leader_does_not_count_a_snapshot_of_other_entries(
+    message: AppendEntries | InstallSnapshot,
+) -> None:
+    """Entry 2 of term 1 was committed in term 3, which the follower had not synced when it crashed."""
+    leader, follower = lead(raft_of(1)), raft_of(1, 1, node_id=2, applied_index=2)
+    leader.propose(PARTS, b"")
+    sent(leader)
+    if isinstance(message, InstallSnapshot):
+        follower.on_install_snapshot(1, message, 10.0)
+    else:
+        follower.step(1, message, 10.0)
+    ((_to, reply),) = sent(follower)
+    leader.step(2, reply, 2010.0)
+    assert (leader.leader_id, leader.commit_index, log_of(follower)) == (0, 0, [1, 1])
 
 
 def test_append_of_an_old_term_is_rejected() -> None:
@@ -158,9 +178,11 @@ def test_append_below_the_commit_index_needs_no_old_entries() -> None:
 
 
 def test_append_does_not_change_committed_entries() -> None:
-    """Entries up to commit_index are neither compared nor truncated (figure 3)."""
+    """Entries up to commit_index are never truncated (figure 3)."""
     raft = raft_of(1, 1, applied_index=2)
     raft.step(2, append(2, 0, 0, 2, 2, 2), 10.0)
+    assert log_of(raft) == [1, 1]
+    raft.step(2, append(2, 0, 0, 1, 1, 2), 10.0)
     assert log_of(raft) == [1, 1, 2]
 
 

@@ -91,7 +91,7 @@ def test_snapshot_that_matches_the_log_commits_it() -> None:
     assert not raft.on_install_snapshot(2, piece(3, 3, 2), 0.0)
     assert raft.commit_index == 3
     assert terms_of(log_of(raft)) == [1, 1, 2, 2]
-    assert sent(raft) == [(2, AppendReply(3, True, 3, 0, 0))]
+    assert sent(raft) == [(2, AppendReply(3, True, 3, 0, 2))]
 
 
 def test_snapshot_that_conflicts_with_the_log_is_accepted() -> None:

@@ -7,6 +7,7 @@ schedule leaves out some moves and favors others (Groce and others, "Swarm Testi
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 from math import inf
 from typing import Any
@@ -14,7 +15,7 @@ from typing import Any
 from redraft.raft.core import FOLLOWER, LEADER
 from redraft.raft.entry import EntryKind
 from redraft.raft.liveness import ROUNDS_KEPT
-from redraft.raft.messages import Busy, LeaderClaims, Pong
+from redraft.raft.messages import Busy, InstallSnapshot, LeaderClaims, OfferEntries, Pong
 from redraft.simulation.core.driver import GROUP, TIMEOUT_MS, Driver
 from redraft.simulation.core.group import Group
 from redraft.simulation.core.leases import check_leases
@@ -77,6 +78,8 @@ class Adversary:
             if rng.random() >= self._long_turns:
                 for each in group.nodes:
                     each.flush()
+            for leader in group.leaders():
+                self._mislead(leader)
             if rng.random() < 0.5 and has_obstacle(group):
                 survive(group)
 
@@ -98,6 +101,7 @@ class Adversary:
             self._compact: 1,
             self._pass_snapshot: 1,
             self._discard: 0.5,
+            self._offer_log: 0.7,
             self._stall: 0.5,
             self._retire: 1,
             self._at_leader(self._change): 3,
@@ -106,6 +110,7 @@ class Adversary:
             self._at_leader(Driver.check_quorum): 0.3,
             self._at_leader(self._outrun): 0.5,
             self._at_leader(self._isolate): 0.5,
+            self._at_leader(self._interrupt): 0.3,
         }
         always: dict[Move, float] = {self._elect: 2, self._talk: 4, self._at_leader(self._propose): 3}
         if group.has_heartbeats:
@@ -256,6 +261,28 @@ class Adversary:
         if rng.random() >= self._haste:
             self._talk(node)
 
+    def _interrupt(self, leader: Driver) -> None:
+        """Let a leader return after the term of a rival, who has told nobody of its entries (figure 8)."""
+        group = self._group
+        others = [each for each in group.nodes if each is not leader]
+        self._rng.shuffle(others)
+        self._propose(leader)
+        leader.stepped()
+        for party in (others, [leader, *others[1 + (len(others) > 2) :]]):
+            for each in group.nodes:
+                each.flush()
+            for each in group.nodes:
+                self._withhold(each)
+            self._party = party
+            group.connect(party)
+            for node in party[:1] * 2:
+                group.now_ms += 1.3 * TIMEOUT_MS
+                if node.raft.role is not LEADER or node.raft.term < group.newest_term:
+                    node.check_quorum()
+                    self._time_out(node)
+                    self._exchange(6, lambda: self._party[0].raft.role is LEADER)
+        self._exchange(6)
+
     # ---- the network ----
 
     def _take(self, node: Driver, sender: int, message: Any) -> None:
@@ -402,6 +429,38 @@ class Adversary:
         """Offer a snapshot, for which a node has no room."""
         self._pass_snapshot(node)
         self._rng.choice([node, *(each for each in self._group.nodes if each.received)]).discard_state()
+
+    def _offer_log(self, node: Driver) -> None:
+        """Offer the end of a log, as a replica that may not campaign does.  That is safe for any log."""
+        log, (term, last) = node.log, node.log_end
+        for peer in node.outboxes if log.entries else ():
+            prev = self._rng.randint(log.first_index - 1, last)
+            entries = tuple(entry for entry in log.entries if entry.index > prev)
+            node.send(peer, OfferEntries(term, last, prev, log.term(prev), entries))
+        self._talk(node)
+
+    def _mislead(self, deposed: Driver) -> None:
+        """If a later leader has committed older entries that a leader lacks (figure 8), exploit that.
+
+        A follower stores their snapshot, crashes before it has synced the later term, and meets that leader.
+        """
+        group, term = self._group, deposed.raft.term
+        index, sender = (
+            bisect_left(group.committed, term),
+            max(group.leaders(), key=lambda each: each.raft.term),
+        )
+        nodes = [
+            each for each in group.nodes if each.number in deposed.raft.progress and each.raft.term <= term
+        ]
+        if index >= deposed.raft.term_start_index and sender.applied_index >= index and nodes:
+            node, data = self._rng.choice(nodes), group.configuration_at(index).encode()
+            message = InstallSnapshot(sender.raft.term, index, group.committed[index - 1], len(data), 0, data)
+            node.receive(sender.number, message)
+            node.install()
+            node.restart(0)
+            self._party = [deposed, node]
+            group.connect(self._party)
+            self._exchange(4)
 
     def _stall(self, node: Driver) -> None:
         rng = self._rng

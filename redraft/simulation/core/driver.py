@@ -2,7 +2,7 @@
 
 A driver does nothing on its own: each public method is an event that the adversary may cause at any time.
 Every input to the core is followed by the checks.  Output waits for `flush`, so that inputs can share a turn.
-A snapshot may become durable before the entries that it covers, but not before the replica's term.
+A snapshot may become durable before the entries that it covers, and even before the replica's term.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import LEADER, NEVER_MS, Output, Raft, RaftOptions
-from redraft.raft.entry import Entry
+from redraft.raft.entry import Entry, HardState
 from redraft.raft.liveness import Liveness
 from redraft.raft.log_view import matches_term
 from redraft.raft.messages import (
@@ -135,6 +135,8 @@ class Driver:
     def _open(self, *, waits: bool) -> None:
         group, log = self._group, self.log
         index, term, configuration = self.snapshot
+        if log.hard_state.term < term:
+            log.save(HardState(term))
         if index and not matches_term(log, index, term):
             log.restore(index, term)
         log.sync(log.flush())
@@ -349,7 +351,7 @@ class Driver:
 
     def save_snapshot(self, index: int) -> None:
         """Replace the snapshot with one up to an applied entry, which may not be synced yet."""
-        if index > self.snapshot.last_index and self.log.durable_hard_state.term == self.raft.term:
+        if index > self.snapshot.last_index:
             self.trace(f"saves a snapshot up to entry {index}")
             self.snapshot = Snapshot(index, self.log.term(index), self.raft.configuration_at(index))
             self._group.check_snapshot(self)
@@ -370,7 +372,7 @@ class Driver:
 
     def install(self) -> None:
         """Finish storing the received snapshot, if there is one."""
-        if self.received is None or self.log.durable_hard_state.term < self.raft.term:
+        if self.received is None:
             return
         (sender, message), self.received = self.received, None
         snapshot = Snapshot(message.index, message.snapshot_term, Configuration.decode(message.data))

@@ -128,7 +128,8 @@ class RaftInvariants(LogInvariants):
         if message.term > (term := durable.hard_state.term):
             _fail(Checker.DURABILITY, number, group, f"sent term {message.term}, but {term} is durable")
         if kind is AppendReply and message.success:
-            self._check_acknowledgement(number, group, message.term, message.match_index, durable)
+            if not self._shows_conflict(group, message):
+                self._check_acknowledgement(number, group, message.term, message.match_index, durable)
         elif kind is VoteReply and message.granted:
             self._check_sent_vote(number, group, message.term, peer, durable.hard_state)
         elif kind is RequestVote:
@@ -145,6 +146,12 @@ class RaftInvariants(LogInvariants):
             _fail(Checker.ELECTIONS, number, group, f"voted for {given} and {vote} in term {term}")
         if term == durable.term and vote != durable.voted_for:
             _fail(Checker.DURABILITY, number, group, f"sent a vote for {vote}, but {durable} is durable")
+
+    def _shows_conflict(self, group: int, reply: AppendReply) -> bool:
+        """Return whether a reply names a committed entry that its leader lacks, so that it must not count."""
+        leader, index = self._elected_with.get((group, reply.term)), reply.match_index
+        is_committed = self.committed.get(group, [])[index - 1 : index] == [reply.hint_term]
+        return bool(reply.hint_term and is_committed and leader and not leader.holds(index, reply.hint_term))
 
     def _check_acknowledgement(self, number: int, group: int, term: int, index: int, log: LogState) -> None:
         if index > self._acknowledged.get((group, term, number), 0):
