@@ -218,6 +218,8 @@ class Applier:
 
     def _queue_changes(self, entry: Entry) -> None:
         header = decode_header(entry.data) if entry.kind == _BATCHES else None
+        if header is None and entry.kind == EntryKind.AMENDED:
+            header = decode_header(decode_amended(entry.data)[1])
         memory, is_full = (header.memory_bytes_max, header.deny_oom is True) if header else (UNLIMITED, False)
         change_streams.end_entry(self.keyspace, self.clock_ms - self.clock_offset_ms, memory, is_full=is_full)
 

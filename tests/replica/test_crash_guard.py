@@ -10,6 +10,8 @@ from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import SKIPPED, CrashGuard
 from redraft.replica.crash_marker import CrashMarker, Incident
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
+from redraft.replica.state import change_streams
+from redraft.replica.state.change_capture import ChangeCapture
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
@@ -31,6 +33,20 @@ def test_amended_entry_hides_skipped_requests_from_whoever_replays_it():
     (result,) = applier.apply_entries([guard.as_applied(entry)])
     assert result.replies == [b":1\r\n", error(SKIPPED), b":101\r\n"]
     assert (seen, applier.keyspace.interceptor) == ([b"1", b"100"], intercept)
+
+
+def test_amended_entry_limits_the_outbox_as_the_original_did(monkeypatch):
+    payload, terms = encode_payload(1, 0, True, [], NEWEST, memory_bytes_max=1 << 30), []
+    entry = Entry(1, 1, EntryKind.BATCHES, payload)
+    guard = CrashGuard(CrashMarker(incidents=[Incident(1, 1, 0, skipped=(1,))]), 1)
+    monkeypatch.setattr(
+        change_streams, "end_entry", lambda _keyspace, *rest, is_full: terms.append((rest, is_full))
+    )
+    for each in (entry, guard.as_applied(entry)):
+        applier = Applier(Keyspace(HashEngine(), range(SLOTS)), None)
+        applier.keyspace.capture = ChangeCapture(applier.keyspace)
+        applier.apply_entries([each])
+    assert terms[0] == terms[1]
 
 
 def test_memory_limit_leaves_out_what_the_whole_container_uses_but_not_its_page_cache(tmp_path):
