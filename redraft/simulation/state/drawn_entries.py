@@ -3,7 +3,8 @@
 No model can follow these, so the checks are laws that hold for every request:
 
 - Replicas on different engines agree, however often one of them is saved and loaded.
-- No command has an internal error, and one that fails changes no key.
+- No command has an internal error, and one that fails changes no key, even if it fails at its very end.
+- A batch from outside a session has no effect, and a split's new group has exactly the keys of its slots.
 - WATCH and a listener hear of every change of a key, and a prepared transaction's keys don't change.
 - A read has the same reply in an entry as outside the log.
 - A query or a choice of keys to evict agrees with the stored records.
@@ -15,9 +16,11 @@ from __future__ import annotations
 
 import sys
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from itertools import count
+from functools import partial
+from itertools import chain, count
+from math import inf
 from typing import Any
 
 import msgspec
@@ -28,10 +31,13 @@ from redraft.base import apply_format
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.databases import STANDBY_KEY, prefix_of
 from redraft.base.denial import ANY_TYPE, Denial
-from redraft.base.long_reply import whole
-from redraft.base.resp import encode_request, error
+from redraft.base.long_reply import Reply, whole
+from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands import gates
-from redraft.commands.command import CommandKind
+from redraft.commands.blocking import pop_runs
+from redraft.commands.blocking.wait_conditions import WaitCondition
+from redraft.commands.command import Command, CommandKind
+from redraft.commands.context import Context
 from redraft.commands.errors import INTERNAL_ERROR
 from redraft.commands.generic.keyspace_commands import format_cursor
 from redraft.commands.reply import OK
@@ -42,20 +48,31 @@ from redraft.commands.transaction import encode_exec
 from redraft.node.control.migration_driver import move_command
 from redraft.raft.entry import EntryKind
 from redraft.replica import request_batch
+from redraft.replica.apply import Applier
+from redraft.replica.division import split_point
 from redraft.replica.request_batch import (
     encode_batch,
     encode_clock_offset,
     encode_evicted,
     encode_payload,
+    encode_split,
     mark,
 )
-from redraft.replica.state import change_streams, execute_native, group_reads, stored_reads
+from redraft.replica.state import (
+    change_recorder,
+    change_streams,
+    eviction,
+    execute_native,
+    group_reads,
+    stored_reads,
+)
 from redraft.replica.state import group_transactions as steps
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.eviction import Sampler, has_evictable_keys
 from redraft.replica.state.migration.imported_keys import encode_operations
 from redraft.replica.state.migration.migration_commands import SourceState
 from redraft.replica.state.preload import preload
+from redraft.replica.state.splits import Action, SplitStep
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.simulation.checkers.states import used_slots
 from redraft.simulation.runs.run import Summary
@@ -63,12 +80,14 @@ from redraft.simulation.state.replicas import Replicas
 from redraft.simulation.state.schedule import INCARNATION, ORIGIN, TRACED_BYTES, Schedule
 from redraft.simulation.workloads.templates import ANY_TYPE as ON_ANY_TYPE
 from redraft.simulation.workloads.templates import FAMILIES, filled
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import replaced, wrapped
 from redraft.simulation.world.violations import Checker
 from redraft.storage.engine.store_reader import NotCachedError
 from redraft.storage.engine.value_record import (
+    LIST,
     collection_id,
     deadline_of,
+    due_of,
     next_expiry_of,
     string_body,
     with_deadline,
@@ -76,7 +95,7 @@ from redraft.storage.engine.value_record import (
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.group_votes import Branch, TransactionId
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
-from redraft.storage.keyspace.outbox import marks_of
+from redraft.storage.keyspace.outbox import Outbox, marks_of
 from redraft.topology.change_rules import DROPPED, EXPIRED, ChangeRule, Ending, RuleSet
 from redraft.topology.slots import encode_ranges, ranges_of
 from redraft.transactions.requests.split_commands import for_slots
@@ -89,10 +108,12 @@ LIMITS = {
     "BATCH_STEPS": 20,
     "CAPTURED_BYTES_MAX": 300,
     "EXPIRED_STREAM_MS": 500,
+    "FREE_GROWTH_BYTES": 10,
     "FULL_TRIM_PERIOD_MS": 100,
     "OUTBOX_BYTES_MIN": 2000,
     "REQUEST_STEPS_MAX": 60,
     "TRANSACTION_REPLIES_BYTES_MAX": 30,
+    "UPLOAD_MS": 500,
 }
 """Values for the limits of `apply_format` that refuse a request or change its outcome."""
 MEMORY_LEVELS = (100, 400, 2000, 1 << 24)
@@ -109,6 +130,14 @@ MORE_FAMILIES = [
     (["GETRANGE $k 0 20"], ["SETRANGE $k $m00 $v", "SETBIT $k $m000 1", "BITOP OR $k $k $k"]),
     (["JSON.GET $k"], ["JSON.SET $k . [$v,[$m]]", "JSON.ARRAPPEND $k . $v", "JSON.DEL $k .[0]"]),
     (["XPENDING $k g"], ["XGROUP CREATE $k g 0 MKSTREAM", "XREADGROUP GROUP g c COUNT 1 STREAMS $k >"]),
+    (
+        ["ZCOUNT $k 1 +inf", "ZRANGEBYSCORE $k 0 +inf LIMIT $m0 1"],
+        ["ZADD $k ($v $v $v $v $v $l)", "ZREMRANGEBYRANK $k $m -$m"],
+    ),
+    (
+        ["LPOS $k $m"],
+        ["RPUSH $k ($m $l $v $l)", "LREM $k 0 $m", "LINSERT $k BEFORE $m $v", "LTRIM $k $m0 -1"],
+    ),
     (["EXISTS $k"], ["XTRIM $k MAXLEN 0", "XADD $k * f $v", "XSETID $k 9223372036854775808-$m"]),
 ]
 ON_ANY_KEY = [*ON_ANY_TYPE, "RENAME $k $k", "PEXPIRE $k $m00", "PEXPIREAT $k $m", "MOVE $k 1", "UNLINK $k"]
@@ -121,6 +150,8 @@ UNUSUAL = [
     "SMOVE $a $b",
     "SPOP $k",
 ]
+SHARING = ["SADD $k $v"] * 3 + ["HSET $k $v $v"]
+POPS = ["BLPOP $k 0", "BZPOPMIN $k 0"]
 ON_ALL_KEYS = ["FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 x", "DBSIZE", "KEYS *", "RANDOMKEY", "SCAN 0"]
 _ROWS = [row for row in COMMANDS if row.kind is not CommandKind.LOCAL and row.handler and row.key_specs]
 
@@ -139,11 +170,22 @@ def _little_memory() -> Iterator[None]:
 @contextmanager
 def _tiny(names: list[str]) -> Iterator[None]:
     with ExitStack() as stack:
+        stack.enter_context(replaced(eviction, SAMPLE_MAX=2 * len(names) + 1))
+        stack.enter_context(replaced(change_recorder, CHANGES_BYTES_MAX=200 << len(names)))
         originals = {name: getattr(apply_format, name) for name in names}
         for module in [module for name, module in sys.modules.items() if name.startswith("redraft.")]:
             own = [name for name in names if vars(module).get(name) is originals[name]]
             stack.enter_context(replaced(module, **{name: LIMITS[name] for name in own}))
         yield
+
+
+def _fail_at_end(ctx: Context, command: Command, words: list[bytes]) -> Reply:
+    """Execute a command, and fail it if it can still be undone, as a bug in its last line would."""
+    assert command.handler is not None
+    reply = command.handler(ctx, words)
+    if command in _ROWS and not (ctx.keyspace.budget.is_final or command.name.startswith(b"rename")):
+        raise CommandError(b"ERR The command fails at its end")
+    return reply
 
 
 class DrawnEntries:
@@ -163,6 +205,9 @@ class DrawnEntries:
         self._pressure = rng.choice((0.0, 0.1, 0.4))
         """The probability of each unusual term of an entry."""
         self._sampler = Sampler()
+        self._failing: set[bytes] = set()
+        """The payloads whose commands fail at their end."""
+        self._older_outbox: Outbox | None = None
         optional = [
             self._read,
             self._query,
@@ -171,6 +216,7 @@ class DrawnEntries:
             self._migrate,
             self._upload,
             self._shift,
+            self._stray,
         ]
         optional += [self._stream_changes] * 3
         self._kinds = [self._write] * 6 + [each for each in optional if rng.random() < 0.6]
@@ -183,8 +229,9 @@ class DrawnEntries:
         kinds = self._kinds + [self._transact] * rng.randrange(3)
         kinds += [self._write_set] * rng.randrange(2)
         chore: Iterator[None] = iter(())
+        limits = [name for name in LIMITS if rng.random() < 0.3]
         memory = _little_memory() if self._pressure and rng.random() < 0.7 else nullcontext()
-        with memory, _tiny([name for name in LIMITS if rng.random() < 0.3]):
+        with memory, _tiny(limits), wrapped(Applier, _apply_batches=self._apply_batches):
             self._apply(move_command("UNFREEZE", 0))  # From now on the group refuses the keys of others.
             for _ in range(ENTRIES):
                 self._now_ms += rng.choice((0, 1, 30, 30, 400))
@@ -196,13 +243,28 @@ class DrawnEntries:
             for _ in chore:
                 pass
             group.compare()
+            self._split()
         summary.events += ENTRIES
 
     # ---- entries ----
 
+    def _apply_batches(
+        self, apply: Callable[..., None], applier: Applier, payload: bytes, *rest: Any
+    ) -> None:
+        keyspace, before = applier.keyspace, applier.keyspace.interceptor
+        keyspace.interceptor = _fail_at_end if payload in self._failing else before
+        apply(applier, payload, *rest)
+        keyspace.interceptor = before
+
     def _apply(
-        self, *requests: bytes, proto: int = 2, is_plain: bool = False, is_malformed: bool = False
+        self,
+        *requests: bytes,
+        proto: int = 2,
+        is_plain: bool = False,
+        is_malformed: bool = False,
+        may_fail: bool = False,
     ) -> list[bytes]:
+        """Apply requests in one entry.  With `may_fail`, they may be skipped or fail at their end."""
         rng, version, number = self._rng, self._version, next(self._numbers)
 
         def is_unusual() -> bool:
@@ -217,15 +279,22 @@ class DrawnEntries:
             "settings": SMALL_SETTINGS if is_unusual() else DEFAULT_SETTINGS,
             "memory_bytes_max": is_unusual() * rng.choice(request_batch.MEMORY_LEVELS[:4]),
             "on_disk": is_unusual(),
+            "reserved": [WaitCondition(rng.choice(self._keys), LIST)]
+            * (is_unusual() and version >= gates.KEY_RESERVATIONS),
         }
-        self._trace(f"{requests!r:.{TRACED_BYTES}} with semantics {version} and {terms}")
         payload = encode_payload(self._now_ms, number, batches=[batch], version=version, **terms)
+        skipped = (rng.randint(1, 3),) * (may_fail and is_unusual())
+        if fails := may_fail and not skipped and rng.random() < self._pressure / 2:
+            self._failing.add(payload)
+        self._trace(
+            f"{requests!r:.{TRACED_BYTES}} with semantics {version}, {terms}, {skipped=} and {fails=}"
+        )
         if (disk := self._group.restless.disk) is not None and not is_malformed and rng.random() < 0.5:
             disk.reader.refuses_waits = True
             with suppress(NotCachedError):
                 preload(self._group.restless.keyspace, b"".join(requests), number)
             disk.reader.refuses_waits = False
-        replies = self._group.apply(EntryKind.BATCHES, payload)
+        replies = self._group.apply(EntryKind.BATCHES, payload, skipped)
         self._trace(f"-> {replies!r:.{TRACED_BYTES}}")
         has_bug = any(error(INTERNAL_ERROR) in reply for reply in replies)
         Checker.ASSERTIONS.require(not has_bug, f"one of {requests} has an internal error")
@@ -281,10 +350,13 @@ class DrawnEntries:
         requests = [self._command() for _ in range(rng.choice((1, 1, 1, 3, 9)))]
         if rng.random() < 0.3:
             requests = [encode_request(encode_exec([(len(requests), proto, b"".join(requests))], []))]
+        elif rng.random() < 0.1 and self._version >= gates.POP_RUNS:
+            pops = [encode_request(self._filled(POPS)) for _ in range(rng.randint(1, 4))]
+            requests = [pop_runs.REQUEST, *pops, *requests]
         keyspace, before = self._group.steady.keyspace, self._records()
         index, self._recorder.recorded = keyspace.index, []
         replies, after, require = (
-            self._apply(*requests, proto=proto),
+            self._apply(*requests, proto=proto, may_fail=True),
             self._records(),
             Checker.REPLIES.require,
         )
@@ -297,15 +369,26 @@ class DrawnEntries:
                 require(keyspace.has_changed(key_slot(key), key, index), f"WATCH misses a change of {key!r}")
                 require(any(keys is None or key in keys for keys in heard), f"no listener hears of {key!r}")
 
-    def _transact(self) -> None:
-        """Prepare commands, do anything else, and then commit or abort them."""
+    def _stray(self) -> None:
+        """Apply a batch of a session that the group doesn't know."""
+        batch = encode_batch(ORIGIN, INCARNATION + 1, 1, 1, False, [mark(1, 2)], [self._command()])
+        before, payload = self._records(), encode_payload(self._now_ms, 0, False, [batch], self._version)
+        has_effect = self._group.apply(EntryKind.BATCHES, payload) or self._records() != before
+        Checker.REPLIES.require(not has_effect, "a batch is executed without a session")
+
+    def _transact(self, *, is_rival: bool = False) -> None:
+        """Prepare commands, do anything else, and then commit or abort them.  A rival only aborts."""
         if self._version < gates.CROSS_GROUP_TRANSACTIONS:
             return
         rng, name = self._rng, TransactionId(ORIGIN, INCARNATION, next(self._numbers))
         commands = [
             self._filled([*self._writes, *self._reads, "SPOP $k"]) for _ in range(rng.choice((1, 2, 9)))
         ]
-        keys = [key for key in self._keys if any(key in words for words in commands)]
+        if rng.random() < 0.3:  # These may share their locks.
+            commands = [
+                filled(each, self._keys[:2], rng, self._numbers) for each in rng.choices(SHARING, k=2)
+            ]
+        keys = [key for key in self._keys if any(key in words for words in commands) or rng.random() < 0.05]
         branch = Branch(slots_of_keys(keys), keys, list(map(encode_request, commands)))
         latest = [b"%d" % (self._now_ms - rng.randrange(2))] * (self._version >= gates.PREPARE_TIME_LIMITS)
 
@@ -314,29 +397,39 @@ class DrawnEntries:
 
         arguments = steps.ALL, b"%d" % GROUP, *latest[: rng.random() < 0.3], steps.encode_branches([branch])
         if not any(words[0] == b"MOVE" for words in commands) and steps.is_yes(step(b"PREPARE", *arguments)):
-            before = self._records()
-            for _ in range(rng.randrange(4)):
+            before, keyspace = self._records(), self._group.steady.keyspace
+            others = [vote.keys or () for at, vote in keyspace.transactions.votes.items() if at != name]
+            for key in set(keys).intersection(chain.from_iterable(others)) if is_rival else ():
+                is_shared = key not in before or due_of(before[key][0]) is None
+                Checker.LOCK_RULES.require(is_shared, f"{key!r} may expire, but two transactions lock it")
+            for _ in range(0 if is_rival else rng.randrange(4)):
                 self._now_ms += rng.choice((0, 200))
-                rng.choice(self._kinds)()
+                rng.choice([*self._kinds, *[partial(self._transact, is_rival=True), self._list] * 3])()
             if name in self._group.steady.keyspace.transactions.votes:
                 changed = [key for key in keys if self._records().get(key) != before.get(key)]
                 Checker.LOCK_RULES.require(not changed, f"the locked keys {changed} have changed")
-            step(rng.choice((b"COMMIT", b"COMMIT", b"ABORT")))
+            step(b"ABORT" if is_rival else rng.choice((b"COMMIT", b"COMMIT", b"ABORT")))
             step(b"FORGET")
 
     def _write_set(self) -> None:
-        """Store a string as a script does, perhaps too late, and perhaps expired already."""
+        """Store a value as a script does, perhaps too late, and perhaps expired already."""
         if self._version >= gates.PREPARE_TIME_LIMITS:
             rng, index, key = self._rng, self._group.steady.applied_index, self._rng.choice(self._keys)
-            record = with_deadline(string_body(b"value"), self._now_ms + rng.choice((-1, 0, 100)))
-            latest_ms = self._now_ms - rng.randrange(2)
-            (reply,) = self._apply(encode_write_set(index, [key], [KeyWrite(key, record)], (), latest_ms))
+            lasting = [each for each in self._records().values() if each[1] and due_of(each[0]) is None]
+            body, members = rng.choice([(string_body(b"value"), []), *lasting])
+            record = with_deadline(body, self._now_ms + rng.choice((-1, 0, 100)))
+            names, values = [name for name, _ in members], [value for _, value in members]
+            write, latest_ms = (
+                KeyWrite(key, record, names, values, bool(members)),
+                self._now_ms - rng.randrange(2),
+            )
+            (reply,) = self._apply(encode_write_set(index, [key], [write], (), latest_ms))
             Checker.REPLIES.require(
                 reply != OK or latest_ms == self._now_ms, "a write set is applied too late"
             )
 
     def _upload(self) -> None:
-        if self._version >= gates.UPLOADS:
+        if self._version >= gates.UPLOADS or self._rng.random() < 0.2:
             rng, name, key = self._rng, upload_name(ORIGIN, INCARNATION, next(self._numbers)), self._keys[0]
             slot, part = key_slot(key), b"x" * 300
             for offset in rng.choice(((0, 300), (0, 300), (0,), (300,))):
@@ -366,6 +459,21 @@ class DrawnEntries:
                 Checker.REPLIES.require(
                     b"*1\r\n" + replies[0] == plain, f"a lookup of {key!r} finds {replies}"
                 )
+
+    def _list(self) -> None:
+        """List keys as a transaction does that has locked them, which keeps them from being removed."""
+        records, queries = self._records(), stored_reads
+        for query in (
+            queries.WholeKeyspace([b"KEYS", b"*"], queries.NOW),
+            queries.RandomKeys([b"RANDOMKEY"], queries.NOW, 3),
+        ):
+            with suppress(ExpiredKeyError):
+                reply = self._ask(queries.encode_fetch(queries.NOW, query))
+                for name in (
+                    queries.decode_answer(reply).found.split(b"\r\n")[2::2] if reply[:1] == b"$" else ()
+                ):
+                    is_alive = name in records and (deadline_of(records[name][0]) or inf) >= self._now_ms
+                    Checker.REPLIES.require(is_alive, f"{query} lists {name!r}, which has expired")
 
     def _query(self) -> None:
         self._apply(stored_reads.STAMP_REQUEST, is_plain=True)
@@ -434,12 +542,14 @@ class DrawnEntries:
         number = 2 * (1 + keyspace.index // 100 + rng.randrange(2)) + is_source
         slot = rng.choice([*FOREIGN_SLOTS, self._slots[0]])
         ranges, operations = encode_ranges([(slot, slot)]), encode_operations(rng.choice(([], [], [[9]])))
+        source_ms = self._now_ms + rng.choice((-1000, 100))
+        source = SourceState(source_ms, 0, rng.choice((None, 0, 1)), self._older_outbox)
         forms: dict[str, list[Any]] = {
             "BEGIN": [ranges, rng.choice((2, 2, 3)), attempt],
             "FREEZE": [attempt],
             "IMPORT": [ranges, attempt, rng.choice((1, 1, 2)), operations, *[b"progress"] * rng.randrange(2)],
             "RESUME": [attempt],
-            "ACCEPT": [attempt, 1, msgspec.msgpack.encode(SourceState(0, 0, rng.choice((None, 0, 1))))],
+            "ACCEPT": [attempt, 1, msgspec.msgpack.encode(source)],
             "DROP": [ranges],
             "TAKE": [encode_ranges(ranges_of(self._slots))],
             **{name: [] for name in ("UNFREEZE", "RELEASE", "REFUSE", "FORGET", "OVER", "STATUS")},
@@ -448,14 +558,30 @@ class DrawnEntries:
             "BEGIN BEGIN FREEZE UNFREEZE RELEASE",
             "IMPORT IMPORT RESUME ACCEPT REFUSE FORGET",
         )
-        for name in rng.choices(
-            f"{of_source if is_source else of_target} OVER STATUS DROP TAKE".split(), k=4
-        ):
+        names = rng.choices(f"{of_source if is_source else of_target} OVER STATUS DROP TAKE".split(), k=4)
+        if rng.random() < 0.3:
+            names = ("BEGIN FREEZE FREEZE UNFREEZE" if is_source else "IMPORT ACCEPT FORGET").split()
+        for name in names:
             ownership, own = keyspace.ownership, forms[name]
             # A recovery of slots waits until no migration is left.
             if name not in {"DROP", "TAKE"} or not (ownership and (ownership.incoming or ownership.outgoing)):
                 sent = rng.choice([own] * 8 + [own[:-1], [b"x"] * len(own)])
                 self._apply(move_command(name, number, *sent), is_malformed=name == "IMPORT")
+        self._now_ms = max(self._now_ms, self._group.steady.clock_ms)  # The source's clock may be ahead.
+
+    def _split(self) -> None:
+        """Split off a slot, unless that is on its way elsewhere."""
+        group, slot, number = self._group, self._rng.choice(self._slots), 1 << 20
+        step = SplitStep(Action.BEGIN, number, GROUP + 1, ((slot, slot),))
+        if self._version >= gates.SPLITS_AND_LARGE_CLUSTERS:
+            group.apply(EntryKind.SPLIT, encode_split(self._now_ms, step, self._version))
+        if split_point(group.steady, number) is not None:
+            expected = dict(group.steady.keyspace.engine.items(slot))
+            child = group.divided(number, GROUP + 1)
+            child.compare()
+            Checker.SLOTS.require(
+                dict(child.steady.keyspace.engine.items(slot)) == expected, "a split changes keys"
+            )
 
     def _stream_changes(self) -> None:
         """Install rules whose streams are among the clients' keys, or deliver their changes, or end them."""
@@ -468,6 +594,7 @@ class DrawnEntries:
             value_max, length_max, age_max, size_max = (rng.choice((0, each)) for each in (20, 3, 1, 300))
             number, prefix = outbox.version + rng.randrange(2), rng.choice((b"", b"{0}"))
             rule = ChangeRule(stream, 0, (prefix,), value_max, length_max, age_max, number, size_max)
+            self._older_outbox = outbox.copy_for(GROUP) if outbox.version else None
             install = change_streams.Install(GROUP, RuleSet(outbox.version + 1, (rule,)))
             self._apply(change_streams.encode_step(install))
         elif draw < 0.15 and self._version >= gates.ENDED_CHANGE_STREAMS:

@@ -9,7 +9,7 @@ from redraft.base.long_reply import all_whole
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.crash_guard import CrashGuard
-from redraft.replica.crash_marker import CrashMarker
+from redraft.replica.crash_marker import CrashMarker, Incident
 from redraft.replica.digest import DigestBuilder
 from redraft.replica.division import divide, divide_copy, split_point
 from redraft.replica.snapshot_conversion import (
@@ -50,13 +50,19 @@ class Replicas:
     def either(self) -> Applier:
         return self._rng.choice((self.steady, self.restless))
 
-    def apply(self, kind: EntryKind, payload: bytes) -> list[bytes]:
-        """Apply an entry, and return its replies."""
-        entry = Entry(TERM, self.steady.applied_index + 1, kind, payload)
-        self._entries.append(entry)
+    def apply(self, kind: EntryKind, payload: bytes, skipped: tuple[int, ...] = ()) -> list[bytes]:
+        """Apply an entry, and return its replies.
+
+        If an operator has `skipped` some requests, `restless` gets the entry as a backup would.
+        """
+        entry, guard = Entry(TERM, self.steady.applied_index + 1, kind, payload), self.steady.guard
+        if skipped:
+            guard.marker.save(Incident(self.group, entry.index, 0, skipped=skipped))
+            guard.indexes.append(entry.index)
+        self._entries.append(amended := guard.as_applied(entry))
         replies, others = (
-            [reply for result in each.apply_entries([entry]) for reply in all_whole(result.replies)]
-            for each in (self.steady, self.restless)
+            [reply for result in each.apply_entries([own]) for reply in all_whole(result.replies)]
+            for each, own in ((self.steady, entry), (self.restless, amended))
         )
         if replies != others:
             raise ViolationError(Checker.REPLICAS, f"group {self.group} replies {replies} and {others}")

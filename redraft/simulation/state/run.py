@@ -15,6 +15,7 @@ from redraft.simulation.checkers.changed_keys import ChangedKeys
 from redraft.simulation.checkers.moved_slots import MovedSlots
 from redraft.simulation.checkers.progress import check_slots
 from redraft.simulation.runs.run import Summary
+from redraft.simulation.state.catalog_entries import CatalogEntries
 from redraft.simulation.state.drawn_entries import DrawnEntries
 from redraft.simulation.state.mixed_clients import MixedClients
 from redraft.simulation.state.movers import Movers
@@ -74,6 +75,7 @@ class StateRun:
                 commits.watching(),
             ):
                 _Episode(schedule, commits).play(summary)
+        CatalogEntries(random.Random(self._seed)).play()
         summary.cpu_s = time.process_time() - started_s
         return summary
 
