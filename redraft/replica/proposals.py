@@ -189,11 +189,9 @@ class Proposals:
     def complete(self, sequence: int, replies: list[Reply]) -> int:
         """Deliver a batch's replies to its requests, and return the number of connections in the batch.
 
-        A duplicate answer is ignored, and returns 0.
+        The batch must be in flight.
         """
-        batch = self.inflight.pop(sequence, None)
-        if batch is None:
-            return 0
+        batch = self.inflight.pop(sequence)
         self.is_registered = True
         self.postponed += deliver_any(batch.requests, replies, self._refuse)
         if self.inflight or not (self.pending or self.postponed):

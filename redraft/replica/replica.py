@@ -405,18 +405,14 @@ class Replica:
         only_own = self._semantics() < REMOTE_WAKING_AHEAD
         self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace, only_own=only_own)
 
-    def leadership_changed(self) -> bool:
-        """Return whether the term or leader has changed since the last call, and if so reset leader state."""
-        leadership = (self.raft.term, self.raft.leader_id)
-        if leadership == self.known_leadership:
-            return False
-        self.known_leadership = leadership
+    def leadership_changed(self) -> None:
+        """Reset the leader's state, because the term or the leader differs from `known_leadership`."""
+        self.known_leadership = (self.raft.term, self.raft.leader_id)
         self.clock = None
         self._started_index = self.raft.last_index
         self.proposed.clear()
         self.batches.clear()
         self.batches_bytes = 0
-        return True
 
     @property
     def needs_clock(self) -> bool:
@@ -466,10 +462,8 @@ class Replica:
         reserved = queue.reserve(taken, self.raft.log.last_index + 1) if queue is not None else ()
         if version < KEY_RESERVATIONS:
             reserved = ()
-        if request_memory:  # The copies of a large entry take memory that its requests then can't use.
-            request_memory = max(
-                request_memory - ENTRY_COPIES * (size - size % MIB), REQUEST_MEMORY_BYTES_MIN
-            )
+        # The copies of a large entry take memory that its requests then can't use.
+        request_memory = max(request_memory - ENTRY_COPIES * (size - size % MIB), REQUEST_MEMORY_BYTES_MIN)
         seed, on_disk = self._random_seed(), self.applier.keyspace.engine.on_disk
         payload = encode_payload(
             clock_ms, seed, deny_oom, taken, version, settings, reserved, request_memory, on_disk

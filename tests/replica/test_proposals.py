@@ -46,16 +46,6 @@ def test_proposals_hand_each_connection_its_own_replies() -> None:
     assert (first.replies, second.replies) == ([b"a", b"b"], [b"c"])
 
 
-def test_proposals_ignore_a_second_answer() -> None:
-    """The leader's reply and this node's own apply may both answer a batch."""
-    request = RecordedRequest()
-    proposals = proposals_with(request)
-    batch = proposals.next_batch(0)
-    proposals.complete(batch.sequence, [b"a"])
-    proposals.complete(batch.sequence, [b"b"])
-    assert request.replies == [b"a"]
-
-
 @checks(request_rules.LATE_DUPLICATES_IGNORED)
 def test_proposals_acknowledge_only_below_the_oldest_open_batch() -> None:
     """A batch answered out of order is not acknowledged before the ones below it are answered."""

@@ -122,7 +122,8 @@ class PendingWork:
         gateway = self._gateways[replica.group.group_id]
         self.to_collect[replica] = None
         raft = replica.raft
-        if (raft.term, raft.leader_id) != replica.known_leadership and replica.leadership_changed():
+        if (raft.term, raft.leader_id) != replica.known_leadership:
+            replica.leadership_changed()
             self.leaders.changed(replica)
             self.to_pump[gateway] = None
         if replica.applier.applied_index < raft.commit_index:

@@ -57,11 +57,10 @@ def read_index_before_noop() -> Iterator[None]:
         begin(state, now_ms)
         state.committed_in_term = True
 
-    def changed(replica: Replica) -> bool:
-        found = leadership_changed(replica)
-        if found and replica.leads:
+    def changed(replica: Replica) -> None:
+        leadership_changed(replica)
+        if replica.leads:
             replica.start_clock(0.0, replica.raft.now_ms)
-        return found
 
     leadership_changed = Replica.leadership_changed
     with (

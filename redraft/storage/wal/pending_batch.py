@@ -14,7 +14,6 @@ from redraft.accel.record import (
     BATCH_HEADER_BYTES,
     BATCH_RECORDS_MAX,
     MAGIC,
-    RECORD_HEADER,
     RECORD_HEADER_BYTES,
 )
 
@@ -54,16 +53,6 @@ class PendingBatch:
         self.size += RECORD_HEADER_BYTES + size
         self._count += 1
         return address
-
-    def groups(self) -> set[int]:
-        """Return the groups that have records in the pending batch."""
-        groups, buffers = set(), iter(self._buffers[1:])
-        for header in buffers:
-            size, group = RECORD_HEADER.unpack(header)[2:4]
-            groups.add(group)
-            if size:
-                next(buffers)
-        return groups
 
     def take(self, sequence: int) -> bytearray:
         """Return the encoded batch, without checksums, and start the next one after it."""
