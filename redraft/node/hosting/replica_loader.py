@@ -156,6 +156,9 @@ class ReplicaLoader:
         replica = self._replica(group, applier, configuration, waits=not (first_start or alone))
         if view.hard_state.term != term:
             replica.raft.log_was_written()
+        # An initial voter may have helped to commit the first entries before it heard that the split was
+        # declined.  It has no state, but its log is complete.
+        replica.raft.votes_uninitialized = replica.raft.is_uninitialized and view.first_index == 1
         return replica
 
     def _load(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:

@@ -375,6 +375,7 @@ class Process:
             Checker.RECOVERY.require(
                 machine.corrupted
                 or has_discarded
+                or replica.raft.votes_uninitialized
                 or group not in had_entries
                 or not replica.raft.is_uninitialized,
                 f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",

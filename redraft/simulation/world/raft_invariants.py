@@ -219,7 +219,7 @@ class RaftInvariants(LogInvariants):
             request = self._requests.get((core.group, now.term, now.voted_for))
             if request is None or (request.last_log_term, request.last_log_index) < now.log_end:
                 core.fail(Checker.ELECTIONS, f"granted {request}, but its own log ends at {now.log_end}")
-            if now.log_end[1] and not (
+            if core.raft.log.first_index > 1 and not (
                 now.configuration.voters or self.has_discarded(core.number, core.group)
             ):
                 core.fail(Checker.ELECTIONS, "has voted although it lost its log")

@@ -96,7 +96,7 @@ class Promises:
             f"{who} has forgotten {hard_state}",
         )
         Checker.RECOVERY.require(raft.log.last_index >= index, f"{who} has forgotten entry {index}")
-        has_whole_log = has_discarded and raft.log.first_index == self._first_index
+        has_whole_log = raft.log.first_index == (self._first_index if has_discarded else 1)
         Checker.RECOVERY.require(
             has_whole_log or not (index and raft.is_uninitialized and raft.votes_uninitialized),
             f"{who} has lost its state, but may vote",

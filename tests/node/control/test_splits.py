@@ -15,7 +15,8 @@ from redraft.node.control.split_driver import SplitDriver
 from redraft.node.hosting import weigher
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.replica_storage import DiskStorage
-from redraft.raft.entry import EntryKind
+from redraft.raft.entry import Entry, EntryKind
+from redraft.raft.messages import AppendEntries
 from redraft.replica import snapshot_conversion
 from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.storage.engine import disk_engine
@@ -232,6 +233,23 @@ def test_cancelled_split_leaves_an_empty_group(made: Make, monkeypatch: pytest.M
     put(cluster, CancelMigration(record.migration_id))
     check(cluster, 1, 2)
     assert not cluster.nodes[1].topology.records[2].slots
+
+
+def test_voter_that_has_missed_the_cancelling_still_votes_after_a_restart(
+    made: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It has no state, but has acknowledged the first entry of the group, which began empty elsewhere."""
+    cluster = filled(made, "hash")
+    monkeypatch.setattr(SplitDriver, "_answer", lambda *_: None)
+    put(cluster, SplitGroup(1))
+    cluster.run(500)
+    blank = cluster.nodes[3].hosted.add_blank(2)
+    blank.raft.step(1, AppendEntries(1, 0, 0, 0, (Entry(1, 1, EntryKind.NOOP, b""),)), blank.raft.now_ms)
+    cluster.nodes[3].work.stepped(blank)
+    cluster.run(100)
+    cluster.crash(3)
+    raft = cluster.start(3).replicas[2].raft
+    assert (raft.last_index, raft.is_uninitialized, raft.abstains) == (1, True, False)
 
 
 @pytest.mark.parametrize("seed", seeds(1, 10))
