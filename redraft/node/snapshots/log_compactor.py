@@ -2,7 +2,7 @@
 
 A replica itself needs only the entries after its last snapshot or checkpoint.  A tail is also kept for
 followers that were briefly offline.  So are unarchived entries, and those after a snapshot that a follower or
-a backup is reading, unless the logs would exceed `bytes_max`.
+a backup is reading, and those that no quorum has any longer, unless the logs would exceed `bytes_max`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Final
 
 from redraft.base.configuration.config import Config
 from redraft.node.runtime.context import NodeContext
+from redraft.raft.progress import ProgressState
 from redraft.replica.replica import Replica
 from redraft.storage.snapshot.store import SnapshotStore
 
@@ -94,11 +95,23 @@ class LogCompactor:
     def _log_bytes(self) -> int:
         return sum(each.raft.log.bytes for each in self._replicas.values())
 
+    def _quorum_index(self, group: int) -> int | None:
+        """Return the last entry that a quorum has, if this node leads and a voter needs a snapshot.
+
+        That voter may have helped to commit later entries without having a state.  If another voter needed a
+        snapshot for them, it might discard its state too, and leave only the leader with one.
+        """
+        raft = self._replicas[group].raft
+        waiting = (peer for peer, each in raft.progress.items() if each.state is ProgressState.SNAPSHOT)
+        if any(map(raft.configuration.is_voter, waiting)):
+            return raft.configuration.quorum_value(raft.durable_index)
+        return None
+
     def compact(self, replica: Replica) -> None:
         """Compact a log up to the replica's durable state, keeping the tail and what other readers need."""
         group, raft_log = replica.group.group_id, replica.raft.log
         index = min(self.durable_index(replica), raft_log.tail_index(self.tail_bytes))
-        pins = (*self._copies, self._archived_index)
+        pins = (*self._copies, self._archived_index, self._quorum_index)
         needed = [each for pin in pins if (each := pin(group)) is not None and each < index]
         self._delayed.discard(group)
         if needed:

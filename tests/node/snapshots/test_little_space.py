@@ -14,6 +14,8 @@ from redraft.base.limits import KIB
 from redraft.node.control import fills
 from redraft.node.runtime.scheduler import sleep
 from redraft.node.snapshots import outgoing_snapshot, snapshot_receiver, snapshot_sources
+from redraft.node.snapshots.snapshot_sender import SnapshotSender
+from redraft.raft.messages import AppendReply
 from redraft.storage.snapshot.file_tree import OsFileTree
 from redraft.topology.state import Place
 from tests.rules import checks, raft_rules
@@ -149,6 +151,25 @@ def test_group_survives_the_loss_of_the_sender(begin: Begin, restarts_too: bool)
     assert cluster.run(10_000, until=lambda: cluster.leader() == 2)
     case.finish()
     assert cluster.call(3, [b"INCR", b"n"], write=True) == [b":1\r\n"]
+
+
+def test_leader_keeps_the_entries_that_only_a_replica_without_a_state_has_helped_to_commit(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Node 2 would otherwise need a snapshot too, and might discard the last state beside the leader's."""
+    case = begin("hash")
+    case.finish()
+    cluster, leader = case.cluster, case.cluster.nodes[1].replicas[1]
+    needed = cluster.nodes[2].replicas[1].raft.last_index + 1
+    cluster.crash(2)
+    for _ in range(3):
+        cluster.call(1, [b"SET", b"0", b"new"], write=True)
+    monkeypatch.setattr(SnapshotSender, "_may_start", lambda *_: False)
+    leader.raft.step(3, AppendReply(leader.raft.term, False, 0, 0, 0), leader.raft.now_ms)
+    snapshots = cluster.nodes[1].snapshots
+    snapshots.make(leader)
+    assert cluster.run(10_000, until=lambda: snapshots.durable_index(leader) >= needed)
+    assert leader.raft.log.first_index <= needed
 
 
 def test_replica_that_was_dropped_after_discarding_does_not_vote(begin: Begin) -> None:
