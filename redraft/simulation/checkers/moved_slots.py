@@ -3,6 +3,7 @@
 - Frozen slots are guarded, and their contents don't change.
 - The target of a migration accepts exactly these contents, with the same expiry times.
 - A target keeps no imported key once its clock has another base, whether or not that key expires.
+- No attempt is accepted during whose copy the source's clock has had another base.
 - The target's clock is then no earlier than the source's was, and it won't reuse a collection's id.
 
 A disk engine is read only in whole slots and collections, which leaves its caches as they are.
@@ -37,6 +38,9 @@ class MovedSlots:
         """Maps each frozen migration to its slots as of the freeze."""
         self._accepted: set[int] = set()
         self._bases: dict[int, int] = {}
+        self._copying: set[tuple[int, int]] = set()
+        """The (migration, attempt) pairs whose keys have begun to arrive."""
+        self._rebased: set[tuple[int, int]] = set()
         applies.observers.append(self._applied)
 
     def _applied(self, group: int, applier: Applier) -> None:
@@ -47,8 +51,13 @@ class MovedSlots:
         if base_ms != applier.clock_base_ms and applier.semantics >= IMPORTS_BY_ONE_BASE:
             has_keys = any(each.counts for each in keyspace.ownership.incoming.values())
             Checker.SLOTS.require(not has_keys, f"group {group} keeps keys that it imported by another base")
+        self._copying |= {
+            (at, each.attempt) for at, each in keyspace.ownership.incoming.items() if each.number > 1
+        }
         for number, outgoing in keyspace.ownership.outgoing.items():
             if not outgoing.frozen:
+                if base_ms != applier.clock_base_ms:
+                    self._rebased |= self._copying & {(number, outgoing.attempt)}
                 self._frozen.pop(number, None)
                 continue
             is_guarded = all(slot in (keyspace.guarded or ()) for slot in outgoing.slots)
@@ -62,6 +71,8 @@ class MovedSlots:
             if decision.accepted and number not in self._accepted:
                 self._accepted.add(number)
                 Checker.SLOTS.require(number in self._frozen, f"migration {number} is accepted, not frozen")
+                is_rebased = (number, self._frozen[number].attempt) in self._rebased
+                Checker.SLOTS.require(not is_rebased, f"migration {number} has used two bases of its source")
                 _check_arrival(number, self._frozen[number], applier)
 
 
