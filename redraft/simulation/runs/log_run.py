@@ -18,7 +18,7 @@ import errno
 import random
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import accumulate
@@ -36,11 +36,13 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.wal import (
     GroupLog,
+    WalOptions,
     WriteAheadLog,
     entry_cache,
     garbage_collector,
     group_log,
     pending_batch,
+    segment_allocator,
     segment_index,
     write_ahead_log,
 )
@@ -61,7 +63,9 @@ LIMITS = (
     (garbage_collector, "PREFETCH_STEPS_MAX", 2),
     (group_log, "GAP_BYTES_MAX", 100),
     (pending_batch, "BATCH_RECORDS_MAX", 2),
+    (segment_allocator, "UNFILLED_FREE_SEGMENTS_MIN", 0),
     (segment_index, "OPEN_READERS_MAX", 2),
+    (WalOptions, "next_segment_bytes", lambda _options, _log_bytes: 8 << 10),
     (write_ahead_log, "FREED_ENTRIES_MAX", 1),
 )
 """The limits that a log of a few kilobytes would never reach, each with a value that it does reach."""
@@ -132,6 +136,7 @@ class _History:
         """The states that recovery may find, each with the sequence number of its flush."""
         self._effects_until_crash = 0
         self._may_fail = False
+        self._has_hiccups = rng.random() < 0.2
         trace(f"a new log has {self._options}")
 
     def run_process(self) -> None:
@@ -178,15 +183,17 @@ class _History:
         self._summary.events += 1
         self._summary.virtual_ms += rng.choice((1, 10, 300))
         (group,) = rng.choices(GROUPS, self._weights)
-        if rng.random() < 0.8 and rng.choice((log.has_room, log.has_reserved_room))(3 * self._size_max):
-            self._change(log, group)
-        if rng.random() < 0.6:
-            self._flush(log)
-            log.collect(rng.choice((1000, 10_000)))
-            if rng.random() < 0.5:
-                log.maintain(self._summary.virtual_ms)
-        if rng.random() < 0.4:
-            log._allocator.step()
+        with self._hiccup():
+            if rng.random() < 0.8 and rng.choice((log.has_room, log.has_reserved_room))(3 * self._size_max):
+                self._change(log, group)
+        with self._hiccup():
+            if rng.random() < 0.6:
+                self._flush(log)
+                log.collect(rng.choice((1000, 10_000)))
+                if rng.random() < 0.5:
+                    log.maintain(self._summary.virtual_ms)
+            if rng.random() < 0.4:
+                log._allocator.step()
         if rng.random() < pace:
             log._writer.step()
         if rng.random() < 0.6:
@@ -204,6 +211,14 @@ class _History:
             rng.random() < TRIAL_PROBABILITY and not self._may_fail
         ):  # A failing disk may leave the mark behind.
             self._try_damage(power=False)
+
+    def _hiccup(self) -> AbstractContextManager[None]:
+        """Let calls fail for a moment.  A lasting fault would mostly hit the writer before anything else."""
+        rng = self._rng
+        if not (self._has_hiccups and rng.random() < 0.3):
+            return nullcontext()
+        self._may_fail, error = True, rng.choices(ERRORS, (3, 1, 3))[0]
+        return replaced(self.files, failing=FailingCalls(frozenset(("reserve", "write")), error, 1.0))
 
     def _change(self, log: WriteAheadLog, group: int) -> None:
         """Change a group.  If that fills a batch, the log flushes by itself, even between two entries."""
