@@ -96,6 +96,11 @@ class Clients:
         if (yield Send(group, for_slots(ranges_of(slots), [b"FLUSHALL"]))) != REFUSED:
             self._execute([[b"DEL", key] for key in self._keys if key_slot(key) in slots])
 
+    def swap_twice(self, group: Replicas) -> Actor[None]:
+        """Rename all keys of some slots, and rename them back."""
+        swap = for_slots(ranges_of(set(slots_of_keys(self._some_keys(group)))), [b"SWAPDB", b"0", b"1"])
+        yield Send(group, encode_request(encode_exec([(2, 2, 2 * swap)], [])))
+
     def check_and_set(self, group: Replicas) -> Actor[None]:
         """Read keys, and later use one of the requests that fail if they have changed."""
         commands, form = self._commands(self._keys_of(group), 2), self._rng.randrange(5)

@@ -132,7 +132,7 @@ MORE_FAMILIES = [
     (["XPENDING $k g"], ["XGROUP CREATE $k g 0 MKSTREAM", "XREADGROUP GROUP g c COUNT 1 STREAMS $k >"]),
     (
         ["ZCOUNT $k 1 +inf", "ZRANGEBYSCORE $k 0 +inf LIMIT $m0 1"],
-        ["ZADD $k ($v $v $v $v $v $l)", "ZREMRANGEBYRANK $k $m -$m"],
+        ["ZADD $k ($v $v $v $v $v $l)", "ZREMRANGEBYRANK $k $m -$m", "ZREMRANGEBYSCORE $k 0 $m0"],
     ),
     (
         ["LPOS $k $m"],
@@ -149,6 +149,7 @@ UNUSUAL = [
     "CLUSTER COUNTKEYSINSLOT 13907",
     "SMOVE $a $b",
     "SPOP $k",
+    "SORT_RO $k BY {1}*",
 ]
 SHARING = ["SADD $k $v"] * 3 + ["HSET $k $v $v"]
 POPS = ["BLPOP $k 0", "BZPOPMIN $k 0"]
@@ -290,7 +291,7 @@ class DrawnEntries:
             f"{requests!r:.{TRACED_BYTES}} with semantics {version}, {terms}, {skipped=} and {fails=}"
         )
         if (disk := self._group.restless.disk) is not None and not is_malformed and rng.random() < 0.5:
-            disk.reader.refuses_waits = True
+            disk.reader.refuses_waits, disk.reader._cold_until_ms = True, rng.choice((0.0, inf))
             with suppress(NotCachedError):
                 preload(self._group.restless.keyspace, b"".join(requests), number)
             disk.reader.refuses_waits = False
@@ -395,7 +396,11 @@ class DrawnEntries:
         def step(verb: bytes, *words: bytes) -> bytes:
             return self._apply(encode_request(steps.encode_step(verb, name.encode(), *words)))[0]
 
-        arguments = steps.ALL, b"%d" % GROUP, *latest[: rng.random() < 0.3], steps.encode_branches([branch])
+        mode, lease = steps.ALL, Branch(branch.slots[:1], keys[:1], [])
+        if not is_rival and self._version >= gates.SEQUENCER and rng.random() < 0.2:
+            is_leased = step(b"LOCK", steps.encode_branches([lease])).startswith(b"$")
+            mode = steps.LOCKED if is_leased else mode
+        arguments = mode, b"%d" % GROUP, *latest[: rng.random() < 0.3], steps.encode_branches([branch])
         if not any(words[0] == b"MOVE" for words in commands) and steps.is_yes(step(b"PREPARE", *arguments)):
             before, keyspace = self._records(), self._group.steady.keyspace
             others = [vote.keys or () for at, vote in keyspace.transactions.votes.items() if at != name]
@@ -410,6 +415,8 @@ class DrawnEntries:
                 Checker.LOCK_RULES.require(not changed, f"the locked keys {changed} have changed")
             step(b"ABORT" if is_rival else rng.choice((b"COMMIT", b"COMMIT", b"ABORT")))
             step(b"FORGET")
+        elif mode == steps.LOCKED:
+            step(b"ABORT")
 
     def _write_set(self) -> None:
         """Store a value as a script does, perhaps too late, and perhaps expired already."""
@@ -451,6 +458,12 @@ class DrawnEntries:
         with suppress(ExpiredKeyError):
             reply = self._ask(request)
             Checker.REPLIES.require(reply == logged, f"{request!r} reads {reply!r}, but logged {logged!r}")
+            if self._version == NEWEST:
+                found = self._ask(group_reads.encode_lookup(UNLIMITED, [request], self._keys))
+                for reply in (
+                    filter(None, group_reads.decode_found(found).replies) if found[:1] == b"$" else ()
+                ):
+                    Checker.REPLIES.require(reply == logged, f"a lookup of {request!r} finds {reply!r}")
         key = self._rng.choice(self._keys)
         with suppress(ExpiredKeyError):  # Release 0.1 names one command for all keys of a lookup.
             words = [b"REDRAFT", group_reads.NAME, b"%d" % UNLIMITED, b"GET", msgspec.msgpack.encode([key])]
@@ -591,7 +604,9 @@ class DrawnEntries:
         stream, draw = rng.choice(self._keys[-2:]), rng.random()
         slots = ranges_of([key_slot(stream)])
         if not outbox.queues or draw < 0.05:
-            value_max, length_max, age_max, size_max = (rng.choice((0, each)) for each in (20, 3, 1, 300))
+            value_max, length_max, age_max, size_max = (
+                rng.choice((0, each)) for each in (rng.choice((20, 4000)), 3, 1, 300)
+            )
             number, prefix = outbox.version + rng.randrange(2), rng.choice((b"", b"{0}"))
             rule = ChangeRule(stream, 0, (prefix,), value_max, length_max, age_max, number, size_max)
             self._older_outbox = outbox.copy_for(GROUP) if outbox.version else None

@@ -96,6 +96,7 @@ class _Migration:
         self._fault_probability = self._rng.choice((0.0, 0.05, 0.15))
         self._leader = source.steady
         self._attempt = self._imports = 0
+        self._last_copy: SlotCopy | None = None
 
     def run(self) -> Actor[bool]:
         self._source.record_writes((self._number, self._slots))
@@ -131,6 +132,9 @@ class _Migration:
         yield from self._ask(source, "BEGIN", self._ranges, target.group, self._attempt)
         history = observe(leader.keyspace, self._number, self._slots, leader.applied_index)
         with closing(SlotCopy(leader.keyspace, history, progress)) as copy:
+            if self._last_copy is not None:  # The task of an earlier term may end only now.
+                self._last_copy.close()
+            self._last_copy = copy
             reply = steps.LOCKED
             while reply == steps.LOCKED:
                 if arguments := self._next_import(copy):

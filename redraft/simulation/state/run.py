@@ -97,7 +97,9 @@ class _Episode:
 
     def play(self, summary: Summary) -> None:
         schedule, clients, rng = self._schedule, self._clients, self._schedule.rng
-        writers = [clients.command] * 10 + rng.sample([clients.flush, self._expire], rng.randint(0, 2))
+        writers = [clients.command] * 10 + rng.sample(
+            [clients.flush, clients.swap_twice, self._expire], rng.randint(0, 3)
+        )
         for kinds, counts in (
             (writers, (2, 4)),
             (clients.kinds, (0, 2, 5)),
