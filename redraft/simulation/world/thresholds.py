@@ -85,6 +85,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     },
     "entries": {
         "replica.replica": {"SMALL_ENTRY_BYTES": 100},
+        "replica.slow_entries": {"SLOW_BYTES_MIN": 300},
         "replica.unapplied_writes": {"UNAPPLIED_BYTES_MAX": 300},
     },
     "sessions": {"replica.proposals": {"KEPT_BATCHES_MAX": 1, "KEPT_BYTES_MAX": 40}},
