@@ -23,6 +23,7 @@ from redraft.simulation.mutations.catalog import FOUND_BY, mutated
 from redraft.simulation.runs.log_run import LogRun
 from redraft.simulation.runs.random_run import RandomRun, RunOptions
 from redraft.simulation.runs.run import Summary
+from redraft.simulation.runs.storage_run import StorageRun
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
 from redraft.simulation.scenarios.sweep import Sweep
 from redraft.simulation.state.run import StateRun
@@ -41,12 +42,16 @@ class Way(Enum):
 
     CLUSTER = "cluster"
     SWEEP = "sweep"
+    STORAGE = "storage"
     STATE = "state"
     LOG = "log"
     CORE = "core"
 
 
-ROUND = (Way.SWEEP, Way.CLUSTER, Way.STATE, Way.CLUSTER, Way.CLUSTER) * 2 + (Way.CORE, Way.CLUSTER, Way.LOG)
+ROUND = (
+    *(Way.SWEEP, Way.CLUSTER, Way.STATE, Way.CLUSTER, Way.CLUSTER) * 2,
+    *(Way.CORE, Way.CLUSTER, Way.LOG, Way.STORAGE),
+)
 """The ways of consecutive seeds.  Taking turns gives even a short campaign its share of each."""
 RARE_STATE_SEEDS = 1000
 """The number of seeds within which a campaign without options must reach every rare state."""
@@ -122,6 +127,8 @@ def make_run(seed: int, subject: Subject, trace: Callable[[str], None] | None = 
             return RandomRun(seed, RunOptions(), trace, serial)
         case Way.SWEEP:
             return Sweep(seed, (isinstance(subject, Search) and subject.scenario) or serial, trace)
+        case Way.STORAGE:
+            return StorageRun(seed, trace)
         case Way.STATE:
             return StateRun(seed, trace)
         case Way.LOG:

@@ -302,6 +302,9 @@ class AimedFaults:
             process.loses_power = self._rng.random() < 0.5
             process.effects_until_crash = self._rng.randint(1, 4 * CRASH_EFFECTS_MAX)
 
+    def damage(self, _point: Point) -> None:
+        self._after(0, self._machines.damage_files)
+
     def fill_memory(self, _point: Point) -> None:
         """Make all nodes believe that they exceed `maxmemory` until their next measurement."""
         for process in self._cluster.processes:

@@ -21,7 +21,7 @@ from redraft.simulation.world.patching import wrapped
 SITES = requests.SITES | transactions.SITES | snapshots.SITES
 REMOTE_SITES = requests.REMOTE_SITES | transactions.REMOTE_SITES | snapshots.REMOTE_SITES
 REMOTE_SHARE = 0.5
-"""The chance of each remote site to be on, in a run that has any other site."""
+"""The chance of each remote site to be on, in a run that names other sites, but no remote one."""
 _ALL = SITES | REMOTE_SITES
 
 
@@ -29,7 +29,8 @@ class RareOutcomes:
     def __init__(self, names: Collection[str], rng: random.Random, trace: Callable[[str], None]) -> None:
         self.counts = Counter[str]()
         self.is_active = False
-        names = [*names, *(name for name in REMOTE_SITES if names and rng.random() < REMOTE_SHARE)]
+        if names and REMOTE_SITES.keys().isdisjoint(names):
+            names = [*names, *(name for name in REMOTE_SITES if rng.random() < REMOTE_SHARE)]
         self._probabilities = {name: rng.choice(_ALL[name].probabilities) for name in names}
         self._rng, self._trace = rng, trace
 

@@ -22,7 +22,7 @@ from redraft.node.keys import change_delivery, change_feed
 from redraft.node.requests import thrifty
 from redraft.node.runtime import cluster_time, overload
 from redraft.node.snapshots import snapshot_receiver
-from redraft.replica.state import change_streams
+from redraft.replica.state import change_capture, change_streams
 from redraft.simulation.checkers import leftovers, progress
 from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.checkers.availability import Availability
@@ -265,7 +265,8 @@ class Run(ABC):
         self.outage = Outage(self.faults, self.points, self.rng_of("outage"), self.pipelines.companions_of)
         self._counts += [self.aimed.counts, self.rare_outcomes.counts, self.outage.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
-        PowerCuts(cluster, States(cluster), self.rng_of("power cuts"))
+        self.states = States(cluster)
+        PowerCuts(cluster, self.states, self.rng_of("power cuts"))
         if shape.only_busy:
             Availability(cluster)
             Contacts(cluster)
@@ -337,6 +338,7 @@ class Run(ABC):
                 stack.enter_context(replaced(change_delivery, PERIOD_MS=self.shape.delivery_ms))
             if room := self.shape.outbox_bytes:
                 stack.enter_context(replaced(change_streams, OUTBOX_BYTES_MIN=room, OUTBOXES_BYTES_MAX=room))
+                stack.enter_context(replaced(change_capture, CAPTURED_BYTES_MAX=room // 8))
             if self.shape.long_operations:
                 stack.enter_context(long_operations.small_steps())
             if self.shape.scaled_down:
