@@ -348,6 +348,18 @@ class MachineFaults:
         files.overwrite(str(LOG_END), mark.encode())  # The kernel has written it back by now.
         cluster.trace_event(machine.number, damage(files, older, path, rng))
 
+    def damage_parent(self) -> None:
+        """Kill a node, and damage a snapshot on which the first state of a split-off group still depends."""
+        cluster = self._context.cluster
+        for process in cluster.processes:
+            machine, snapshots = process.machine, process.node.snapshots._store.newest
+            lenders = [each for each in snapshots if process.node.hosted.lends(each)]
+            if lenders and machine.files.works and self._administration.reserve_loss(process.number):
+                machine.corrupted, path = True, str(snapshots[lenders[0]].path)
+                cluster.kill(process.number, power=False)
+                cluster.trace_event(process.number, f"a bit of {path} flips")
+                machine.files.flip_bit(path, machine.files.size_of(path) // 2, 0)
+
     def lose_disk(self, tries: int = TRIES) -> None:
         """Lose a disk with all its data."""
         number = self._context.victim()

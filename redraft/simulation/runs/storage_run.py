@@ -80,6 +80,8 @@ class StorageRun(Run):
         changes.repeat(lambda _topology: aimed.need_snapshots(), rng.choice((400, 2000)))
         changes.repeat(lambda _topology: self._spawn(self._back_up), rng.choice((150, 1000)))
         changes.repeat(lambda _topology: self._spawn(lambda node: node.api.reload_all()), 1500)
+        if rng.random() < 0.5:
+            changes.repeat(lambda _topology: self.faults.machines.damage_parent(), 20)
         end = cluster.events.processed + STEPS
         while cluster.events.processed < end:
             cluster.events.step()

@@ -155,6 +155,10 @@ def _forget_weights(_rng: random.Random, watch: Method, hosted: HostedReplicas, 
         replica.weights.known = False
 
 
+def _is_unweighed(_rng: random.Random, is_weighed: Method, replica: Replica) -> Any:
+    return replica.disk is None and is_weighed(replica)
+
+
 _NO_MEMORY = partial(OSError, errno.ENOMEM, os.strerror(errno.ENOMEM))
 _DAMAGED = partial(StoreCorruptionError, "A received file is damaged.")
 SITES = {
@@ -177,6 +181,8 @@ REMOTE_SITES = {
     "slots can't be checked": Site(migration_driver, "check_slots", raises(_NO_MEMORY), OFTEN),
     "group is forgotten early": Site(GroupLifecycle, "forget_dropped", _forget_early, ALWAYS),
     "store is not weighed": Site(HostedReplicas, "watch", _forget_weights, ALWAYS),
+    "weighing is slow": Site(Replica, "is_weighed", _is_unweighed, OFTEN),
+    "snapshot is late": Site(SnapshotScheduler, "_find_due", returns(None), (0.9,)),
     "voter is not ready": Site(SplitDriver, "_answer", returns(None), (0.5, 0.9)),
     "voter can't divide": Site(SplitDriver, "_answer", returns(False), (0.1, 0.3)),
     "node prefers a snapshot": Site(divisions, "divides_in_place", returns(False), ALWAYS),
