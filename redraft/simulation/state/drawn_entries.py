@@ -409,7 +409,8 @@ class DrawnEntries:
                 Checker.LOCK_RULES.require(is_shared, f"{key!r} may expire, but two transactions lock it")
             for _ in range(0 if is_rival else rng.randrange(4)):
                 self._now_ms += rng.choice((0, 200))
-                rng.choice([*self._kinds, *[partial(self._transact, is_rival=True), self._list] * 3])()
+                rival: Callable[[], None] = partial(self._transact, is_rival=True)
+                rng.choice([*self._kinds, *[rival, self._list] * 3])()
             if name in self._group.steady.keyspace.transactions.votes:
                 changed = [key for key in keys if self._records().get(key) != before.get(key)]
                 Checker.LOCK_RULES.require(not changed, f"the locked keys {changed} have changed")

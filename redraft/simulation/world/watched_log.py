@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from redraft.accel.record import RECORD_HEADER
 from redraft.raft.core import Raft
 from redraft.raft.log_view import LogView
 from redraft.simulation.world.invariants import Invariants
@@ -71,7 +72,13 @@ class WatchedLog:
         log = self._log
         if len(log._groups) <= ALWAYS_CHECKED_MAX or log.sequence != self._sequence:
             return log._groups.items()
-        return [(group, log.group(group)) for group in log._batch.groups()]
+        groups, buffers = set(), iter(log._batch._buffers[1:])
+        for header in buffers:
+            size, group = RECORD_HEADER.unpack(header)[2:4]
+            groups.add(group)
+            if size:
+                next(buffers)
+        return [(group, log.group(group)) for group in groups]
 
     def take_durable(self) -> int:
         sequence = self._log.take_durable()
