@@ -280,7 +280,7 @@ class DrawnEntries:
             "settings": SMALL_SETTINGS if is_unusual() else DEFAULT_SETTINGS,
             "memory_bytes_max": is_unusual() * rng.choice(request_batch.MEMORY_LEVELS[:4]),
             "on_disk": is_unusual(),
-            "reserved": [WaitCondition(rng.choice(self._keys), LIST)]
+            "reserved": [WaitCondition(key, LIST) for key in rng.sample(self._keys, 3)]
             * (is_unusual() and version >= gates.KEY_RESERVATIONS),
         }
         payload = encode_payload(self._now_ms, number, batches=[batch], version=version, **terms)
@@ -448,10 +448,12 @@ class DrawnEntries:
 
     # ---- reads ----
 
-    def _ask(self, request: bytes) -> bytes:
+    def _ask(self, request: bytes, memory_bytes_max: int = UNLIMITED) -> bytes:
         """Read at either replica.  Raise ExpiredKeyError."""
         self._trace(f"reads {request!r}")
-        return whole(self._group.either().read(request, [(1, 2)], self._now_ms)[0])
+        applier = self._group.either()
+        applier.read_memory = memory_bytes_max
+        return whole(applier.read(request, [(1, 2)], self._now_ms)[0])
 
     def _read(self) -> None:
         request = encode_request(self._filled(self._reads))
@@ -460,7 +462,8 @@ class DrawnEntries:
             reply = self._ask(request)
             Checker.REPLIES.require(reply == logged, f"{request!r} reads {reply!r}, but logged {logged!r}")
             if self._version == NEWEST:
-                found = self._ask(group_reads.encode_lookup(UNLIMITED, [request], self._keys))
+                lookup = group_reads.encode_lookup(UNLIMITED, [request], self._keys)
+                found = self._ask(lookup, self._rng.choice(MEMORY_LEVELS))
                 for reply in (
                     filter(None, group_reads.decode_found(found).replies) if found[:1] == b"$" else ()
                 ):
