@@ -157,8 +157,9 @@ class ReplicaLoader:
         if view.hard_state.term != term:
             replica.raft.log_was_written()
         # An initial voter may have helped to commit the first entries before it heard that the split was
-        # declined.  It has no state, but its log is complete.
-        replica.raft.votes_uninitialized = replica.raft.is_uninitialized and view.first_index == 1
+        # declined.  It has no state, but its log is complete.  An empty log may have replaced a dropped one.
+        has_whole_log = view.first_index == 1 <= view.last_index
+        replica.raft.votes_uninitialized = replica.raft.is_uninitialized and has_whole_log
         return replica
 
     def _load(self, group: Group, view: LogView) -> tuple[Applier, Header | None]:
