@@ -24,6 +24,7 @@ from tests.support.requests.all_types import (
 @generated
 @given(requests=SEQUENCES)
 @example(requests=[[b"ZADD a 1 m".split(), b"SORT a".split(), b"OBJECT ENCODING a".split()]])
+@example(requests=[[b"LPUSH a m".split(), b"OBJECT ENCODING a".split()]])
 def test_generated_sequence_of_all_types_gets_redis_replies(
     oracle: Oracle, proto: int, requests: list[list[list[bytes]]]
 ) -> None:

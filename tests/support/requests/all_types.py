@@ -97,5 +97,6 @@ def known(words: Sequence[bytes], reply: bytes) -> bytes:
         return reply[:1]
     if words[0] == b"OBJECT":  # what SORT has seen has no small form any more
         reply = reply.replace(b"$8\r\nskiplist", b"$8\r\nlistpack")
+        reply = reply.replace(b"$9\r\nquicklist", b"$8\r\nlistpack")  # Redis 7.0 has no other lists.
     reply = without_small_sets(words, reply)
     return consumer_groups.known(words, streams.known(words, reply))
