@@ -59,11 +59,8 @@ static bool next_field(layout *f) {
     return false;
 }
 
-/* An error in the format comes before those of the other arguments. */
-static layout checked_layout(lua_State *L, const char *name) {
-    layout first = {.L = L, .name = name, .rest = text_argument(L, 1, name), .alignment = 1}, f = first;
-    while (next_field(&f)) continue;
-    return first;
+static layout layout_of(lua_State *L, const char *name) {
+    return (layout){.L = L, .name = name, .rest = text_argument(L, 1, name), .alignment = 1};
 }
 
 /* Padding is computed with masks, so that sizes other than powers of two get the layout that they have in Redis. */
@@ -109,7 +106,7 @@ static void put_field(output *out, const layout *f, int position) {
 }
 
 int struct_pack(lua_State *L) {
-    layout f = checked_layout(L, "pack");
+    layout f = layout_of(L, "pack");
     output out;
     begin_output(L, &out);
     for (int position = 2; next_field(&f);) {
@@ -133,10 +130,11 @@ static void push_field(const layout *f, slice data) {
 int struct_unpack(lua_State *L) {
     enum { ARGUMENTS = 3 };
     lua.settop(L, ARGUMENTS);
+    layout f = layout_of(L, "unpack");
     slice data = text_argument(L, 2, "unpack");
     double offset = (lua.toboolean(L, 3) ? trunc(number_argument(L, 3, "unpack")) : 1) - 1, end = (double)data.size;
     if (!(offset >= 0)) lua.fail(L, "bad argument #3 to 'unpack' (offset must be 1 or greater)");
-    for (layout f = checked_layout(L, "unpack"); next_field(&f);) {
+    while (next_field(&f)) {
         if (!lua.checkstack(L, 3)) lua.fail(L, "too many results to unpack");
         double size = (double)f.size;
         if (offset <= end) offset += (double)padding(&f, (size_t)offset);
@@ -158,7 +156,7 @@ int struct_unpack(lua_State *L) {
 
 int struct_size(lua_State *L) {
     size_t offset = 0;
-    for (layout f = checked_layout(L, "size"); next_field(&f); offset += padding(&f, offset) + f.size) {
+    for (layout f = layout_of(L, "size"); next_field(&f); offset += padding(&f, offset) + f.size) {
         if (f.size) continue;
         bad_argument(&f, 1, f.option == 's' ? "option 's' has no fixed size" : "option 'c0' has no fixed size");
     }

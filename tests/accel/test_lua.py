@@ -156,3 +156,8 @@ def test_limits_hold_in_c(source: str, reason: bytes) -> None:
     tree = "local function tree(n) local t = n > 0 and tree(n - 1) or ('x'):rep(999) return {t, t, t} end "
     with closing(Interpreter(4 * MIB, versions(NEWEST))) as interpreter:
         assert reason in run(interpreter, tree + source)
+
+
+def test_struct_reports_errors_in_the_order_of_the_fields() -> None:
+    with closing(Interpreter(4 * MIB, versions(NEWEST))) as interpreter:
+        assert b"unfinished string" in run(interpreter, "struct.unpack('sq', 'a')")

@@ -13,29 +13,31 @@ local INTEGER_BYTES_MAX, ALIGNMENT_MAX, SIZE_MAX = 32, 8, 2 ^ 31 - 1
 
 local function unchanged(data) return data end
 
--- Parse a format into a list of { option, size, alignment, order }.  `order` converts to and from big-endian.
+-- Iterate over a format's fields, as { option, size, alignment, order }.  `order` converts to and from big-endian.
+-- As in Redis, an invalid option fails only after the fields before it have been handled.
 local function fields_of(layout, name)
-  local fields, order, alignment = {}, string.reverse, 1
-  for option, digits in string.gmatch(sandbox.text(layout, 1, name), "(.)(%d*)") do
-    if digits ~= "" and not TAKES_NUMBER[option] then option = sub(digits, 1, 1) end
-    local size = tonumber(digits) or SIZES[option]
-    if size and size > SIZE_MAX then error("integral size overflow") end
-    if SIZES[option] then
-      if option ~= "c" and size > INTEGER_BYTES_MAX then
-        error("integral size " .. size .. " is larger than limit of " .. INTEGER_BYTES_MAX)
+  local options, order, alignment = string.gmatch(sandbox.text(layout, 1, name), "(.)(%d*)"), string.reverse, 1
+  return function()
+    for option, digits in options do
+      if digits ~= "" and not TAKES_NUMBER[option] then option = sub(digits, 1, 1) end
+      local size = tonumber(digits) or SIZES[option]
+      if size and size > SIZE_MAX then error("integral size overflow") end
+      if SIZES[option] then
+        if option ~= "c" and size > INTEGER_BYTES_MAX then
+          error("integral size " .. size .. " is larger than limit of " .. INTEGER_BYTES_MAX)
+        end
+        local own = (option == "c" or size == 0) and 1 or math.min(size, alignment)
+        return { option = option, size = size, alignment = own, order = order }
+      elseif option == "<" or option == ">" then
+        order = option == ">" and unchanged or string.reverse
+      elseif option == "!" then
+        alignment = size or ALIGNMENT_MAX
+        if math.frexp(alignment) ~= 0.5 then error("alignment " .. alignment .. " is not a power of 2") end
+      elseif option ~= " " and not (name == "size" and string.find(option, "%w")) then -- This matches Redis.
+        bad_argument(1, name, "invalid format option '" .. option .. "'")
       end
-      local own = (option == "c" or size == 0) and 1 or math.min(size, alignment)
-      fields[#fields + 1] = { option = option, size = size, alignment = own, order = order }
-    elseif option == "<" or option == ">" then
-      order = option == ">" and unchanged or string.reverse
-    elseif option == "!" then
-      alignment = size or ALIGNMENT_MAX
-      if math.frexp(alignment) ~= 0.5 then error("alignment " .. alignment .. " is not a power of 2") end
-    elseif option ~= " " and not (name == "size" and string.find(option, "%w")) then -- This matches Redis.
-      bad_argument(1, name, "invalid format option '" .. option .. "'")
     end
   end
-  return fields
 end
 
 -- Compute padding with bit masks, so that sizes that aren't powers of two get the same layout as in Redis.
@@ -62,7 +64,8 @@ local struct = {}
 
 function struct.pack(layout, ...)
   local values, used, pieces, offset = { ... }, 0, {}, 0
-  for at, field in ipairs(fields_of(layout, "pack")) do
+  for field in fields_of(layout, "pack") do
+    local at = #pieces + 1
     if field.option == "x" then
       pieces[at] = "\0"
     else
@@ -84,10 +87,11 @@ local function unpack_field(field, data)
 end
 
 function struct.unpack(layout, data, start)
+  local fields = fields_of(layout, "unpack")
   data = sandbox.text(data, 2, "unpack")
   local values, offset = {}, sandbox.integer(start or 1, 3, "unpack") - 1
   if not (offset >= 0) then bad_argument(3, "unpack", "offset must be 1 or greater") end
-  for _, field in ipairs(fields_of(layout, "unpack")) do
+  for field in fields do
     local size = field.size
     offset = offset + padding(field, offset)
     if field.option == "s" then
@@ -105,7 +109,7 @@ end
 
 function struct.size(layout)
   local offset = 0
-  for _, field in ipairs(fields_of(layout, "size")) do
+  for field in fields_of(layout, "size") do
     if field.size == 0 then
       bad_argument(1, "size", "option '" .. (field.option == "s" and "s" or "c0") .. "' has no fixed size")
     end
