@@ -15,9 +15,11 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import BATCH_STEPS, REQUEST_STEPS_MAX
 from redraft.base.long_reply import all_whole
-from redraft.base.resp import encode_request
+from redraft.base.resp import encode_request, error
+from redraft.commands.command import CommandKind
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST
+from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.replica.state.execute import execute_batch
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import words_in
@@ -96,7 +98,10 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
             replies = model.execute(before + commands + state)[len(before) :]
             rest = tuple(other for other in left if other != at)
             reached = (rest, *replies[len(commands) :])
-            if reached not in seen and all(map(are_alike, commands, attempt.replies, replies)):
+            compared = zip(commands, attempt.replies, replies, strict=False)
+            if reached not in seen and all(
+                are_alike(*each) or is_refused_read(*each[:2]) for each in compared
+            ):
                 seen.add(reached)
                 if can_follow(before + commands, rest):
                     return True
@@ -107,6 +112,13 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
     if not (are_whole and can_follow([[b"FLUSHALL"]], tuple(likeliest))):
         shown = "\n".join(map(str, attempts))
         raise ViolationError(Checker.SERIALIZABILITY, f"no order explains these transactions:\n{shown}")
+
+
+def is_refused_read(command: list[bytes], reply: bytes) -> bool:
+    """Return whether a read has exceeded a tiny budget, which it may do without failing its MULTI block."""
+    if reply != error(budget.TOO_MUCH_WORK) or _REAL_BUDGET["BATCH_STEPS"] == budget.BATCH_STEPS:
+        return False
+    return COMMANDS_BY_NAME[command[0].lower()].resolve(command).kind is CommandKind.READ
 
 
 def are_alike(command: list[bytes], got: bytes, expected: bytes) -> bool:

@@ -22,7 +22,7 @@ from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, OK, bulk
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
-from redraft.simulation.checkers.serial_order import Commands, Model, are_alike
+from redraft.simulation.checkers.serial_order import Commands, Model, are_alike, is_refused_read
 from redraft.simulation.workloads.clients import is_about_delivery, outcome_of
 from redraft.simulation.workloads.loops import Loop, Loops
 from redraft.simulation.workloads.scripts import Scripts
@@ -346,6 +346,8 @@ class PipelineClient:
         for words, got in zip(operation.commands, replies, strict=True):
             if got.startswith(DENIALS):
                 self._check_denial([words], got)
+            elif form.endswith("multi") and not form.startswith("script") and is_refused_read(words, got):
+                continue
             elif self.port == "replica" and form.startswith("script") and _is_write(words):
                 Checker.REPLIES.require(got.startswith(b"-READONLY"), f"on a replica, {words} got {got!r}")
             elif words[0] == b"HELLO":
