@@ -254,9 +254,8 @@ class RandomRun(Run):
                 turns.turn("thresholds", THRESHOLDS_SHARES),
                 turns.turn("sites", SITES_SHARES),
             )
-            may_be_refused = (
-                kind is Kind.RACES and not shape.changes
-            )  # Other clients need their large requests.
+            # Other clients need their large requests, and early releases could refuse part of a transaction.
+            may_be_refused = kind is Kind.RACES and not (shape.changes or shape.old_nodes)
             small = [each for each in FAMILIES if turns.has(each, *share)]
             small += [each for each in LIMITS if may_be_refused and turns.has(each, 1, 3)]
             sites = [each for each in SITES if turns.has(each, *sites_share)]
