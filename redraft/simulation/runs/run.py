@@ -318,7 +318,7 @@ class Run(ABC):
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
             others = ReadValues(self.cluster), self.true_time, self.messages, self.visitors
-            of_nodes = self.feeds, Logins(self.cluster), ServedReads(self._applies)
+            of_nodes = self.feeds, Logins(self.cluster), ServedReads(self.cluster, self._applies)
             for watcher in (self.points, self._applies, *checkers, *others, *of_nodes):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults

@@ -53,6 +53,13 @@ def _log_in(without_login: Callable[..., User | None], logins: Logins, client: E
     return logins.users[DEFAULT_USER] if is_trusted else without_login(logins, client)
 
 
+def _limit(
+    exceeded_limit: Callable[..., bytes | None], logins: Logins, client: Endpoints, request: bytes
+) -> bytes | None:
+    """The clients on a node's host act as if they had the password, also while they wait to be let in."""
+    return None if logins.is_on_host(client) else exceeded_limit(logins, client, request)
+
+
 class Visitors:
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.counts = Counter[str]()
@@ -67,7 +74,10 @@ class Visitors:
     def watching(self) -> Iterator[None]:
         """Keep the audit log's lines to this run."""
         level = audit_log.log.level
-        with replaced(audit_log.log, handlers=[], propagate=False), wrapped(Logins, without_login=_log_in):
+        with (
+            replaced(audit_log.log, handlers=[], propagate=False),
+            wrapped(Logins, without_login=_log_in, exceeded_limit=_limit),
+        ):
             audit_log.log.setLevel(logging.INFO)
             try:
                 yield
