@@ -69,6 +69,14 @@ class Loop(NamedTuple):
         keys = [b"%d" % len(declared), *declared]
         return [b"EVAL", SCRIPT, *keys, b" ".join(self.command), self.kind, *self.arguments]
 
+    def fails_with(self, reply: bytes, model: Model) -> bool:
+        """Return whether a listed key gives the error that has ended the loop.  This may spoil the model."""
+        if not (reply.startswith(b"-ERR") and self.kind in {b"SCAN", b"KEYS"}):
+            return False
+        name, _key, *arguments = self.command
+        listed = words_in(model.execute([[b"KEYS", self.arguments[0]]])[0])
+        return any(reply.startswith(model.execute([[name, key, *arguments]])[0].rstrip()) for key in listed)
+
     def check(self, reply: bytes, model: Model) -> None:
         visits = [(words_in(key)[0], got) for key, got in map(items_of, items_of(reply))]
         if self.kind in {b"SCAN", b"KEYS"}:

@@ -311,6 +311,8 @@ class PipelineClient:
         if reply.startswith(DENIALS):
             self._check_denial(operation.sent, reply)
             outcome = Outcome.FAILED if operation.loop is None else Outcome.UNKNOWN
+        elif outcome is Outcome.OK and operation.loop and operation.loop.fails_with(reply, self.model):
+            outcome = Outcome.UNKNOWN  # The loop has changed some of the keys.
         elif self._is_turned_away(reply) or (form.startswith("watch") and reply in NULL_ARRAY):
             outcome = Outcome.FAILED
         self.is_certain = outcome is not Outcome.UNKNOWN
