@@ -100,7 +100,7 @@ class Connection:
         "address", "audience", "backlog_slot", "blocked_on", "calls", "clients", "delayed_login", "fd",
         "has_missed", "local_address", "may_wait", "memory", "number", "output", "port", "proto", "pushed",
         "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
-        "visible_databases",
+        "visible_databases", "was_fenced_in_flight",
     )  # fmt: skip
 
     def __init__(
@@ -140,6 +140,7 @@ class Connection:
         self.rest_of_scan: Resumable | None = None  # Parsed commands that follow the pipeline in flight.
         # The rest of the pipeline in flight, which is suspended until the client has read its replies.
         self.unfinished: Resumable | None = None
+        self.was_fenced_in_flight = False  # Whether the client has lost the right to write since `block`.
         self.calls: Calls | None = None  # The statistics record of the commands in flight.
         # While commands are being started, the connection isn't idle, even if they have already replied.
         self._is_taking = False
@@ -273,7 +274,7 @@ class Connection:
         assert self._wait is None
         if self.state is FAST_PATH:
             self.leave_fast_path()
-        self.blocked_on = reason
+        self.blocked_on, self.was_fenced_in_flight = reason, False
         if wait is not None:
             self._wait = wait
             self.clients.waiting[self] = None
@@ -551,6 +552,9 @@ class Connection:
         if self.state is CLOSED:
             return
         self.unfinished = rest
+        if self.was_fenced_in_flight and isinstance(rest, Pipeline) and rest.has_postponed_writes:
+            self.close()
+            return
         replies = self._answered(replies, is_complete=rest is None)
         output, before, size = self.output, self.output.waiting, 0
         try:

@@ -111,6 +111,11 @@ class Pipeline:
         )
         return replies + commands + POINTER_BYTES * len(self._order)
 
+    @property
+    def has_postponed_writes(self) -> bool:
+        """Whether `resume` may send a group further writes, which nothing would check again."""
+        return any(part.write and not (part.is_complete or part.remainder) for part in self.parts)
+
     def expect(self) -> list[Part]:
         """Return the parts whose replies are needed next, and prepare to receive those replies."""
         assert not self._unanswered, "a pipeline has one round in flight"

@@ -35,7 +35,7 @@ from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX, SHARED
 from redraft.base.long_reply import Reply, head_of, whole
 from redraft.base.resp import error, split_replies
 from redraft.commands.acl.permissions import User
-from redraft.commands.errors import NOT_EXECUTED, READ_ONLY, exec_aborted
+from redraft.commands.errors import ABANDONED, NOT_EXECUTED, READ_ONLY, exec_aborted
 from redraft.commands.gates import PIPELINES_AS_JOBS, SEQUENCER
 from redraft.commands.reply import array
 from redraft.commands.table.all_commands import ids_of
@@ -342,18 +342,27 @@ class JoinedPipeline(LightTask):
         while waiting and not connection.closed:
             pipeline.resume()
             for reply in (yield from self._result(answered)):
-                if self._stamped and waiting[0].is_publishing_block:
-                    self._answer(waiting.popleft(), self._stamped[0].take(whole(reply)))
-                    self._stamped.popleft().end()
-                else:
-                    self._answer(waiting.popleft(), reply)
+                self._take(waiting.popleft(), reply)
                 self._publish_leading(waiting)
             answered.clear()
-            if waiting:
+            if connection.was_fenced_in_flight and pipeline.has_postponed_writes:
+                connection.close()
+            elif waiting:
                 yield from self._deliver()
         self._in_flight = None
+        for each in waiting:  # The client has gone, but the blocks that have been executed still publish.
+            if each.group != LOCAL:
+                arrived = parts[JOINED if is_divided else each.group].replies
+                self._take(each, arrived.popleft() if arrived else error(ABANDONED))
         while self._stamped:
             self._stamped.pop().end()
+
+    def _take(self, operation: Operation, reply: Reply) -> None:
+        if self._stamped and operation.is_publishing_block:
+            self._answer(operation, self._stamped[0].take(whole(reply)))
+            self._stamped.popleft().end()
+        else:
+            self._answer(operation, reply)
 
     def _run_alone(self, step: Step) -> Pausing[None]:
         """Execute scripts or an operation on several groups.  Only one step waits until its time is up."""

@@ -23,6 +23,7 @@ def update_role(front: Services) -> None:
         blocked = front.blocked_clients.of(connection)
         if blocked is not None and blocked.command.written:
             blocked.end(error(READ_ONLY))
+        connection.was_fenced_in_flight = connection.is_fenced
         # Close the client, because the rest of its pipeline wouldn't be checked again, or its read might see
         # half-loaded data.
         if connection.unfinished or (role.loads != old.loads and _may_be_reading(connection)):

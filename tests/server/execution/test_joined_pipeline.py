@@ -372,3 +372,40 @@ def test_pipeline_that_a_new_standby_has_refused_does_not_write_later():
         site.tick()
         assert [client.reply()[:9] for _ in range(3)] == [b"-READONLY", b":0\r\n", b"-READONLY"]
         assert site.client().ask("EXISTS", "a", "b") == b":0\r\n"
+
+
+def test_writes_that_large_replies_have_postponed_do_not_follow_a_change_of_role(site, monkeypatch):
+    """The node has drained its writes while the pipeline waits for another group's read."""
+    monkeypatch.setattr("tests.support.server.fake_node.REPLIES_BYTES_MAX", 3000)
+    node, client = site.node, site.client()
+    client.ask("SET", "b", "x" * 100_000)
+    node.held = True
+    post(client, "GET a; GETDEL b; SET {b}late 1")
+    node.role, node.drains_writes = ClusterRole(1, 1, is_standby=True, owner="other"), True
+    site.front.map_changed()
+    node.waiting.remove(write := next(each for each in node.waiting if each.write))
+    node.execute(write)
+    site.tick()
+    node.drains_writes = False
+    site.front.map_changed()
+    node.held = False
+    node.release()
+    client.read()
+    site.tick()
+    assert site.client().ask("EXISTS", "b", "{b}late") == b":0\r\n"
+    assert client.closed
+
+
+def test_block_publishes_although_its_client_is_closed_behind_large_replies(site, monkeypatch):
+    monkeypatch.setattr("tests.support.server.fake_node.REPLIES_BYTES_MAX", 3000)
+    subscriber, client = site.client(), site.client()
+    subscriber.ask("SUBSCRIBE", "news")
+    client.ask("SET", "a", "x" * 100_000)
+    site.node.held = True
+    post(client, "GET a; GET a; MULTI; SET b 1; PUBLISH news 1; EXEC; MSET a 1 c 1")
+    client.connection.close()
+    site.node.held = False
+    site.node.release()
+    site.tick()
+    assert site.client().ask("GET", "b") == bulk(b"1")
+    assert subscriber.reply() == request("message", "news", "1")
