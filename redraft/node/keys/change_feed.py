@@ -208,6 +208,8 @@ class ChangeFeed:
             elif self._is_tracking:
                 # The leader has yet to report earlier entries, but this node is about to answer these writes.
                 self._lost()
+                if not self._is_subscribed:  # Nobody needs those reports now, and one warning is enough.
+                    self._delivered[group] = through
         missed, backlog.recorder.missed = backlog.recorder.missed, [] if "m" in self._event_classes else None
         if missed and self.listener is not None:
             self.listener.missed(missed)

@@ -6,7 +6,7 @@ the keys that are owed at that moment, because the listener then forgets all tha
 
 - The changes of a group arrive in order, and those of an entry only once.
 - When a report reaches an entry, the entry's keys have arrived or are excused.  If they are skipped in the
-  middle of a group's reports, the subscribers are told of a gap.
+  middle of a group's reports, any subscribers are told of a gap.
 - A node with tracking clients answers a write only when its entry's keys have arrived or are excused, unless
   a later term has begun.
 - Once the faults have ended, a node that asks for the changes gets them all.
@@ -52,11 +52,12 @@ class _Listener:
     """Takes the place of a node's listener, and passes everything on to that if there is one."""
 
     def __init__(self, feed: ChangeFeed) -> None:
-        self._inner, feed.listener = feed.listener, self
+        self._feed, self._inner, feed.listener = feed, feed.listener, self
         self.owed = defaultdict[int, deque[_Owed]](deque)
         self.arrived: list[KeyChange] = []
         self.last_indexes = Counter[int]()
-        self.warnings = 0
+        self.warnings = self.last_unsubscribed = 0
+        """The number of warnings, and that of the last one while the node had no subscribers."""
 
     def changed(self, change: KeyChange, author: int) -> None:
         self.arrived.append(change)
@@ -69,6 +70,8 @@ class _Listener:
 
     def lost(self) -> None:
         self.warnings += 1
+        if not self._feed._is_subscribed:
+            self.last_unsubscribed = self.warnings
         if self._inner is not None:
             self._inner.lost()
 
@@ -134,6 +137,7 @@ class ChangeFeeds:
             parts = [each.keys for each in listener.arrived if each.index == entry.index]
             if None not in parts and (missing := entry.keys.difference(*filter(None, parts))):
                 is_excused = entry.warnings < listener.warnings and (gaps or not is_continued)
+                is_excused = is_excused or entry.warnings < listener.last_unsubscribed
                 Checker.CACHES.require(
                     bool(is_excused), f"{who} misses {sorted(missing)} of entry {entry.index}"
                 )

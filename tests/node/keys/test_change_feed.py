@@ -25,7 +25,8 @@ def test_follower_that_is_ahead_of_the_leaders_reports_warns_before_it_answers_a
     feed.on_changes(leader, NO_GROUP, KeysChanged(1, index - 1, index - 1, True, []))
     listener.reset_mock()
 
-    cluster.call(number, [b"SET", b"key", b"1"], write=True)
-    cluster.run(200)
+    for _ in range(2):
+        cluster.call(number, [b"SET", b"key", b"1"], write=True)
+        cluster.run(200)
 
     listener.lost.assert_called_once()
