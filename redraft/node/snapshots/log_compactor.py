@@ -96,13 +96,17 @@ class LogCompactor:
         return sum(each.raft.log.bytes for each in self._replicas.values())
 
     def _quorum_index(self, group: int) -> int | None:
-        """Return the last entry that a quorum has, if this node leads and a voter needs a snapshot.
+        """Return the last entry that a quorum has, if this node leads and a voter may need a snapshot.
 
         That voter may have helped to commit later entries without having a state.  If another voter needed a
         snapshot for them, it might discard its state too, and leave only the leader with one.
         """
         raft = self._replicas[group].raft
-        waiting = (peer for peer, each in raft.progress.items() if each.state is ProgressState.SNAPSHOT)
+        waiting = (
+            peer
+            for peer, each in raft.progress.items()
+            if each.state is ProgressState.SNAPSHOT or not each.match_index
+        )
         if any(map(raft.configuration.is_voter, waiting)):
             return raft.configuration.quorum_value(raft.durable_index)
         return None
