@@ -8,23 +8,18 @@ from __future__ import annotations
 
 from typing import cast
 
-from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands.context import Context
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
 
 class KeyspaceView:
-    __slots__ = ("_keyspace", "budget", "engine")
+    __slots__ = ("budget", "engine")
     now_ms = 0
     journal = ()
 
     def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace, self.engine, self.budget = keyspace, keyspace.engine, RequestBudget()
-
-    @property
-    def settings(self) -> EntrySettings:
-        return self._keyspace.settings
+        self.engine, self.budget = keyspace.engine, RequestBudget()
 
     def find(self, slot: int, key: bytes) -> bytes | None:
         return self.engine.get(slot, key)
