@@ -56,7 +56,7 @@ class StorageRun(Run):
             old_semantics=rng.choice(RELEASED[:-1]),
             disk_engines=rng.choice((0.0, 0.6, 1.0, 1.0)),
             scaled_down=[each for each in THRESHOLDS if rng.random() < 0.7],
-            rare_outcomes=rng.sample(list(snapshots.SITES), 2) + rng.sample(list(snapshots.REMOTE_SITES), 5),
+            rare_outcomes=rng.sample(list(snapshots.SITES), 2) + rng.sample(list(snapshots.REMOTE_SITES), 7),
         )
         super().__init__(seed, shape, trace)
 
@@ -77,7 +77,9 @@ class StorageRun(Run):
         self._counts.append(changes.counts)
         changes.repeat(changes.split, rng.choice((150, 400, 5000)))
         changes.repeat(changes.migrate, rng.choice((200, 2000)))
-        changes.repeat(lambda _topology: aimed.need_snapshots(), rng.choice((400, 2000)))
+        changes.repeat(lambda _topology: aimed.need_snapshots(), rng.choice((250, 400, 2000)))
+        changes.repeat(lambda _topology: self.administration.move(), rng.choice((300, 5000)))
+        changes.repeat(lambda _topology: self.administration.drop(), 300)
         changes.repeat(lambda _topology: self._spawn(self._back_up), rng.choice((150, 1000)))
         changes.repeat(lambda _topology: self._spawn(lambda node: node.api.reload_all()), 1500)
         if rng.random() < 0.5:
@@ -99,6 +101,8 @@ class StorageRun(Run):
             while self.faults.context.active:
                 sleep(rng.choice(PAUSES_MS))
                 if index is None:
+                    if not pins.has_new_stream(*place):  # Newer backups may have displaced this one.
+                        break
                     index = pins.stream_index(*place)
                 elif (part := pins.read_snapshot(*place, index, len(data))) != b"":
                     data += part or b""

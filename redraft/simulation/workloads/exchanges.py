@@ -3,11 +3,13 @@
 $k $o  keys of the first group that must never exist     $x  the same in the last group
 $u     the same in a slot that may have no owner         $s  a key that is used once
 $n     a name that is used once                          $b  a database that is used once
+$t     another key that is used once, in the last group
 $d $f $g  a dump of libraries, one of another type, and one that is cut short
 """
 
 from __future__ import annotations
 
+import shlex
 from typing import NamedTuple
 
 from redraft.base.greetings import PROXY_SIGNATURE
@@ -46,6 +48,8 @@ _BAD_LIBRARIES = (
     *("", "#!lua x\n", "#!lua name=a name=b\n", "#!lua\n", "#!lua name=-\n", "#!perl name=a\n"),
     *("#!lua name=a\n(", "#!lua name=a\n"),
 )
+_TWINS = "KEYS[1]..[[plumless]],KEYS[1]..[[buckeroo]]"
+"""Two keys with the same CRC-32, and so with the same position in a scan."""
 _OTHER_PROTOCOL = "SET $k 1 => -ERR Protocol error; SET $k 1"
 EXCHANGES = (
     Exchange("; ".join(f"EVAL '{each} {_WRITE}' 1 $k => -ERR" for each in _BAD_SHEBANGS)),
@@ -56,6 +60,8 @@ EXCHANGES = (
     Exchange(
         r"FUNCTION RESTORE $n => -ERR DUMP; FUNCTION RESTORE $d REPLACE => \+OK; FCALL_RO peek 1 $k => :0"
     ),
+    Exchange(f"EVAL 'return 1 --{'x' * 4000}' 0 => :1|-ERR A script or library may"),
+    Exchange(rf"FUNCTION LOAD REPLACE {shlex.quote(_LIBRARY + '--' + 'x' * 3000)} => \$7|-ERR All"),
     Exchange("FUNCTION RESTORE $f => -ERR given type; FUNCTION RESTORE $g => -ERR Failed loading"),
     Exchange("FUNCTION LOAD '#!lua name=a\nredis.log(redis.LOG_DEBUG,1)' => -ERR No functions"),
     Exchange("EVAL 'redis.log(redis.LOG_DEBUG,1) return #struct.pack([[f]],1e300)' 0 => :4"),
@@ -146,6 +152,14 @@ WITH_SCRATCH_KEYS = (
         r"XREADGROUP GROUP g d BLOCK 200 CLAIM 50 STREAMS $s > => \*1.*1-0|\*-1; DEL $s => :1"
     ),
     Exchange(rf"SET $s {'x' * 700} => \+OK; STRLEN $s => :700; DEL $s => :1"),
+    Exchange(rf"RPUSH $s {'x ' * 150} => :150; RENAME $s $t => \+OK; LLEN $t => :150; DEL $s $t => :1"),
+    Exchange(
+        r"SELECT $b => \+OK; "
+        rf"EVAL 'for _,k in ipairs{{{_TWINS}}} do redis.call([[SET]],k,1) end' 1 $s => \$-1; "
+        "EVAL 'local c,n=0,0 repeat local r=redis.call([[SCAN]],c,[[COUNT]],1) c,n=r[1],n+#r[2] "
+        f"until c==[[0]] return n' 0 => :2; EVAL 'return redis.call([[DEL]],{_TWINS})' 1 $s => :2",
+        lists_keys=True,
+    ),
     Exchange(rf"MSETEX 1 $s {'x' * 400} => :1; STRLEN $s => :400; DEL $s => :1"),
     Exchange(
         rf"SET $s 1 => \+OK; {_MULTI}; GET $s => {_QUEUED}; OBJECT FREQ $s => {_QUEUED}; "
@@ -157,8 +171,8 @@ WITH_SCRATCH_KEYS = (
         lists_keys=True,
     ),
     Exchange(
-        r"SELECT $b => \+OK; SET $s 1 => \+OK; EVAL 'return redis.call([[FLUSHDB]])' 0 => \+OK; "
-        "EXISTS $s => :0",
+        rf"SELECT $b => \+OK; SET $s {'x' * 700} => \+OK; EVAL 'redis.call([[SET]],KEYS[1],([[x]]):rep(700)) "
+        r"return redis.call([[FLUSHDB]])' 1 $t => \+OK; EXISTS $s $t => :0",
         audited=1,
         lists_keys=True,
     ),

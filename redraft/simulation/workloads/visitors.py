@@ -123,6 +123,7 @@ class Visitors:
         )
         database = self._cluster.config.databases - 1 - number % UNSHARED_DATABASES
         words = self._keys | DUMPS | {"$n": name, "$s": name + tag, "$b": b"%d" % database}
+        words["$t"] = name + self._keys["$x"]
         return [
             ([words.get(word, word.encode()) for word in shlex.split(command)], pattern.encode())
             for command, _, pattern in (each.partition(" => ") for each in exchange.steps.split("; "))

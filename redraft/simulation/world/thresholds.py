@@ -217,6 +217,7 @@ _REFUSED = {
 }
 LIMITS: dict[str, dict[str, dict[str, Any]]] = {
     "transaction size": {"base.limits": {"TRANSACTION_BYTES_MAX": 1500}, **_REFUSED},
+    "programs": {"base.limits": {"LIBRARIES_BYTES_MAX": 3000, "SCRIPT_BYTES_MAX": 4000}},
     "work": {"base.apply_format": {"BATCH_STEPS": 100, "REQUEST_STEPS_MAX": 200}, **_REFUSED},
 }
 """Likewise, together with the errors that clients then accept."""

@@ -19,10 +19,11 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.peers.peer_questions import PeerQuestions
 from redraft.node.peers.sickness import LEVEL_MS
 from redraft.node.requests import peer_replies, prefetcher, read_executor, replica_prefetch
-from redraft.node.requests.expiry import Expiry
+from redraft.node.requests.expiry import KEYS_PER_WRITE, Expiry
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.request_router import RequestRouter
+from redraft.node.requests.thrifty import Thrifty
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.questions import Question
 from redraft.node.runtime.request_clock import RequestClock
@@ -30,24 +31,30 @@ from redraft.node.runtime.scheduler import Action, Scheduler
 from redraft.node.runtime.stalls import Stalls
 from redraft.node.transport.keyspace_messages import Hold
 from redraft.node.transport.node_messages import NO_GROUP
+from redraft.replica import wait_queue
 from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.state.request_slots import keys_of_requests
 from redraft.server.execution.fast_path import Bundle, FastPath
+from redraft.server.execution.local_calls import Afterwards
 from redraft.server.frontend import FrontEnd
 from redraft.simulation.faults.sites.site import (
     ALWAYS,
     LATE_MS,
     OFTEN,
+    REPEAT_MS,
     SELDOM,
     Method,
     Site,
     changed,
+    raises,
+    repeat_later,
     returns,
     setting,
 )
 from redraft.simulation.world.patching import replaced
-from redraft.storage.engine.store_reader import SLOW_MS
+from redraft.storage.engine.store_reader import SLOW_MS, StoreReader
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.state import TOPOLOGY_GROUP
 
 SPELL_MS = 150
@@ -77,6 +84,19 @@ def _resend(_rng: random.Random, pump: Method, gateway: GroupGateway) -> None:
     """Act as after a change of the route, which repeats all unanswered writes and reads."""
     gateway._change_route(None)
     pump(gateway)
+
+
+def _replace_state(_rng: random.Random, pump: Method, gateway: GroupGateway) -> None:
+    """Act as if a snapshot had replaced the replica's state with an equal one."""
+    pump(gateway)
+    if gateway.replica is not None:
+        gateway.state_replaced()
+
+
+def _ask_spares_late(rng: random.Random, quorum_answered: Method, thrifty: Thrifty) -> None:
+    """Act as if the timer for the followers outside the quorum were late, and could not be canceled."""
+    thrifty._context.scheduler.call_later(thrifty._ask_all, rng.choice(REPEAT_MS))
+    quorum_answered(thrifty)
 
 
 def _exceed_memory(_rng: random.Random, measure: Method, health: Health) -> None:
@@ -117,6 +137,16 @@ def _expire_in_bursts(
         expire_keys(gateway, is_urgent=True)
 
 
+def _rest_without_expiry(
+    _rng: random.Random, until_expiry_ms: Method, gateway: GroupGateway, replica: Replica
+) -> Any:
+    """Act as if active expiry were turned off, and soon on again, which wakes all replicas."""
+    context = gateway._services.context
+    context.scheduler.call_later(context.awake.wake_all, SPELL_MS)
+    with setting(context, "active_expire", value=False):
+        return until_expiry_ms(gateway, replica)
+
+
 def _find_sibling(_rng: random.Random, voting_sibling: Method, reads: ReadPath, leader: int) -> Any:
     """Act as if the group's voters were processes on this node's machine."""
     share = SimpleNamespace(processes=dict.fromkeys(reads._gateway.group.voters))
@@ -126,7 +156,8 @@ def _find_sibling(_rng: random.Random, voting_sibling: Method, reads: ReadPath, 
 
 def _defer(_rng: random.Random, is_deferred: Method, request: Request) -> Any:
     """Act as if half of the clients had closed their sending side."""
-    return is_deferred(request) or (not isinstance(request, Question) and crc32(request.data) % 2 == 0)
+    is_of_client = request.is_search or not isinstance(request, Question)
+    return is_deferred(request) or (is_of_client and crc32(request.data) % 2 == 0)
 
 
 def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, *arguments: object) -> None:
@@ -139,11 +170,28 @@ def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, 
             cast("GroupGateway", gateway).time_out(raft._context.request_clock.now_ms())
 
 
-def _kill_client(rng: random.Random, begin: Method, fast_path: FastPath, bundle: Bundle) -> None:
+def _kill_client(
+    rng: random.Random, begin: Method, fast_path: FastPath, bundle: Bundle, *rest: object
+) -> None:
     """Close a connection whose commands have been read, as an operator or an overloaded node may."""
     if connection := rng.choice(list(fast_path.clients_of(bundle))):
         connection.close()
-    begin(fast_path, bundle)
+    begin(fast_path, bundle, *rest)
+
+
+def _kill_halfway(rng: random.Random, complete: Method, bundle: Bundle, *rest: object) -> None:
+    _kill_client(rng, returns(None), bundle._fast_path, bundle)
+    complete(bundle, *rest)
+
+
+def _kill_afterwards(_rng: random.Random, finish: Method, afterwards: Afterwards, *rest: object) -> Any:
+    afterwards.connection.close()
+    return finish(afterwards, *rest)
+
+
+def _reserve_little(rng: random.Random, reserve: Method, *arguments: object) -> Any:
+    with replaced(wait_queue, RESERVED_BYTES_MAX=rng.randrange(30)):
+        return reserve(*arguments)
 
 
 def _hold_keys(rng: random.Random, submit: Method, fast_path: FastPath, bundle: Bundle) -> None:
@@ -163,6 +211,8 @@ def _abandon(_rng: random.Random, fail_if_abandoned: Method, read: read_executor
 
 
 def _spend_budget(_rng: random.Random, pay: Method, expiry: Expiry, replica: Replica) -> Any:
+    """Act as if earlier removals had used up both the rate and the credit for new keys."""
+    expiry._paid_keys = -replica.expiring_count - KEYS_PER_WRITE * replica.applier.writes - 1
     budget, expiry._budget = expiry._budget, cast("Any", SimpleNamespace(available=0, spend=returns(None)))
     try:
         return pay(expiry, replica)
@@ -197,6 +247,7 @@ def _wait_for_disk(rng: random.Random, run: Method, job: Any) -> None:
         run(job)
 
 
+_EXPIRED = partial(ExpiredKeyError, 0)
 SITES = {
     "timeout comes early": Site(Scheduler, "call_later", _fire_early),
     "timer fires late": Site(Scheduler, "call_later", _fire_late, SELDOM),
@@ -215,6 +266,8 @@ SITES = {
     "log has no room": Site(Health, "has_room", returns(False), (0.005, 0.05)),
     "client is killed": Site(FastPath, "_submit", _kill_client, (0.01, 0.05)),
     "keys are held": Site(FastPath, "_submit", _hold_keys, SELDOM),
+    "state is replaced": Site(GroupGateway, "pump", _replace_state, (0.01, 0.05)),
+    "reply is repeated": Site(RaftMessages, "on_append_reply", repeat_later, SELDOM),
     "node has resumed": Site(RequestClock, "has_resumed", returns(True), OFTEN),
 }  # fmt: skip
 REMOTE_SITES = {
@@ -229,5 +282,13 @@ REMOTE_SITES = {
     "local client is killed": Site(FastPath, "_execute_local", _kill_client, SELDOM),
     "reader has gone": Site(read_executor, "_fail_if_abandoned", _abandon, SELDOM),
     "expiry is over its rate": Site(Expiry, "_pay", _spend_budget, OFTEN),
+    "leader rests without expiry": Site(GroupGateway, "until_expiry_ms", _rest_without_expiry, OFTEN),
+    "spares are asked late": Site(Thrifty, "quorum_answered", _ask_spares_late, SELDOM),
+    "client is killed halfway": Site(Bundle, "complete_first", _kill_halfway, OFTEN),
+    "client is killed at its reply": Site(FastPath, "reply", _kill_client, (0.01,)),
+    "client is killed afterwards": Site(Afterwards, "finish", _kill_afterwards, SELDOM),
+    "reserved keys are long": Site(wait_queue.WaitQueue, "reserve", _reserve_little, SELDOM),
+    "store would block": Site(StoreReader, "_at_once", returns(None), OFTEN),
+    "slice meets an expired key": Site(read_executor.ReadExecutor, "_take_slices", raises(_EXPIRED), SELDOM),
     "answer has no room": Site(PeerQuestions, "has_room", returns(False), SELDOM),
 }  # fmt: skip

@@ -15,13 +15,15 @@ from redraft.node.control import divisions, migration_driver
 from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.control.topology_follower import TopologyFollower
+from redraft.node.hosting import hosted_replicas
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.replica_storage import DiskStorage
+from redraft.node.message_dispatch import RaftMessages
 from redraft.node.node import Node
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.scheduler import Cancelled, current_task
 from redraft.node.snapshots import snapshot_receiver, snapshot_sources
-from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
+from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot, NoRoomError
 from redraft.node.snapshots.log_compactor import LogCompactor
 from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
@@ -36,6 +38,7 @@ from redraft.simulation.faults.sites.site import (
     Method,
     Site,
     raises,
+    repeat_later,
     returns,
     setting,
 )
@@ -43,7 +46,7 @@ from redraft.simulation.world.disk import CALLS, FailingCalls, SimulatedFileSyst
 from redraft.simulation.world.patching import replaced, wrapped
 from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores.disk_store import StoreCorruptionError
-from redraft.topology.records import Topology
+from redraft.topology.records import GroupRecord, Topology
 
 FREE_BYTES = (0, 200, 2000, 20_000)
 """What another program may leave of a disk for a moment."""
@@ -148,6 +151,14 @@ def _forget_early(
     forget(lifecycle, topology, inf)
 
 
+def _divide_late(
+    _rng: random.Random, _is_ready: Method, own: divisions.Divisions, _parent: Replica, child: GroupRecord
+) -> bool:
+    """Act as if the parent's checkpoint took so long that the child's messages stop waiting for it."""
+    own._expected[child.group_id].heard_ms = -inf
+    return False
+
+
 def _forget_weights(_rng: random.Random, watch: Method, hosted: HostedReplicas, replica: Replica) -> None:
     """Act as if a store that was just opened or received came from release 0.2."""
     watch(hosted, replica)
@@ -160,6 +171,7 @@ def _is_unweighed(_rng: random.Random, is_weighed: Method, replica: Replica) -> 
 
 
 _NO_MEMORY = partial(OSError, errno.ENOMEM, os.strerror(errno.ENOMEM))
+_NO_ROOM = partial(NoRoomError, 1, 0)
 _DAMAGED = partial(StoreCorruptionError, "A received file is damaged.")
 SITES = {
     "rate is used up": Site(TokenBucket, "available", returns(0.0), OFTEN),
@@ -191,7 +203,12 @@ REMOTE_SITES = {
     "stream loses its view": Site(StreamSource, "read", _take_view, SELDOM),
     "receiver's job fails": Site(snapshot_receiver, "run_job", _fail_job, OFTEN),
     "sender's job fails": Site(snapshot_sources, "run_job", _fail_job, (0.05, 0.3)),
-    "division fails": Site(divisions, "run_job", _fail_job, OFTEN),
+    "division fails": Site(divisions, "run_job", _fail_job, (0.5, 0.9)),
     "receiver's job is slow": Site(snapshot_receiver, "run_job", _end_late, (0.5, 1.0)),
+    "division is late": Site(divisions.Divisions, "_is_ready", _divide_late, (0.7, 0.9)),
+    "disk fills during a transfer": Site(SnapshotReceiver, "_check_room", raises(_NO_ROOM), SELDOM),
+    "mark can't be written": Site(hosted_replicas, "run_job", _fail_job, (0.5,)),
+    "progress is repeated": Site(RaftMessages, "on_install_snapshot_reply", repeat_later, OFTEN),
+    "transfer begins twice": Site(SnapshotReceiver, "_begin_again", repeat_later, ALWAYS),
     "division is slow": Site(divisions, "run_job", _end_late, (0.5, 1.0)),
 }  # fmt: skip

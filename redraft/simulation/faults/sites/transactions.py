@@ -10,11 +10,12 @@ from typing import Any
 
 from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import KIND_WRITE
+from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import CROSSSLOT
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.overload import Overload
-from redraft.node.runtime.scheduler import current_task
+from redraft.node.runtime.scheduler import current_task, sleep
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import refuse_all
 from redraft.replica.state.request_slots import slots_of_requests
@@ -34,13 +35,16 @@ from redraft.simulation.faults.sites.site import (
     raises,
     returns,
 )
+from redraft.simulation.workloads import clients
 from redraft.simulation.world.patching import replaced
+from redraft.transactions import versioned_hash
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs import batch
+from redraft.transactions.jobs.job import Host
 from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.plan import WatchedKey
@@ -124,6 +128,25 @@ def _exceed_receipt(_rng: random.Random, fill_receipts: Method, *arguments: obje
         return fill_receipts(*arguments)
 
 
+def _lose_race(rng: random.Random, _write: Method, node: NodeApi, _command: object) -> bytes:
+    """Act as if another change of the libraries had come first, possibly after a long time."""
+    sleep(rng.choice((0, node.config.capped_request_timeout_ms)))
+    return b""
+
+
+def _kill_sender(
+    _rng: random.Random, send: Method, pipeline: JoinedPipeline, *rest: object, **options: bool
+) -> Any:
+    pipeline._connection.close()
+    return send(pipeline, *rest, **options)
+
+
+def _exceed_replies(_rng: random.Random, counted: Method, host: Host[Any], reply: bytes) -> Any:
+    """Act as if the earlier replies were huge, in the runs whose clients accept the error for that."""
+    host.reply_bytes += TRANSACTION_REPLIES_BYTES_MAX * bool(clients.LIMIT_ERRORS)
+    return counted(host, reply)
+
+
 def _refuse_long(_rng: random.Random, check: Method, *arguments: object, **options: bool) -> None:
     check(*arguments[:-1], 0, **options)
 
@@ -156,7 +179,7 @@ SITES = {
     "locks are not awaited": Site(Steps, "lock_patience_ms", returns(0.0)),
     "locks are refused": Site(Commit, "lock", raises(LockedError), SELDOM),
     "run yields": Site(Run, "execute", _end_slice),
-    "receipts are large": Site(batch.Batch, "_fill_receipts", _exceed_receipt, SELDOM),
+    "receipts are large": Site(batch.Batch, "_fill_receipts", _exceed_receipt, (0.05, 0.5)),
     "copies lack memory": Site(queued_commands, "has_room_for_copies", returns(False), (0.01, 0.05)),
     "script lacks memory": Site(interpreter.Interpreter, "_enter", _exhaust_lua, (0.01, 0.05)),
 }  # fmt: skip
@@ -166,5 +189,8 @@ REMOTE_SITES = {
     "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
     "short pipelines lock": Site(ContendedKeys, "locking_steps_min", returns(1), (1.0,)),
     "read is unconfirmed": Site(GuessingReads, "unconfirmed_keys", _miss_confirmation, OFTEN),
+    "libraries have changed": Site(versioned_hash, "write", _lose_race, SELDOM),
+    "pipeline's client is killed": Site(JoinedPipeline, "_send", _kill_sender, (0.01, 0.05)),
+    "replies are too large": Site(Host, "_counted", _exceed_replies, (0.01, 0.05)),
     "group is set aside": Site(NodeApi, "refusal_of", returns(CLUSTERDOWN), SELDOM),
 }  # fmt: skip
