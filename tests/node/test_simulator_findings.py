@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from redraft.node.node import Node
 from redraft.node.transport.node_messages import ReadIndexRequest
 from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
@@ -112,21 +113,65 @@ def test_leader_that_loses_its_replica_before_a_tick_acknowledges_nothing() -> N
 
 def test_snapshot_that_the_log_has_overtaken_is_not_kept() -> None:
     """A new leader sends the entries during the sync.  They must stay in the log until they are applied."""
-    cluster, leader, heir, late = stable_cluster(log_tail_bytes=0)
-    cluster.crash(late)
-    fill(cluster, leader, 10)
-    cluster.nodes[leader].snapshots.make(cluster.nodes[leader].replicas[1])
-    assert cluster.run(2000, until=lambda: cluster.disks[leader].group(1).first_index > 10)
-    node = cluster.start(late)
-    replica, incoming = node.replicas[1], node.snapshots.receiver.incoming
+    cluster, leader, heir, late = _cluster_with_late_node()
     with without_applying(cluster, late):
         with patch.object(cluster.workers[late], "step", return_value=False):
-            assert cluster.run(5000, until=lambda: 1 in incoming and incoming[1].is_installing)
-            cluster.nodes[leader].leader_balance.transfer(replica.group, heir)
-            assert cluster.run(5000, until=lambda: replica.raft.commit_index >= incoming[1].offer.index)
+            node = _overtake_snapshot(cluster, leader, heir, late)
+        replica, incoming = node.replicas[1], node.snapshots.receiver.incoming
         assert cluster.run(2000, until=lambda: not incoming)
         assert not node.hosted.installed_count
         node.snapshots._compactor.compact(replica)
         assert node.snapshots.durable_index(replica) <= replica.applier.applied_index
     run_until_converged(cluster)
     assert state(cluster, late) == state(cluster, heir)
+
+
+def _overtake_snapshot(cluster: Cluster, leader: int, heir: int, late: int) -> Node:
+    """Let a node's log catch up while its worker, which must be stopped, syncs a received snapshot."""
+    node = cluster.nodes[late]
+    replica, incoming = node.replicas[1], node.snapshots.receiver.incoming
+    assert cluster.run(5000, until=lambda: 1 in incoming and incoming[1].is_installing)
+    cluster.nodes[leader].leader_balance.transfer(replica.group, heir)
+    assert cluster.run(5000, until=lambda: replica.raft.commit_index >= incoming[1].offer.index)
+    return node
+
+
+def _cluster_with_late_node() -> tuple[Cluster, int, int, int]:
+    cluster, leader, heir, late = stable_cluster(log_tail_bytes=0)
+    cluster.crash(late)
+    fill(cluster, leader, 10)
+    cluster.nodes[leader].snapshots.make(cluster.nodes[leader].replicas[1])
+    assert cluster.run(2000, until=lambda: cluster.disks[leader].group(1).first_index > 10)
+    cluster.start(late)
+    return cluster, leader, heir, late
+
+
+def test_transfer_lasts_until_its_unused_file_is_gone() -> None:
+    """A split goes on once the transfer has ended.  A restart from that file would lose the child's state."""
+    cluster, leader, heir, late = _cluster_with_late_node()
+    worker = cluster.workers[late]
+    with patch.object(worker, "step", return_value=False):
+        snapshots = _overtake_snapshot(cluster, leader, heir, late).snapshots
+    while snapshots.receiver.progress(1):
+        assert worker.step()
+        worker.take_done()
+    store = snapshots._store
+    assert not [name for name in store.files.names(store.directory) if name.startswith("00001-")]
+
+
+def test_replica_writes_no_snapshot_under_the_name_of_a_received_one() -> None:
+    """The removal of the received file would otherwise take the replica's own."""
+    cluster, leader, heir, late = _cluster_with_late_node()
+    with without_applying(cluster, late), patch.object(cluster.workers[late], "step", return_value=False):
+        node = _overtake_snapshot(cluster, leader, heir, late)
+        replica, index = node.replicas[1], node.snapshots.receiver.incoming[1].offer.index
+        replica.applier.replay(replica.raft.log.slice(replica.applier.applied_index + 1, index + 1, 1 << 30))
+        assert replica.applier.applied_index == index
+        if node.snapshots._has_changes_to_save(replica):
+            node.snapshots.make(replica)
+        cluster.run(200)
+    node.snapshots.saves.begin()
+    assert cluster.run(5000, until=lambda: node.snapshots.durable_index(replica) >= index)
+    cluster.run(200)
+    store = node.snapshots._store
+    assert store.newest[1].path.name in store.files.names(store.directory)

@@ -5,7 +5,8 @@ Invariants:
 - A replica keeps its old state until the snapshot is durable, as a file or as a store with a checkpoint.  If
   the process dies just after that, it restarts from the snapshot and resets its log (`replica_loader`).
 - The exception is a snapshot that fits only in place of the old state, which is then discarded first.
-- A file that is not installed is not kept, because the log is compacted up to a group's newest file.
+- A file that is not installed is not kept, because the log is compacted up to a group's newest file.  Its
+  transfer lasts until the file is gone, because a split waits for that, and needs the group's older state.
 - A snapshot never fills the disk.  Files that don't fit are refused, since the live keys may be smaller.
 - Received store files are read back in full before they are moved into place, where a restart would open
   them.
@@ -21,6 +22,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from redraft.base.errors import CorruptionError, StorageFailedError
@@ -256,13 +258,18 @@ class SnapshotReceiver:
             incoming.is_installing = True
             reached("a received snapshot is being synced")
             defer(partial(store.discard, group, writer.path))
-            run_job(writer.submit, writer.finish)
+            try:
+                run_job(writer.submit, writer.finish)
+            except OSError:  # The file may already have its final name.
+                self._erase(group, writer.path)
+                raise
             # If the log has caught up meanwhile, the replica goes on from its own state and snapshot.
             is_of_use = incoming.replica.raft.may_restore(
                 header.index, Configuration.decode(header.configuration)
             )
             if not (is_of_use and store.add(header, writer.path, writer.size)):
                 incoming.reply(incoming.offset, done=True)
+                self._erase(group, writer.path)
                 return
         else:
             header = _load_stream(incoming, applier)
@@ -278,6 +285,12 @@ class SnapshotReceiver:
             except OSError:
                 self._write_checkpoint(applier.disk)
         self._install(incoming, applier, header)
+
+    def _erase(self, group: int, path: Path) -> None:
+        """Remove a file that is not installed, and wait until no restart can find it.  Raises OSError."""
+        store = self._store
+        store.discard(group, path)
+        run_job(store.worker.submit, partial(store.files.sync_directory, store.directory))
 
     def _write_checkpoint(self, engine: DiskEngine) -> None:
         engine.recover()

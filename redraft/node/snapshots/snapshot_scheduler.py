@@ -261,7 +261,10 @@ class SnapshotScheduler:
     def _is_free(self, replica: Replica) -> bool:
         group = replica.group.group_id
         lacks_view = replica.disk is None and (self.sources.stream_of(replica) or self.digests.reads(group))
-        return not (self._hosted.lends(group) or replica.raft.is_uninitialized or lacks_view)
+        # A received snapshot of the same entry has the same file name, and is about to be removed.
+        incoming = self.receiver.incoming.get(group)
+        is_name_taken = incoming is not None and incoming.offer.index == replica.applier.applied_index
+        return not (self._hosted.lends(group) or replica.raft.is_uninitialized or lacks_view or is_name_taken)
 
     # ---- writing ----
 
