@@ -23,7 +23,6 @@ from redraft.node.requests.expiry import KEYS_PER_WRITE, Expiry
 from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.read_path import ReadPath
 from redraft.node.requests.request_router import RequestRouter
-from redraft.node.requests.thrifty import Thrifty
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.questions import Question
 from redraft.node.runtime.request_clock import RequestClock
@@ -42,13 +41,11 @@ from redraft.simulation.faults.sites.site import (
     ALWAYS,
     LATE_MS,
     OFTEN,
-    REPEAT_MS,
     SELDOM,
     Method,
     Site,
     changed,
     raises,
-    repeat_later,
     returns,
     setting,
 )
@@ -91,12 +88,6 @@ def _replace_state(_rng: random.Random, pump: Method, gateway: GroupGateway) -> 
     pump(gateway)
     if gateway.replica is not None:
         gateway.state_replaced()
-
-
-def _ask_spares_late(rng: random.Random, quorum_answered: Method, thrifty: Thrifty) -> None:
-    """Act as if the timer for the followers outside the quorum were late, and could not be canceled."""
-    thrifty._context.scheduler.call_later(thrifty._ask_all, rng.choice(REPEAT_MS))
-    quorum_answered(thrifty)
 
 
 def _exceed_memory(_rng: random.Random, measure: Method, health: Health) -> None:
@@ -170,13 +161,11 @@ def _sweep_at_once(_rng: random.Random, on_message: Method, raft: RaftMessages, 
             cast("GroupGateway", gateway).time_out(raft._context.request_clock.now_ms())
 
 
-def _kill_client(
-    rng: random.Random, begin: Method, fast_path: FastPath, bundle: Bundle, *rest: object
-) -> None:
+def _kill_client(rng: random.Random, begin: Method, fast_path: FastPath, bundle: Bundle) -> None:
     """Close a connection whose commands have been read, as an operator or an overloaded node may."""
     if connection := rng.choice(list(fast_path.clients_of(bundle))):
         connection.close()
-    begin(fast_path, bundle, *rest)
+    begin(fast_path, bundle)
 
 
 def _kill_halfway(rng: random.Random, complete: Method, bundle: Bundle, *rest: object) -> None:
@@ -184,9 +173,9 @@ def _kill_halfway(rng: random.Random, complete: Method, bundle: Bundle, *rest: o
     complete(bundle, *rest)
 
 
-def _kill_afterwards(_rng: random.Random, finish: Method, afterwards: Afterwards, *rest: object) -> Any:
+def _kill_afterwards(_rng: random.Random, execute: Method, afterwards: Afterwards, *rest: object) -> Any:
     afterwards.connection.close()
-    return finish(afterwards, *rest)
+    return execute(afterwards, *rest)
 
 
 def _reserve_little(rng: random.Random, reserve: Method, *arguments: object) -> Any:
@@ -267,7 +256,6 @@ SITES = {
     "client is killed": Site(FastPath, "_submit", _kill_client, (0.01, 0.05)),
     "keys are held": Site(FastPath, "_submit", _hold_keys, SELDOM),
     "state is replaced": Site(GroupGateway, "pump", _replace_state, (0.01, 0.05)),
-    "reply is repeated": Site(RaftMessages, "on_append_reply", repeat_later, SELDOM),
     "node has resumed": Site(RequestClock, "has_resumed", returns(True), OFTEN),
 }  # fmt: skip
 REMOTE_SITES = {
@@ -283,10 +271,8 @@ REMOTE_SITES = {
     "reader has gone": Site(read_executor, "_fail_if_abandoned", _abandon, SELDOM),
     "expiry is over its rate": Site(Expiry, "_pay", _spend_budget, OFTEN),
     "leader rests without expiry": Site(GroupGateway, "until_expiry_ms", _rest_without_expiry, OFTEN),
-    "spares are asked late": Site(Thrifty, "quorum_answered", _ask_spares_late, SELDOM),
     "client is killed halfway": Site(Bundle, "complete_first", _kill_halfway, OFTEN),
-    "client is killed at its reply": Site(FastPath, "reply", _kill_client, (0.01,)),
-    "client is killed afterwards": Site(Afterwards, "finish", _kill_afterwards, SELDOM),
+    "client is killed afterwards": Site(Afterwards, "_execute", _kill_afterwards, OFTEN),
     "reserved keys are long": Site(wait_queue.WaitQueue, "reserve", _reserve_little, SELDOM),
     "store would block": Site(StoreReader, "_at_once", returns(None), OFTEN),
     "slice meets an expired key": Site(read_executor.ReadExecutor, "_take_slices", raises(_EXPIRED), SELDOM),

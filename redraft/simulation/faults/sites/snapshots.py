@@ -1,4 +1,4 @@
-"""The sites in snapshots, splits and the topology."""
+"""The sites in snapshots, splits, the topology, and what may outlast a replica."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.node.message_dispatch import RaftMessages
 from redraft.node.node import Node
+from redraft.node.requests.thrifty import Thrifty
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.scheduler import Cancelled, current_task
 from redraft.node.snapshots import snapshot_receiver, snapshot_sources
@@ -34,6 +35,7 @@ from redraft.simulation.faults.sites.site import (
     ALWAYS,
     LATE_MS,
     OFTEN,
+    REPEAT_MS,
     SELDOM,
     Method,
     Site,
@@ -151,6 +153,12 @@ def _forget_early(
     forget(lifecycle, topology, inf)
 
 
+def _ask_spares_late(rng: random.Random, quorum_answered: Method, thrifty: Thrifty) -> None:
+    """Act as if the timer for the followers outside the quorum were late, and could not be canceled."""
+    thrifty._context.scheduler.call_later(thrifty._ask_all, rng.choice(REPEAT_MS))
+    quorum_answered(thrifty)
+
+
 def _divide_late(
     _rng: random.Random, _is_ready: Method, own: divisions.Divisions, _parent: Replica, child: GroupRecord
 ) -> bool:
@@ -180,6 +188,8 @@ SITES = {
     "snapshot is due": Site(SnapshotScheduler, "_interval_due_ms", returns(0.0), OFTEN),
     "snapshot awaits replies": Site(Replica, "keeps_large_replies", returns(True), OFTEN),
     "logs are too long": Site(SnapshotScheduler, "_find_largest", _exceed_log_limit),
+    "reply is repeated": Site(RaftMessages, "on_append_reply", repeat_later, (0.05, 0.3)),
+    "spares are asked late": Site(Thrifty, "quorum_answered", _ask_spares_late, (0.05, 0.3)),
     "topology is late": Site(TopologyFollower, "applied", _adopt_late, (0.1, 0.4)),
 }  # fmt: skip
 REMOTE_SITES = {
@@ -207,7 +217,7 @@ REMOTE_SITES = {
     "receiver's job is slow": Site(snapshot_receiver, "run_job", _end_late, (0.5, 1.0)),
     "division is late": Site(divisions.Divisions, "_is_ready", _divide_late, (0.7, 0.9)),
     "disk fills during a transfer": Site(SnapshotReceiver, "_check_room", raises(_NO_ROOM), SELDOM),
-    "mark can't be written": Site(hosted_replicas, "run_job", _fail_job, (0.5,)),
+    "mark can't be written": Site(hosted_replicas, "run_job", raises(_NO_MEMORY), (0.5,)),
     "progress is repeated": Site(RaftMessages, "on_install_snapshot_reply", repeat_later, OFTEN),
     "transfer begins twice": Site(SnapshotReceiver, "_begin_again", repeat_later, ALWAYS),
     "division is slow": Site(divisions, "run_job", _end_late, (0.5, 1.0)),

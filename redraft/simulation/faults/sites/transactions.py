@@ -11,7 +11,8 @@ from typing import Any
 from redraft.accel.multiplexer import JOINED
 from redraft.accel.scan import KIND_WRITE
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
-from redraft.base.resp import error
+from redraft.base.resp import CommandError, error
+from redraft.commands.acl.permissions import command_of
 from redraft.commands.errors import CROSSSLOT
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.overload import Overload
@@ -21,7 +22,7 @@ from redraft.replica.request import refuse_all
 from redraft.replica.state.request_slots import slots_of_requests
 from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.execution import long_commands, queued_commands
+from redraft.server.execution import command_checks, long_commands, queued_commands
 from redraft.server.execution.joined_pipeline import JoinedPipeline
 from redraft.server.execution.operations import MESSAGES
 from redraft.server.execution.planner import Planner
@@ -147,6 +148,14 @@ def _exceed_replies(_rng: random.Random, counted: Method, host: Host[Any], reply
     return counted(host, reply)
 
 
+def _run_long_script(_rng: random.Random, check: Method, connection: Session, words: list[bytes]) -> None:
+    """Act as if a script had made the node busy, with an error that all clients accept for their data."""
+    scripts, busy = connection.front.scripts.long_scripts, CommandError("TRYAGAIN A script is running")
+    is_busy = scripts.is_busy or command_of(words).uses_data
+    with replaced(scripts, is_busy=is_busy), replaced(type(scripts), busy_error=returns(busy)):
+        check(connection, words)
+
+
 def _refuse_long(_rng: random.Random, check: Method, *arguments: object, **options: bool) -> None:
     check(*arguments[:-1], 0, **options)
 
@@ -189,8 +198,9 @@ REMOTE_SITES = {
     "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
     "short pipelines lock": Site(ContendedKeys, "locking_steps_min", returns(1), (1.0,)),
     "read is unconfirmed": Site(GuessingReads, "unconfirmed_keys", _miss_confirmation, OFTEN),
-    "libraries have changed": Site(versioned_hash, "write", _lose_race, SELDOM),
+    "libraries have changed": Site(versioned_hash, "write", _lose_race, OFTEN),
     "pipeline's client is killed": Site(JoinedPipeline, "_send", _kill_sender, (0.01, 0.05)),
     "replies are too large": Site(Host, "_counted", _exceed_replies, (0.01, 0.05)),
+    "script is busy": Site(command_checks, "_check_not_busy", _run_long_script, (0.01, 0.05)),
     "group is set aside": Site(NodeApi, "refusal_of", returns(CLUSTERDOWN), SELDOM),
 }  # fmt: skip
