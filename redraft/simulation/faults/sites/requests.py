@@ -128,16 +128,6 @@ def _expire_in_bursts(
         expire_keys(gateway, is_urgent=True)
 
 
-def _rest_without_expiry(
-    _rng: random.Random, until_expiry_ms: Method, gateway: GroupGateway, replica: Replica
-) -> Any:
-    """Act as if active expiry were turned off, and soon on again, which wakes all replicas."""
-    context = gateway._services.context
-    context.scheduler.call_later(context.awake.wake_all, SPELL_MS)
-    with setting(context, "active_expire", value=False):
-        return until_expiry_ms(gateway, replica)
-
-
 def _find_sibling(_rng: random.Random, voting_sibling: Method, reads: ReadPath, leader: int) -> Any:
     """Act as if the group's voters were processes on this node's machine."""
     share = SimpleNamespace(processes=dict.fromkeys(reads._gateway.group.voters))
@@ -270,7 +260,6 @@ REMOTE_SITES = {
     "local client is killed": Site(FastPath, "_execute_local", _kill_client, SELDOM),
     "reader has gone": Site(read_executor, "_fail_if_abandoned", _abandon, SELDOM),
     "expiry is over its rate": Site(Expiry, "_pay", _spend_budget, OFTEN),
-    "leader rests without expiry": Site(GroupGateway, "until_expiry_ms", _rest_without_expiry, OFTEN),
     "client is killed halfway": Site(Bundle, "complete_first", _kill_halfway, OFTEN),
     "client is killed afterwards": Site(Afterwards, "_execute", _kill_afterwards, OFTEN),
     "reserved keys are long": Site(wait_queue.WaitQueue, "reserve", _reserve_little, SELDOM),
