@@ -258,7 +258,7 @@ HEURISTICS = {
         1.05,
     ),
     "barrier-gives-way": Heuristic(
-        fixed(Barrier, "give_way", None),
+        fixed(Barrier, "give_way", lambda: None),
         Load((BLOCKING_MOVE, BLOCKING_MOVE, "RPUSH a{1} x"), (1, 1), pause_us=600),
         "rounds",
         1.5,

@@ -116,7 +116,7 @@ def check_order(attempts: Sequence[Attempt], keys: list[bytes], state: Commands)
 
 def is_refused_read(command: list[bytes], reply: bytes) -> bool:
     """Return whether a read has exceeded a tiny budget, which it may do without failing its MULTI block."""
-    if reply != error(budget.TOO_MUCH_WORK) or _REAL_BUDGET["BATCH_STEPS"] == budget.BATCH_STEPS:
+    if reply != error(budget.TOO_MUCH_WORK) or _REAL_BUDGET.items() <= vars(budget).items():
         return False
     return COMMANDS_BY_NAME[command[0].lower()].resolve(command).kind is CommandKind.READ
 
