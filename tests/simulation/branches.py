@@ -32,7 +32,7 @@ import redraft
 
 PACKAGE = Path(redraft.__file__).parent
 TABLE = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
-SEEDS_PER_PROCESS = 13
+SEEDS_PER_PROCESS = 14
 SLACK_PERCENT, SLACK_BRANCHES = 4, 16
 """A share may exceed its floor by the larger of these, because any change gives each seed another run."""
 
