@@ -181,7 +181,6 @@ def has_changed(ctx: Context, watched: Sequence[tuple[bytes, int]]) -> bool:
         keyspace.find(slot, key)  # This removes the key if it has expired, which counts as a change.
     if keyspace.writing:
         keyspace.commit_command()
-    keyspace.free_dropped()
     return any(starmap(keyspace.has_changed, located))
 
 

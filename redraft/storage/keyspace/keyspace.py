@@ -570,6 +570,8 @@ class Keyspace:
                 if old and old[0] == EXPIRING and self.counts_expired:
                     self.expired_keys += has_expired(old, self.now_ms)
         self.journal.clear()
+        if self.dropped:  # The command may go on and fail, and `undo_command` would then forget them.
+            self.free_dropped()
 
     def commit_members(self) -> None:
         """Make the current command's writes of members final, which frees their old values.

@@ -5,12 +5,14 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
+from redraft.accel.scan import key_slot
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.engine.value_record import string_body, with_deadline
+from redraft.storage.engine.value_record import collection_id, string_body, with_deadline
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.support.commands.executors import check_counts
+from tests.support.commands.oracle import context, execute_one
 from tests.support.storage.python_engines import PythonHashEngine
 
 BODY = string_body(b"v")
@@ -109,3 +111,16 @@ def test_keyspace_clear_deletes_owned_slots_only() -> None:
     assert (space.key_count, space.used_bytes, space.next_deadline_ms()) == (0, 0, None)
     assert engine.get(1, b"a") is None
     assert engine.get(9, b"other") == BODY
+
+
+def test_undo_does_not_keep_the_members_of_a_key_whose_removal_was_committed() -> None:
+    """A delivery to a change stream commits the stream's expiry, and may then be refused."""
+    ctx, slot = context(), key_slot(b"stream")
+    execute_one(ctx, [b"XADD", b"stream", b"*", b"field", b"value"])
+    space = ctx.keyspace
+    number = collection_id(space.engine.get(slot, b"stream"))
+    assert space.engine.members(slot, number).range()
+    space.remove(slot, b"stream")
+    space.commit_command()
+    space.undo_command()
+    assert not space.engine.members(slot, number).range()
