@@ -23,6 +23,7 @@ from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.simulation.world.timed_applier import long_command
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.history import Kind, Operation, Outcome
@@ -30,8 +31,6 @@ from redraft.topology.cluster_map import Group
 
 REFUSALS = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM", b"-EXECABORT")
 """The errors that guarantee that a command was not executed."""
-LIMIT_ERRORS: tuple[bytes, ...] = ()
-"""More such errors, in a run that has tiny limits (`redraft.simulation.world.thresholds`)."""
 TRACED_BYTES = 200
 PADDING_BYTES_MAX = 5000
 PADDING_BYTES = (0, 0, 0, 1000, PADDING_BYTES_MAX)

@@ -26,6 +26,8 @@ from redraft.simulation.world.stand_ins import bare_front_end
 from redraft.simulation.world.trace import Trace
 from redraft.simulation.world.violations import Checker
 
+LIMIT_ERRORS: tuple[bytes, ...] = ()
+"""The further refusals that clients accept in a run with tiny limits (`thresholds`)."""
 RECEIVE_BYTES = 1 << 16
 REPLY_US = 200
 """How long a reply takes to reach its client."""

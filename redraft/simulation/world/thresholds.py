@@ -208,7 +208,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
 """The values, by family and by the module that defines them.  Related values share a family."""
 
 _REFUSED = {
-    "simulation.workloads.clients": {
+    "simulation.world.server": {
         "LIMIT_ERRORS": tuple(
             b"-" + each
             for each in (TRANSACTION_TOO_LARGE, KEYS_TOO_LARGE, b"ERR A script may read", TOO_MUCH_WORK)

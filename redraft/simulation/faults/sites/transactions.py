@@ -36,8 +36,8 @@ from redraft.simulation.faults.sites.site import (
     raises,
     returns,
 )
-from redraft.simulation.workloads import clients
 from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.transactions import versioned_hash
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import ContendedKeys
@@ -144,7 +144,7 @@ def _kill_sender(
 
 def _exceed_replies(_rng: random.Random, counted: Method, host: Host[Any], reply: bytes) -> Any:
     """Act as if the earlier replies were huge, in the runs whose clients accept the error for that."""
-    host.reply_bytes += TRANSACTION_REPLIES_BYTES_MAX * bool(clients.LIMIT_ERRORS)
+    host.reply_bytes += TRANSACTION_REPLIES_BYTES_MAX * bool(LIMIT_ERRORS)
     return counted(host, reply)
 
 
