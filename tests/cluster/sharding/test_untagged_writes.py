@@ -23,7 +23,8 @@ from tests.support.cluster.slot_moves import begin_move, status, until_no_moves
 from tests.support.cluster.untagged_writes import KINDS, UntaggedWrites
 from tests.support.cluster.wait import wait_until
 
-pytestmark = [pytest.mark.live, pytest.mark.campaign]
+# Each test keeps two cores busy, and overloaded nodes may refuse jobs, so they run one after another.
+pytestmark = [pytest.mark.live, pytest.mark.campaign, pytest.mark.xdist_group("untagged writes")]
 
 
 def without_quorum(groups, dead):
