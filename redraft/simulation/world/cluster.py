@@ -68,6 +68,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self._releases = random.Random(seed * 3 + 1)  # Upgrades must not perturb the other draws.
         self.invariants = Invariants()
+        self.invariants.is_dropped = self._is_dropped
         self.invariants.has_discarded = lambda number, group: self.machines[number].metadata.has_discarded(
             group
         )
@@ -331,6 +332,10 @@ class Cluster:
         """Return the newest topology that a running node knows."""
         known = [process.node.topology.current for process in self.processes]
         return max(known, key=lambda topology: topology.epoch, default=None)
+
+    def _is_dropped(self, group: int) -> bool:
+        topology = self.topology()
+        return bool(group and topology and all(each.group_id != group for each in topology.groups))
 
     def trace_event(self, number: int, what: str) -> None:
         """Write a line about a node to the trace."""

@@ -75,6 +75,7 @@ class RaftInvariants(LogInvariants):
         self.first_indexes: dict[int, int] = {}
         """Maps each group that was created by a split to the index after which its log begins."""
         self.leader_of: dict[tuple[int, int], int] = {}
+        self.is_dropped: Callable[[int], bool] = lambda _group: False
         self.has_discarded: Callable[[int, int], bool] = lambda _number, _group: False
         """Returns whether a node has discarded a group's state on purpose, and has not dropped its log."""
         self.on_elected: list[Callable[[int, int], None]] = []
@@ -333,6 +334,15 @@ class RaftInvariants(LogInvariants):
         term = log.term(index)
         voters = {voter for each in counts for voter in (*each.voters, *each.outgoing)} & self._nodes.keys()
         holders = [voter for voter in voters if self._durable_log(voter, core.group).holds(index, term)]
+        if any(is_quorum(each, holders) for each in counts):
+            return
+        if self.is_dropped(core.group):  # A voter may have deleted its log since it acknowledged the entry.
+            acknowledged = self._acknowledged
+            holders += [
+                each
+                for each in voters - {*holders}
+                if acknowledged.get((core.group, core.raft.term, each), 0) >= index
+            ]
         if not any(is_quorum(each, holders) for each in counts):
             core.fail(
                 Checker.COMMITS,
