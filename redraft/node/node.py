@@ -212,14 +212,18 @@ class Node(NodeParts):
         """Whether every request was answered, every transaction has ended, and the topology is saved."""
         return self.requests.drained and self.context.transactions.idle and not self.topology.cache.is_saving
 
+    def announce_stop(self) -> None:
+        """Report from now on that this node is stopping, to its peers and in its status and checks."""
+        if not self.context.stop_announced:
+            self.context.stop_announced = True
+            self.heartbeat.open_round()  # Peers must send neither leaderships nor clients here.
+
     def hand_over(self, *, keeps_serving: bool = False) -> bool:
         """Transfer leaderships to live voters for a graceful stop.
 
         Return True once no group is left that another voter could take over.
         """
-        if not self.context.stop_announced:
-            self.context.stop_announced = True
-            self.heartbeat.open_round()  # Peers must send neither leaderships nor clients here.
+        self.announce_stop()
         if not (keeps_serving or self.context.stopping):
             self.context.stopping = True
             self.topology.cache.try_to_save()

@@ -64,7 +64,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
         "epoch": cluster.epoch,
         "incarnation": context.incarnation,
         "ready": node.ready,
-        "stopping": context.stopping,
+        "stopping": context.stop_announced,
         "uptime_s": round((context.now_ms() - context.started_ms) / 1000, 3),
         "over_memory": node.health.over_memory,
         "disk_full": node.health.is_full,

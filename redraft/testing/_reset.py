@@ -35,17 +35,20 @@ class State(NamedTuple):
     """Maps each user's name to its ACL rules."""
     members: list[tuple[int, bool, bool]]
     """The id of each node of the cluster, and whether it is draining or leaving."""
+    is_stopping: bool
 
 
 def read_state(client: Client) -> State:
-    """Read a node's settings, users and membership.  Raises TransferError."""
-    words, lines, status = client.call_all([("CONFIG", "GET", "*"), ("ACL", "LIST"), ("REDRAFT", "STATUS")])
+    """Read a node's settings, users and status.  Raises TransferError."""
+    words, lines, text = client.call_all([("CONFIG", "GET", "*"), ("ACL", "LIST"), ("REDRAFT", "STATUS")])
+    status = json.loads(text)
     settings = dict(zip(words[::2], words[1::2], strict=True))
     settings.pop(b"requirepass", None)  # `requirepass` only reflects the default user's password.
     return State(
         settings,
         {name: rules for _, name, *rules in (line.split(b" ") for line in lines)},
-        [(row["id"], row["draining"], row["leaving"]) for row in json.loads(status)["nodes"]],
+        [(row["id"], row["draining"], row["leaving"]) for row in status["nodes"]],
+        status["stopping"],
     )
 
 

@@ -136,19 +136,21 @@ def test_restart_keeps_the_data_and_reset_replaces_a_paused_server(server: Serve
     "command",
     [
         b'EVAL "while true do end" 0',
+        b"SHUTDOWN",
         *(
             pytest.param(each, marks=pytest.mark.campaign)
-            for each in (b"SHUTDOWN", b"CLIENT PAUSE 600000 ALL", b"CONFIG SET maxclients 1")
+            for each in (b"CLIENT PAUSE 600000 ALL", b"CONFIG SET maxclients 1")
         ),
     ],
 )
 def test_reset_replaces_a_server_that_commands_cannot_clean(server: Server, command: bytes) -> None:
-    before = visible_state(server) | {"pid": 0, "clients": 0}
+    before, old_pid = visible_state(server) | {"pid": 0, "clients": 0}, server._process.pid
     with socket.create_connection((server.host, server.port), 60) as left:
         left.sendall(b"AUTH %b\r\n" % PASSWORD.encode())
         assert left.recv(100) == b"+OK\r\n"
         left.sendall(b"%b\r\n" % command)
         server.reset()
+        assert server._process.pid != old_pid
         assert visible_state(server) | {"pid": 0, "clients": 0} == before
     with connect(server) as client, pytest.raises(redis.ResponseError, match="NOTBUSY"):
         client.script_kill()

@@ -494,9 +494,13 @@ async def _run(
     supervision: Supervision | None,
     serving: Callable[[], None],
 ) -> None:
+    def stop_node() -> None:
+        node.announce_stop()  # The reactor serves further commands before this task hears of the event.
+        stop.set()
+
     front = FrontEnd(node.api, reactor, security)
     security.watch(lambda: front.reconfigure(security.applied_to(front.config)))
-    front.stop_node = stop.set
+    front.stop_node = stop_node
     front.load_search = load_in_background
     front.rdb_sync.command = _sync_command(front.config)
     node.reachability.suggest_ips = peers.suggest_ips
