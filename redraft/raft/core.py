@@ -149,7 +149,7 @@ class Raft(State):
                 replication.on_append_reply(self, sender, message)
         elif type(message) is AppendEntries:
             if message.term < self.term:
-                follower.reject_stale_term(self, sender, message.prev_log_index)
+                follower.reject_stale_term(self, sender)
             else:
                 follower.on_append_entries(self, sender, message, now_ms)
         elif isinstance(message, RequestVote):

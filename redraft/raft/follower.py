@@ -9,7 +9,7 @@ from redraft.base.rare_states import reached
 from redraft.raft.entry import Entry
 from redraft.raft.log_view import find_conflict_by_term
 from redraft.raft.membership import configurations_in, update_configurations
-from redraft.raft.messages import AppendEntries, AppendReply, Received
+from redraft.raft.messages import AppendEntries, AppendReply, Received, VoteReply
 from redraft.raft.state import FOLLOWER, LEADER, State
 
 
@@ -113,10 +113,14 @@ def acknowledge_committed(state: State, sender: int) -> None:
         state.send_after_sync(sender, AppendReply(state.term, True, index, 0, term))
 
 
-def reject_stale_term(state: State, sender: int, index: int) -> None:
-    """Send the current term to a stale leader, so that it steps down (figures 2 and 13, rule 1)."""
+def reject_stale_term(state: State, sender: int) -> None:
+    """Send the current term to a stale leader, so that it steps down (figures 2 and 13, rule 1).
+
+    The answer is a denied pre-vote, which says nothing about the log.  The sender may lead the current term
+    by now, and would take an AppendReply for the answer to one of this term's appends.
+    """
     reached("a follower rejects a deposed leader")
-    state.send_after_sync(sender, AppendReply(state.term, False, index, 0, 0))
+    state.send_after_sync(sender, VoteReply(state.term, pre_vote=True, granted=False))
 
 
 def reject_uninitialized(state: State, sender: int) -> None:

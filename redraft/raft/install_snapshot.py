@@ -36,7 +36,7 @@ from redraft.raft.state import Role, State
 def on_install_snapshot(state: State, sender: int, message: InstallSnapshot, now_ms: float) -> bool:
     """Return True if the driver should store a snapshot chunk, or else queue a reply and return False."""
     if message.term < state.term:
-        reject_stale_term(state, sender, message.index)
+        reject_stale_term(state, sender)
         return False
     follow(state, sender, message.term, now_ms)
     if takes_snapshot(state, message):

@@ -33,7 +33,10 @@ class RequestVote(msgspec.Struct, frozen=True, gc=False):
 
 
 class VoteReply(msgspec.Struct, frozen=True, gc=False):
-    """The answer to a RequestVote.  `term` is the voter's, or the requested term in a granted pre-vote."""
+    """The answer to a RequestVote.  `term` is the voter's, or the requested term in a granted pre-vote.
+
+    A denied pre-vote also answers a leader whose term is over.
+    """
 
     term: int
     pre_vote: bool

@@ -88,11 +88,23 @@ def test_deposed_leader_does_not_count_a_snapshot_of_other_entries(
     assert (leader.leader_id, leader.commit_index, log_of(follower)) == (0, 0, [1, 1])
 
 
+@pytest.mark.parametrize("prev", [0, 2])
+def test_rejection_of_an_old_append_does_not_mislead_a_leader_that_was_elected_again(prev: int) -> None:
+    """It would ask for a snapshot that a leader without a commit can't send, or rewind the follower."""
+    leader, follower = lead(raft_of(1, 1)), raft_of(1, 1, node_id=2, term=2)
+    sent(leader)
+    follower.step(1, append(1, prev, min(prev, 1)), 2000.0)
+    [(_, rejection)] = sent(follower)
+    leader.step(2, rejection, 2000.0)
+    assert (leader.role, leader.term) == (Role.LEADER, 2)
+    assert (leader.progress[2].state.name, leader.progress[2].next_index) == ("PROBE", 3)
+
+
 def test_append_of_an_old_term_is_rejected() -> None:
     """ "Reply false if term < currentTerm" (figure 2, AppendEntries 1)."""
     raft = raft_of(term=3)
     raft.step(2, append(2, 0, 0, 2), 10.0)
-    assert sent(raft) == [(2, AppendReply(3, False, 0, 0, 0))]
+    assert sent(raft) == [(2, VoteReply(3, True, False))]
     assert raft.leader_id == 0
 
 

@@ -44,7 +44,7 @@ def test_snapshot_of_an_older_term_is_rejected() -> None:
     """The sender gets the newer term (figure 13, rule 1)."""
     raft = raft_of(1, term=5)
     assert not raft.on_install_snapshot(2, piece(4, 9, 1), 0.0)
-    assert sent(raft) == [(2, AppendReply(5, False, 9, 0, 0))]
+    assert sent(raft) == [(2, VoteReply(5, True, False))]
     assert raft.leader_id == 0
 
 
