@@ -19,9 +19,10 @@ from redraft.raft.messages import AppendReply
 from redraft.storage.snapshot.file_tree import OsFileTree
 from redraft.topology.state import Place
 from tests.rules import checks, raft_rules
+from tests.support.node.cluster_in_memory import Cluster
 from tests.support.node.engines import Mixed, check_equal
 from tests.support.node.recovery import recover_survivor
-from tests.support.node.snapshots import led_where_it_belongs, restarts, votes
+from tests.support.node.snapshots import fill, led_where_it_belongs, restarts, votes
 
 KEYS, VALUE_BYTES = 200, 4000
 DATA_BYTES = KEYS * VALUE_BYTES
@@ -169,6 +170,24 @@ def test_leader_keeps_the_entries_that_only_a_replica_without_a_state_has_helped
     snapshots = cluster.nodes[1].snapshots
     snapshots.make(leader)
     assert cluster.run(10_000, until=lambda: snapshots.durable_index(leader) >= needed)
+    assert leader.raft.log.first_index <= needed
+
+
+def test_new_leader_keeps_the_entries_that_it_does_not_know_a_quorum_to_have() -> None:
+    """Node 3 is behind, and node 1 hasn't answered since its vote, so it may have no state."""
+    cluster = Cluster(settings=SETTINGS)
+    led_where_it_belongs(cluster)
+    needed = cluster.nodes[3].replicas[1].raft.last_index + 1
+    cluster.crash(3)
+    fill(cluster, 1, 3)
+    old, node = cluster.nodes[1], cluster.nodes[2]
+    leader = node.replicas[1]
+    old.leader_balance.transfer(old.replicas[1].group, 2)
+    assert cluster.catch(1000, lambda: leader.leads)
+    cluster.crash(1)
+    node.snapshots.make(leader)
+    assert cluster.catch(1000, lambda: node.snapshots.durable_index(leader) >= needed)
+    assert leader.leads
     assert leader.raft.log.first_index <= needed
 
 
