@@ -14,6 +14,7 @@ from redraft.base.errors import CorruptionError
 from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S
 from redraft.node.snapshots import snapshot_sender
 from redraft.raft.messages import InstallSnapshot
+from redraft.topology.state import Place
 from tests.rules import checks, raft_rules, request_rules, storage_rules
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Cluster
@@ -282,6 +283,21 @@ def test_blank_replica_votes_only_with_all_that_it_acknowledged() -> None:
     cluster.heal()
     cluster.run(5000)
     assert cluster.call(late, [b"GET", b"last"], write=False) == [b"$1\r\n1\r\n"]
+
+
+@checks(raft_rules.NO_VOTE_WITHOUT_LOG)
+def test_replica_with_a_damaged_snapshot_and_an_empty_log_does_not_vote() -> None:
+    """It crashed between storing a snapshot and resetting its log, which may have replaced a dropped one."""
+    cluster = Cluster(settings=SETTINGS)
+    cluster.elect()
+    fill(cluster, 1, 20)
+    late = cluster.join(1)
+    cluster.change(1, Place(1, (1, 2, late)))
+    assert cluster.catch(5000, lambda: 1 in cluster.nodes[late].snapshots._store.newest)
+    cluster.crash(late)
+    flip_a_bit(cluster, late)
+    raft = cluster.start(late).replicas[1].raft
+    assert (raft.log.first_index, raft.last_index, raft.abstains) == (1, 0, True)
 
 
 @pytest.mark.parametrize("size", [20, 40_000])
