@@ -374,13 +374,15 @@ def test_pipeline_that_a_new_standby_has_refused_does_not_write_later():
         assert site.client().ask("EXISTS", "a", "b") == b":0\r\n"
 
 
-def test_writes_that_large_replies_have_postponed_do_not_follow_a_change_of_role(site, monkeypatch):
+@pytest.mark.parametrize("last", ["", "; MGET a c"], ids=["plain", "joined"])
+def test_writes_that_large_replies_have_postponed_do_not_follow_a_change_of_role(site, monkeypatch, last):
     """The node has drained its writes while the pipeline waits for another group's read."""
     monkeypatch.setattr("tests.support.server.fake_node.REPLIES_BYTES_MAX", 3000)
     node, client = site.node, site.client()
     client.ask("SET", "b", "x" * 100_000)
     node.held = True
-    post(client, "GET a; GETDEL b; SET {b}late 1")
+    post(client, "GET a; GETDEL b; SET {b}late 1" + last)
+    assert site.front.joined_pipelines == bool(last)
     node.role, node.drains_writes = ClusterRole(1, 1, is_standby=True, owner="other"), True
     site.front.map_changed()
     node.waiting.remove(write := next(each for each in node.waiting if each.write))
