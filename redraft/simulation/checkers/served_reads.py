@@ -3,7 +3,7 @@
 - No key of the read is locked, frozen or another group's.  A read of whole slots finds no lock in them.
 - The keys of a read over several groups have not changed since its node sent the parts.  All replies thus
   show that instant.  Beside nodes of release 0.1, which lack locks, a count may mix several instants.
-- A long read gives the reply that it would have given at once.
+- A long read gives the reply that it would have given at once, in the same order if its command has one.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ from redraft.storage.keyspace.keyspace import ExpiredKeyError, Keyspace
 from redraft.transactions.reads import lookups, single_reads
 
 Method = Callable[..., Any]
+
+ORDERED = (b"HMGET", b"LRANGE", b"MGET", b"XRANGE", b"XREVRANGE", b"ZRANGE", b"ZREVRANGE")
+"""The prefixes of the commands whose long replies have a defined order."""
 
 
 class ServedReads:
@@ -123,7 +126,8 @@ def _make_slices(make: Method, executor: ReadExecutor, read: Read, long_read: Lo
     make(executor, read, long_read)
     if len(replies) == 2:
         expected, found = map(whole, replies)
-        is_same = b"-" in (found[:1], expected[:1]) or sorted(words_in(found)) == sorted(words_in(expected))
+        form: Method = list if first.words[0].upper().startswith(ORDERED) else sorted
+        is_same = b"-" in (found[:1], expected[:1]) or form(words_in(found)) == form(words_in(expected))
         Checker.READS.require(is_same, f"{first.words} replies {found!r:.300}, not {expected!r:.300}")
 
 
