@@ -8,6 +8,8 @@ from redraft.base.resp import error
 from redraft.cli.client.status_view import locks_table
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, SLOT_LOCKED, locked_for_group
 from redraft.tools.status import GroupRow, LockRow, Report
+from redraft.transactions.jobs.job_queues import JobQueues
+from redraft.transactions.requests.transaction import Sharing
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Client, Site, request
 from tests.support.server.lost_quorum import fail_group, locks
@@ -109,6 +111,37 @@ def test_error_names_the_lock_and_the_group(text: str, has_replica: bool) -> Non
             client.expect(error(locked_for_group(3)))
         else:
             assert client.reply() in {error(SLOT_LOCKED), error(KEYS_KEPT_LOCKED)}
+
+
+@pytest.mark.parametrize("has_replica", [True, False])
+def test_lasting_lock_fails_only_the_scripts_that_use_its_key(has_replica: bool, monkeypatch) -> None:
+    """They declare no keys, and have all had to leave the shared batches, so they wait together."""
+    add = JobQueues.add_each
+
+    def add_unshared(queues, jobs):
+        for job in jobs:
+            job.sharing = Sharing.SAME_QUORUMS
+        add(queues, jobs)
+
+    monkeypatch.setattr(JobQueues, "add_each", add_unshared)
+    with Site() as site:
+        fail_group(site, b"PREPARE")
+        post(site.client(), "MSET a 1 b 1")
+        site.node.led_by[3] = 0
+        if not has_replica:
+            del site.node.replicas[1]
+        clients, began_ms = (
+            {site.client(): key for key in ["{b}1", "b", "{b}2", "b", "b"]},
+            site.node.clock_ms,
+        )
+        for client, key in clients.items():
+            client.sock.sendall(request("EVAL", "return redis.call('incr', ARGV[1])", "0", key))
+        while not all(client.read() for client in clients):
+            site.node.unix_ms += 200
+            site.tick(200)
+        replies = [client.reply().split()[0] for client in clients]
+        assert replies == [b":1", b"-TRYAGAIN", b":1", b"-TRYAGAIN", b"-TRYAGAIN"]
+        assert site.node.clock_ms - began_ms < 2 * site.node.config.capped_leader_wait_ms
 
 
 def test_status_shows_the_locks_that_wait_for_a_group(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -198,7 +198,9 @@ class Batch(Generic[JobT]):
         self._needs_round = False
         """Whether an attempt skipped that read and saw a stale view (`transactions.workspace.read_set`)."""
         self._jobs_max = sys.maxsize
-        """The most jobs in any commit.  It drops to 1 if a commit was too large."""
+        """The most jobs in any commit.  It drops to 1 if a commit was too large, or for a `_lock_failure`."""
+        self._lock_failure: Outcome | None = None
+        """The error with which the jobs have given up waiting together for a lock that a lost group holds."""
         self._run_max = sys.maxsize
         """The most jobs in the next commit's first run, so that short commits don't each run all jobs."""
 
@@ -386,7 +388,7 @@ class Batch(Generic[JobT]):
                 if has_barrier and self._contended and reads.has_guessed:  # Every fetch ends the barrier.
                     tries.optimistic_tries = 0
                 count = len(self._jobs)
-                has_given_up = self._conflict(tries, conflict, read)
+                has_given_up = self._conflict(tries, conflict, reads)
                 if to_lock is not None and len(self._jobs) < count:  # The others may not need the locked key.
                     to_lock, read = {}, []
                 may_go = tries.conflicts == 1 or self._returned is not None
@@ -473,11 +475,14 @@ class Batch(Generic[JobT]):
             history=self._running.history,
         )
 
-    def _conflict(self, tries: Tries, conflict: ConflictError, read: list[bytes]) -> bool:
+    def _conflict(self, tries: Tries, conflict: ConflictError, reads: GuessingReads) -> bool:
         """Answer the jobs that won't be retried, and wait until the next attempt is due, or return True."""
         self._kind.conflicts += 1
         self._has_conflicted = True
-        node = self._node
+        node, read = self._node, reads.wanted
+        if self._lock_failure is not None and reads.blocked(read):
+            self._fail_first(tries, self._lock_failure)
+            return True
         has_new_keys = self._expects_writes and self._mark_contended(read)
         is_passing = delegation.is_possible(node) if has_new_keys else node.latches.holder(read)
         if is_passing and not (tries.conflicts or tries.waits_for_locks):
@@ -495,13 +500,22 @@ class Batch(Generic[JobT]):
             self._running(0)
             self._pass_on()
         elif (outcome := tries.give_up(conflict)) is not None:
-            self._fail_first(tries, outcome)
+            self._give_up(tries, outcome, list(reads.locked or ()))
             return True
         elif is_overdue or isinstance(conflict, SilentGroupError):
             self._stop_waiting()
         if self._jobs and tries.should_pause:
             sleep()
         return False
+
+    def _give_up(self, tries: Tries, outcome: Outcome, to_lock: list[bytes]) -> None:
+        """Fail a commit's jobs.  If a lost group may hold a lock, run them singly to find whose key it is."""
+        has_several = len(self._jobs[: tries.jobs_max]) > 1
+        if has_several and to_lock and self._steps.may_meet_lasting_locks(groups_of(self._node, to_lock)):
+            self._hand_back(delegations_of(self._jobs))
+            self._jobs_max, self._lock_failure = 1, outcome
+        else:
+            self._fail_first(tries, outcome)
 
     def _stop_waiting(self) -> None:
         """Let go of the jobs that can run in another way, because the batch is stuck."""
@@ -791,8 +805,9 @@ class Batch(Generic[JobT]):
         self._kind.deliver(jobs, outcomes)
 
     def _fail_first(self, tries: Tries, outcome: Outcome) -> None:
-        """Fail the jobs of this commit.  Later ones may need other quorums, and get a commit of their own."""
-        failed = self._jobs[: tries.jobs_max] if self._context.quorums.differ else self._jobs
+        """Fail the jobs of this commit.  Later ones go on if they may need other quorums or locks."""
+        may_differ = self._context.quorums.differ or self._lock_failure is not None
+        failed = self._jobs[: tries.jobs_max] if may_differ else self._jobs
         count = sum(job.delegation is None for job in failed)
         self._hand_back(delegations_of(failed))
         self._answer(0, [outcome] * count)

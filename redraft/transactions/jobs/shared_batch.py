@@ -248,7 +248,7 @@ class OptimisticBatch(SharedBatch[JobT]):
     def _tracks(self, jobs: list[JobT]) -> bool:
         return len(jobs) > 1
 
-    def _conflict(self, _tries: Tries, _conflict: ConflictError, _read: list[bytes]) -> bool:
+    def _conflict(self, _tries: Tries, _conflict: ConflictError, _reads: GuessingReads) -> bool:
         self._leave(self._jobs, is_conflict=True)
         return True
 
