@@ -339,8 +339,11 @@ class RandomRun(Run):
     def _start_value_clients(self) -> None:
         if self._has("expiring fields"):
             self.fields.start(mean_ms=self._rng.choice((5, 20)))
-        if self._has("values"):
+        races_reads = self.kind is Kind.PLAIN and "long reads" in self.shape.scaled_down
+        if races_reads or self._has("values"):
             self.values.start(mean_ms=self._rng.choice((15, 60)))
+        if races_reads:
+            self.values.race_reads()
         if self._has("digests"):
             self.digests.start()
         if self.shape.wrong_clocks is not None:

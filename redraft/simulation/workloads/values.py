@@ -7,6 +7,9 @@ pair is only read, and a new one takes its place.
 
 The keys of a pair share a slot, and may be in different databases.  With front ends, some pairs are instead
 in any two slots, and are written by transactions and scripts too.
+
+If reads are sliced, a hash and a sorted set are also read while they are written.  Each write gives all their
+members one number, so these need no model: a read must show a single number.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from redraft.accel.scan import key_slot
+from redraft.base.apply_format import PACKED_STRING_BYTES_MAX
 from redraft.base.databases import prefix_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
@@ -26,7 +30,7 @@ from redraft.commands.context import Context
 from redraft.commands.gates import CHANGE_FEED
 from redraft.commands.reply import array
 from redraft.replica.state.execute import execute_batch
-from redraft.simulation.workloads.clients import REFUSALS, Pipeline
+from redraft.simulation.workloads.clients import REFUSALS, Pipeline, outcome_of
 from redraft.simulation.workloads.single_commands import names_in_each_group, tags_of_group
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
@@ -35,6 +39,7 @@ from redraft.simulation.world.server import words_in
 from redraft.simulation.world.violations import Checker
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.tools.consistency.history import Outcome
 from redraft.topology.slots import SLOTS
 
 TYPES = {
@@ -70,6 +75,9 @@ ANY_TYPE = (
 VALUE_BYTES = (1, 1, 70, 330)
 """The lengths of values.  The longer ones keep a collection from being packed, and may be uploaded."""
 PAIRS_MAX = 24
+RACED_MEMBERS = [b"m%d" % at for at in range(11)] + [b"m" * (PACKED_STRING_BYTES_MAX + 1)]
+"""Enough members for a read to last several turns.  The long one keeps the collection from being packed."""
+RACE_MS = 15
 SCRIPT = b"""local replies, at = {}, 1
 while at < #ARGV do
   replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, at + ARGV[at]))
@@ -127,6 +135,34 @@ class Values:
         for read in TYPES:
             self._add_pair(read)
         self._act()
+
+    def race_reads(self) -> None:
+        """Keep reading collections while they are written, from `start` until `stop`."""
+        if not self._mean_us:
+            return
+        rng, processes = self._rng, self._cluster.processes
+        self._cluster.events.after(rng.randrange(2 * RACE_MS * MS), self.race_reads)
+        if not processes:
+            return
+        self._number += 1
+        is_hash, number, process = rng.random() < 0.5, b"%d" % self._number, rng.choice(processes)
+        key = b"raced%d%b" % (is_hash, rng.choice(self.names[:2]))
+        write = [b"HSET" if is_hash else b"ZADD", key]
+        write += [word for name in RACED_MEMBERS for word in ((name, number) if is_hash else (number, name))]
+        read = [b"HGETALL", key] if is_hash else [b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]
+
+        def answered(replies: list[bytes] | None) -> None:
+            for reply in replies or ():
+                if outcome_of(reply) is Outcome.OK and reply.startswith(b"*") and (words := words_in(reply)):
+                    is_whole = sorted(words[::2]) == sorted(RACED_MEMBERS) and len(set(words[1::2])) == 1
+                    Checker.VALUES.require(is_whole, f"{read} shows parts of several writes: {words}")
+                    self.counts["raced_read"] += 1
+
+        pair = _Pair("", [key], uses_front_end=False)
+        self._send(
+            process, pair, [write], partial(answered), write=True
+        )  # Each request needs its own callback.
+        self._send(process, pair, [read, read], answered, write=False)
 
     def stop(self) -> None:
         self._mean_us = 0
