@@ -1,8 +1,9 @@
 """Rules that record changes, with their readers and with writers of their own.
 
-One rule lasts for the whole run, and usually covers the other workloads' keys too.  In some runs, further
-rules come and go, a string takes the place of a stream for a while, or outboxes have little room.  What must
-hold is in `redraft.simulation.checkers.change_history`.  In the end, all outboxes must also empty themselves.
+One rule lasts for the whole run, and usually covers the other workloads' keys too.  If it covers only those,
+a second one records the writers' keys.  In some runs, further rules come and go, a string takes the place of
+a stream for a while, or outboxes have little room.  What must hold is in
+`redraft.simulation.checkers.change_history`.  In the end, all outboxes must also empty themselves.
 """
 
 from __future__ import annotations
@@ -71,6 +72,8 @@ class ChangeStreams:
         self._mean_ms, rng = mean_ms, self._rng
         lasting = self.new_history()
         self.spawn(self._follow(lasting, math.inf, blocks=rng.random() < 0.4))
+        if lasting.rule.database != self._ledgers.database:
+            self.spawn(self._follow(self.new_history(only_own_keys=True), math.inf))
         if rng.random() < 0.4:
             self.spawn(self._add_and_drop())
         for _ in range(WRITERS):
@@ -103,7 +106,9 @@ class ChangeStreams:
 
     # ---- clients ----
 
-    def new_history(self, tag: bytes = b"", length_max: int = FULL_LENGTH) -> ChangeHistory:
+    def new_history(
+        self, tag: bytes = b"", length_max: int = FULL_LENGTH, *, only_own_keys: bool = False
+    ) -> ChangeHistory:
         """Draw a rule, which the caller must add."""
         rng, cluster = self._rng, self._cluster
         self.tags = self.tags or [
@@ -112,7 +117,8 @@ class ChangeStreams:
         self.counts["change_rule"] += 1
         stream = b"%b%d%b" % (STREAMS, self.counts["change_rule"], tag or rng.choice(self.tags))
         home = STREAM_DATABASE if self._all_slots else rng.choice((0, STREAM_DATABASE))
-        database, prefix = rng.choice(((0, b""), (0, b""), (self._ledgers.database, WATCHED)))
+        own = self._ledgers.database, WATCHED
+        database, prefix = own if only_own_keys else rng.choice(((0, b""), (0, b""), own))
         rule = Rule(stream, home, database, prefix, VALUE_BYTES, length_max)
         history = ChangeHistory(rule, self._ledgers, self.counts)
         history.may_jump = self._all_slots or length_max < FULL_LENGTH
