@@ -1,7 +1,7 @@
 """Finds the keys that an entry has changed by comparing the group's contents, and checks who has noticed.
 
 - WATCH and every search index that covers the key know of the change.
-- The outbox of each rule that covers the key has the change, or a gap.
+- The outbox of each rule that covers the key has the change, a flush of its slot, or a gap.
 - The key is not locked by a transaction that the entry has left alone.
 - An entry that removes expired keys changes only keys that are due.
 
@@ -15,9 +15,13 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+import msgspec
+
 from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
 from redraft.base.databases import database_of, name_of
+from redraft.commands.streams.consumer_group import is_only_seen
+from redraft.commands.streams.idempotence import is_only_counted
 from redraft.commands.strings.uploads import is_upload
 from redraft.raft.entry import EntryKind
 from redraft.replica.apply import Applier
@@ -30,6 +34,7 @@ from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.engine.value_record import STREAM, due_of, has_expiring_fields, type_of
 from redraft.storage.keyspace.group_votes import LOCKING, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.slots import decode_ranges
 
 CREDIT_PER_ENTRY = 25
 """The number of keys that may be read for each entry."""
@@ -40,6 +45,9 @@ MEMBERS_PER_KEY = 10
 DISK_COST = 5
 """How many times as long a disk engine takes."""
 
+_END = b"$5\r\nevent\r\n$3\r\nend\r\n"
+"""The first field of the entry that a stream gets after its rule has gone."""
+
 
 class _State(NamedTuple):
     applier: Applier
@@ -48,7 +56,8 @@ class _State(NamedTuple):
     foreign: SlotSet
     votes: list[Vote]
     commits: int
-    rules: set[int]
+    rules: dict[int, bytes]
+    """Maps each rule to its stream."""
 
 
 class ChangedKeys:
@@ -83,12 +92,13 @@ class ChangedKeys:
         cost = len(contents) + sum(len(members) for _record, members in contents.values()) // MEMBERS_PER_KEY
         self._credits[group] -= max(cost * (DISK_COST if applier.disk else 1), 2 * CREDIT_PER_ENTRY)
         locking = [vote for vote in votes.votes.values() if vote.phase in LOCKING]
-        index, rules = applier.applied_index, set(keyspace.outbox.queues)
+        rules = {number: queue.rule.stream for number, queue in keyspace.outbox.queues.items()}
+        index = applier.applied_index
         return _State(applier, index, contents, keyspace.foreign, locking, votes.commits, rules)
 
     def _violations(self, key: bytes, before: _State, now: _State) -> Iterator[tuple[Checker, str]]:
         keyspace, slot = now.applier.keyspace, key_slot(key)
-        old, new = (each.contents[key][0] if key in each.contents else b"" for each in (before, now))
+        old = before.contents[key][0] if key in before.contents else b""
         if not keyspace.has_changed(slot, key, before.applied_index):
             yield Checker.WATCH, "but WATCH would miss that"
         for watch in keyspace.changes.watchers if keyspace.changes is not None else ():
@@ -103,11 +113,9 @@ class ChangedKeys:
         is_due = old and (due_ms := due_of(old)) is not None and due_ms <= now.applier.clock_ms
         if self._applies.kind == EntryKind.EXPIRE and not is_due:
             yield Checker.TIME_TO_LIVE, "which has not expired"
-        # A stream's statistics are not recorded, nor is the late removal of fields that have expired.
-        if not (old and new and (type_of(new) == STREAM or has_expiring_fields(old))):
-            for number in sorted(before.rules & now.rules):
-                if not _is_recorded(keyspace, number, key):
-                    yield Checker.CHANGES, f"but the outbox of rule {number} lacks that"
+        for number in sorted(before.rules.keys() & now.rules.keys()):
+            if not (_is_recorded(keyspace, number, key) or _is_exempt(key, before, now)):
+                yield Checker.CHANGES, f"but the outbox of rule {number} lacks that"
 
 
 def _changed(before: _State, now: _State) -> set[bytes]:
@@ -127,8 +135,42 @@ def _is_recorded(keyspace: Keyspace, number: int, key: bytes) -> bool:
     rule, place = outbox.queues[number].rule, (outbox.group, keyspace.index)
     if rule.database != database_of(key) or not name.startswith(rule.prefixes):
         return True
-    return any(key == each.rule.stream for each in outbox.queues.values()) or any(
-        (batch.group, batch.index) == place
-        and (batch.gap or name in batch.changes or b"flush" in batch.changes)
+    return any(
+        batch.gap or (batch.changes and _includes(batch.changes, name, key_slot(key)))
         for batch in outbox.queues[number].pending
+        if (batch.group, batch.index) == place
+    )
+
+
+def _includes(changes: bytes, name: bytes, slot: int) -> bool:
+    """Return whether some changes name a key, or a flush of its slot."""
+    return any(
+        subject == name
+        if field == b"key"
+        else any(low <= slot <= high for low, high in decode_ranges(subject))
+        for _, _event, field, subject, *_ in msgspec.msgpack.decode(changes)
+    )
+
+
+def _is_exempt(key: bytes, before: _State, now: _State) -> bool:
+    """Return whether a change is one that no rule records.
+
+    These are changes to the rules' own streams, including the `end` of a former rule, a stream's statistics,
+    and the late removal of fields that have expired.
+    """
+    if key in before.rules.values() or key in now.rules.values():
+        return True
+    if key not in now.contents:
+        return False
+    (old, old_members), (new, members) = before.contents.get(key, (b"", [])), now.contents[key]
+    if type_of(new) != STREAM:
+        return bool(old) and has_expiring_fields(old)
+    earlier = dict(old_members)
+    written = [(name, earlier.get(name), value) for name, value in members if earlier.get(name) != value]
+    return any(was is None and _END in value for _name, was, value in written) or (
+        (old, len(old_members)) == (new, len(members))
+        and all(
+            was and (is_only_seen(name, was, value) or is_only_counted(name, was, value))
+            for name, was, value in written
+        )
     )
