@@ -2,7 +2,8 @@
 
 All commands go through the front end.  A worker waits on queues in one or several groups, with or without a
 timeout, sometimes between two writes of a pipeline, and sometimes disconnects.  Other clients pop without
-blocking, and transactions lock the queues or other keys with the same hash tag.
+blocking, and transactions lock the queues or other keys with the same hash tag.  Some workers of streams
+leave their entries pending, and others take these over with CLAIM.
 `redraft.simulation.checkers.queue_history` checks the replies.
 """
 
@@ -16,8 +17,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
-from redraft.simulation.checkers.queue_history import SERVED_MS, check_queues
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, XREADGROUP_CLAIM
+from redraft.simulation.checkers.queue_history import SERVED_MS, Claim, check_claims, check_queues
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.cluster import Cluster
@@ -34,9 +35,13 @@ ALL = 1_000_000
 """A pop count that is large enough to empty any queue."""
 REGISTERED_MS = 80
 """The time that a blocking command needs to make its first attempt and register with the leader."""
+CLAIM_SHARE, IDLE_MS = 0.4, (b"0", b"20", b"100")
+"""The fraction of the blocking reads of streams that have CLAIM, and its possible arguments."""
 
 _ELEMENT = re.compile(rb"<\d+>")
-_READ_GROUP = [b"XREADGROUP", b"GROUP", b"workers", b"worker", b"NOACK"]
+_ENTRY = re.compile(rb"(\d+-\d+)\r\n\*2\r\n\$7\r\nelement\r\n\$\d+\r\n(<\d+>)\r\n(?::(-?\d+)\r\n:(\d+))?")
+"""A stream entry's ID and element.  With CLAIM, its idle time and its number of earlier deliveries follow."""
+_READ_GROUP = [b"XREADGROUP", b"GROUP", b"workers", b"worker"]
 
 
 class Queues:
@@ -58,6 +63,8 @@ class Queues:
         self._active = False
         self._pushes: dict[bytes, Push] = {}
         self._pops: list[Pop] = []
+        self._claims: list[Claim] = []
+        self._acked_us: dict[bytes, float] = {}
         self._blocked: dict[Session, Pop] = {}
         """The outstanding blocking pops that have no timeout, by connection."""
         self._open = 0
@@ -173,8 +180,10 @@ class Queues:
         if destination is not None:
             words = [b"BLMOVE", *names, destination, b"LEFT", b"RIGHT", seconds]
         elif self._kind == STREAM:
-            words = [*_READ_GROUP, b"COUNT", b"1", b"BLOCK", b"%d" % timeout_ms, b"STREAMS", *names]
-            words += [b">"] * len(names)
+            words = [*_READ_GROUP, *self._rng.choice(([], [b"NOACK"])), b"COUNT", b"1"]
+            if self._rng.random() < CLAIM_SHARE and process.node.context.semantics >= XREADGROUP_CLAIM:
+                words += [b"CLAIM", self._rng.choice(IDLE_MS)]
+            words += [b"BLOCK", b"%d" % timeout_ms, b"STREAMS", *names, *[b">"] * len(names)]
         else:
             words = [b"BLPOP" if self._kind == LIST else b"BZPOPMIN", *names, seconds]
         session = self._pop(process, names, words, then, is_pipelined=is_pipelined)
@@ -189,7 +198,7 @@ class Queues:
         forms = {
             LIST: [b"LPOP", name, b"%d" % count],
             SORTED_SET: [b"ZPOPMIN", name, b"%d" % count],
-            STREAM: [*_READ_GROUP, b"COUNT", b"%d" % count, b"STREAMS", name, b">"],
+            STREAM: [*_READ_GROUP, b"NOACK", b"COUNT", b"%d" % count, b"STREAMS", name, b">"],
         }
         self._pop(process, [name], forms[self._kind], then)
 
@@ -220,6 +229,8 @@ class Queues:
                 pop.elements = _ELEMENT.findall(reply)
                 self._prepared.update(new)
                 self.counts["pop_from_queue" if pop.elements else "nil_from_queue"] += 1
+                if self._kind == STREAM:
+                    self._note_entries(pop, words, reply)
             then()
 
         creations = [[b"XGROUP", b"CREATE", name, b"workers", b"0", b"MKSTREAM"] for name in new]
@@ -227,11 +238,33 @@ class Queues:
         session = self._send(process, [*creations, words], popped, counter)
         return session
 
+    def _note_entries(self, pop: Pop, words: list[bytes], reply: bytes) -> None:
+        """Set a reply's claimed entries apart from its new ones, and acknowledge some that are pending."""
+        for entry_id, element, idle_ms, deliveries in _ENTRY.findall(reply):
+            if int(deliveries or 0):
+                early_ms = int(words[words.index(b"CLAIM") + 1]) - int(idle_ms)
+                self._claims.append(Claim(element, int(deliveries), early_ms, pop))
+                self.counts["claim_from_queue"] += 1
+                pop.elements = [each for each in pop.elements if each != element]
+                if not pop.elements:  # Unlike a nil, this reply doesn't say that the queues were empty.
+                    pop.outcome = Outcome.FAILED
+            elif b"NOACK" in words:
+                self._acked_us[element] = -math.inf
+            if self._rng.random() < 0.5 and element not in self._acked_us:
+                self._later(5, partial(self._acknowledge, entry_id=entry_id, element=element))
+
+    def _acknowledge(self, process: Process, entry_id: bytes, element: bytes) -> None:
+        def answered(reply: bytes | None) -> None:
+            if outcome_of(reply) is Outcome.OK:
+                self._acked_us.setdefault(element, self._cluster.events.now_us)
+
+        self._send(process, [[b"XACK", self._pushes[element].key, b"workers", entry_id]], answered)
+
     def _send(
         self,
         process: Process,
         commands: Sequence[list[bytes]],
-        then: Callable[[bytes | None], None],
+        then: Callable[[bytes | None], object],
         counter: bytes | None = None,
     ) -> Session:
         """Send a pipeline; `then` gets the last reply.  A new `counter` is written before and after it."""
@@ -269,6 +302,7 @@ class Queues:
     def check(self) -> None:
         if self._pops:
             check_queues(self._pushes, self._pops, self.calm_since_us)
+            check_claims(self._pushes, self._claims, self._acked_us)
 
     def _empty(self) -> None:
         events, time_us = self._cluster.events, (SERVED_MS + 100) * MS
@@ -281,6 +315,11 @@ class Queues:
         Checker.ANSWERS.require(
             all(pop.outcome is Outcome.OK for pop in drains), "a pop has failed, although nothing is wrong"
         )
+        if self._kind == STREAM:  # A pending entry could wake a worker at any later time.
+            for name in self.names:
+                forget = [b"XGROUP", b"DELCONSUMER", name, b"workers", b"worker"]
+                self._send(self._rng.choice(self._cluster.processes), [forget], outcome_of)
+            self._await_answers()
 
     def _await_answers(self) -> None:
         is_answered = self._cluster.events.run(SERVED_MS * MS, until=lambda: not self.unanswered)
