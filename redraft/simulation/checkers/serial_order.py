@@ -14,12 +14,14 @@ from math import inf
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import BATCH_STEPS, REQUEST_STEPS_MAX
+from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.base.long_reply import all_whole
 from redraft.base.resp import encode_request, error
 from redraft.commands.command import CommandKind
 from redraft.commands.context import Context
 from redraft.commands.semantics import NEWEST
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
+from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import execute_batch
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import words_in
@@ -64,6 +66,13 @@ class Model:
 
     def has_changed(self, key: bytes, index: int) -> bool:
         return self._context.keyspace.has_changed(key_slot(key), key, index)
+
+    def record_events(self, settings: EntrySettings) -> ChangeRecorder:
+        """Return a recorder of the keyspace events from now on."""
+        keyspace = self._context.keyspace
+        keyspace.settings = settings
+        keyspace.changes = recorder = ChangeRecorder(keyspace)
+        return recorder
 
     def execute(self, commands: Commands, now_ms: int = 1, proto: int = 2) -> list[bytes]:
         self._context.keyspace.index += 1

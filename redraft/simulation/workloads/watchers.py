@@ -4,6 +4,9 @@ The model executes the commands one by one, so a key has changed even if the pip
 A watcher's EXEC must then fail, and a tracking client must get an invalidation.  If no key has changed, EXEC
 must succeed, unless the topology has changed or the run shortens the groups' memory of writes.
 
+If keyspace notifications are on, a tracking client also subscribes to those of its keys, and must get each
+event of the model.  A node that may have missed events invalidates all keys, which excuses them.
+
 Few keys have a watcher at the right moment, so the groups' own records of changes are compared for all keys.
 """
 
@@ -16,9 +19,12 @@ from dataclasses import dataclass
 from functools import partial
 
 from redraft.accel.scan import key_slot
+from redraft.base.changes import KeyEvent
 from redraft.base.databases import prefix_of
 from redraft.commands.reply import NULL_ARRAY
+from redraft.commands.semantics import NEWEST
 from redraft.replica.apply import Applier
+from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.simulation.checkers.serial_order import Commands, Model
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.world.cluster import Cluster
@@ -44,6 +50,8 @@ class Watcher:
     """The model's index when the keys were watched."""
     epoch: int
     """The topology's epoch then, or -1 if slots were moving."""
+    recorder: ChangeRecorder | None = None
+    """The model's events, if the watcher has subscribed to them."""
 
     @property
     def tracks(self) -> bool:
@@ -58,8 +66,8 @@ class Watchers:
         self._newest: dict[int, Applier] = {}
         applies.observers.append(self._newest.__setitem__)
         self._cluster, self._rng, self._counts = cluster, rng, counts
-        self._stale: dict[Session, set[bytes]] = {}
-        """The changed keys of each tracking client that may not have been invalidated yet."""
+        self._stale: dict[Session, tuple[set[bytes], Counter[KeyEvent]]] = {}
+        """The invalidations and notifications for which each tracking client may still be waiting."""
 
     def _epoch(self) -> int:
         topology = self._cluster.topology()
@@ -98,6 +106,10 @@ class Watchers:
         commands = (
             [[b"CLIENT", b"TRACKING", b"ON"], [b"EXISTS", *keys]] if watcher.tracks else [[b"WATCH", *keys]]
         )
+        settings = self._cluster.config.entry_settings
+        if watcher.tracks and settings.event_classes and self._cluster.founding_semantics == NEWEST:
+            watcher.recorder, database = model.record_events(settings), setup[-1][1] if setup else b"0"
+            commands.insert(0, [b"SUBSCRIBE", *(b"__keyspace@%b__:%b" % (database, key) for key in keys)])
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
@@ -114,7 +126,11 @@ class Watchers:
         """Find out what the watcher has noticed, with a transaction that changes no watched key."""
         changed = {key for key in watcher.keys if watcher.model.has_changed(key, watcher.index)}
         if watcher.tracks:
-            self._stale[watcher.session] = changed
+            events = watcher.recorder.take_events() if watcher.recorder else []
+            owed = Counter(
+                (event, key) for event, key in events if key in watcher.keys and event != b"keymiss"
+            )
+            self._stale[watcher.session] = changed, owed
             self._close_informed()
             then()
         else:
@@ -139,10 +155,21 @@ class Watchers:
         then()
 
     def _close_informed(self) -> None:
-        for session, stale in list(self._stale.items()):
-            for _kind, keys in map(items_of, session.pushes):
-                stale.difference_update(words_in(keys) if keys.startswith(b"*") else stale.copy())
-            if not (stale and session.is_open):
+        for session, (stale, owed) in list(self._stale.items()):
+            pushes, session.pushes = session.pushes, []
+            for push in pushes:
+                match words_in(push):
+                    case [b"message", channel, event]:
+                        self._counts["notified_event"] += (
+                            heard := (event, channel.split(b":", 1)[1])
+                        ) in owed
+                        owed.subtract([heard])
+                    case [b"invalidate", *keys] if items_of(push)[1].startswith(b"*"):
+                        stale.difference_update(keys)
+                    case [b"invalidate", *_]:
+                        stale.clear()
+                        owed.clear()
+            if not ((stale or +owed) and session.is_open):
                 self._counts["tracked_pipeline"] += 1
                 session.close()
                 del self._stale[session]
@@ -154,5 +181,5 @@ class Watchers:
 
         Checker.CACHES.require(
             self._cluster.events.run(INVALIDATED_MS * MS, are_informed, every_us=10 * MS),
-            f"tracking clients have got no invalidations of {list(self._stale.values())}",
+            f"tracking clients lack the invalidations or notifications {list(self._stale.values())}",
         )
