@@ -114,6 +114,10 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         called(peer, group)
         gateways[group].on_forward_read(peer, message)
 
+    def on_batch_reply(peer: int, group: int, message: BatchReply) -> None:
+        node.change_feed.before_reply(peer, group)
+        gateways[group].writes.on_batch_reply(peer, message)
+
     def on_support(peer: int, group: int, message: Any) -> None:
         node.heartbeat.step(peer, group, message)
         if node.heartbeat.flush():  # Queue the reply now instead of at the end of the turn.
@@ -159,7 +163,7 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         ),
         Unlocked: lambda _peer, group, message: node.context.transactions.on_unlocked(group, message),
         Delegate: on_delegate,
-        BatchReply: lambda peer, group, message: gateways[group].writes.on_batch_reply(peer, message),
+        BatchReply: on_batch_reply,
         ForwardRead: on_forward_read,
         ReadReply: lambda _peer, group, message: gateways[group].reads.on_read_reply(message),
         ReadIndexRequest: lambda peer, group, message: gateways[group].reads.on_read_index_request(

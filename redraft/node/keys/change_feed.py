@@ -10,9 +10,10 @@ tracking clients *ask* for the changes.  The others receive them on a best-effor
 `BroadcastBudget`.
 
 A listener that asks receives each change exactly once and in log order.  Tracking clients get it before their
-node answers the write, except from a new leader that has yet to catch up.  Otherwise the listener is notified
-that changes may have been lost.  That happens after a gap, when a link breaks, when groups are added or
-removed, when a replica can't continue the leader's reports, and repeatedly while a leader is unreachable.
+node answers the write, unless it is a new leader that has yet to catch up.  Otherwise the listener is
+notified that changes may have been lost.  That happens after a gap, when a link breaks, when groups are added
+or removed, when a replica can't continue the leader's reports, when a leader answers before it reports, and
+repeatedly while a leader is unreachable.
 
 Most of these lose nothing in the end, so `on_gap` separately reports the changes that will never arrive.
 """
@@ -88,6 +89,8 @@ class ChangeFeed:
         """Maps each group to the last log index whose changes were delivered to the local listener."""
         self._heard: set[int] = set()
         """The groups whose leader has reported since this node began to listen, or to ask for tracking."""
+        self._reporters: dict[int, int] = {}
+        """Maps each group to the node that sent its last report, unless that link has broken since."""
         self._groups: set[int] = set()
         self._in_touch_ms = self._warned_ms = 0.0
         self._cut_off_ms = -inf
@@ -167,6 +170,7 @@ class ChangeFeed:
         self.on_listen(peer, NO_GROUP, Listen(False))
         if self._event_classes:
             self._away.add(peer)
+        self._reporters = {group: each for group, each in self._reporters.items() if each != peer}
         self._lost()
 
     def _begin_again(self, node: int) -> None:
@@ -259,12 +263,14 @@ class ChangeFeed:
 
     # ---- at a listener ----
 
-    def on_changes(self, _peer: int, _group: int, message: KeysChanged) -> None:
+    def on_changes(self, peer: int, _group: int, message: KeysChanged) -> None:
         """Pass key changes to the local listener, dropping duplicates and reporting gaps."""
         if not self.is_listening or self.listener is None:
             return
         group = message.group
         delivered = self._delivered.get(group, 0)
+        if peer:
+            self._reporters[group] = peer
         if group not in self._heard:
             self._lost()
             self._heard.add(group)
@@ -279,6 +285,11 @@ class ChangeFeed:
                     self.dropped_events += int(change.events[0][1])
                     self.on_gap()
                 self.listener.changed(change, self._author(group, change.author) if change.author else 0)
+
+    def before_reply(self, peer: int, group: int) -> None:
+        """Warn tracking clients if a leader answers a write before it has begun or resumed its reports."""
+        if self._is_tracking and self._reporters.get(group) != peer:
+            self._lost()
 
     def _author(self, group: int, author: Author) -> int:
         origin, incarnation, sequence, position = author

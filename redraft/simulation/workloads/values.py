@@ -159,9 +159,8 @@ class Values:
                     self.counts["raced_read"] += 1
 
         pair = _Pair("", [key], uses_front_end=False)
-        self._send(
-            process, pair, [write], partial(answered), write=True
-        )  # Each request needs its own callback.
+        # Each request needs its own callback.
+        self._send(process, pair, [write], partial(answered), write=True)
         self._send(process, pair, [read, read], answered, write=False)
 
     def stop(self) -> None:

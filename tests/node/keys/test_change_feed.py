@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 from redraft.node.keys.change_feed import ChangeListener
 from redraft.node.transport.keyspace_messages import KeysChanged
-from redraft.node.transport.node_messages import NO_GROUP
+from redraft.node.transport.node_messages import NO_GROUP, BatchReply, ForwardStatus
 from tests.rules import checks, request_rules
 from tests.support.node.cluster_in_memory import elected_cluster, follower
 
@@ -30,3 +30,26 @@ def test_follower_that_is_ahead_of_the_leaders_reports_warns_before_it_answers_a
         cluster.run(200)
 
     listener.lost.assert_called_once()
+
+
+@checks(request_rules.CHANGES_REACH_LISTENERS)
+def test_node_warns_before_it_passes_on_the_reply_of_a_leader_that_has_not_resumed_its_reports():
+    """On a new link, the leader may answer a write before it reads that this node listens."""
+    cluster = elected_cluster()
+    leader, number = cluster.leader(), follower(cluster)
+    node = cluster.nodes[number]
+    node.change_feed.listener = listener = Mock(ChangeListener)
+    node.change_feed.set_tracking(on=True)
+
+    def is_warned_by_reply() -> bool:
+        listener.reset_mock()
+        node.on_frame(leader, 1, BatchReply(node.context.incarnation, 1, ForwardStatus.DONE, [b"+OK\r\n"]))
+        return listener.lost.called
+
+    cluster.run(200)
+    assert not is_warned_by_reply()
+    cluster.disconnect(leader, number)
+    cluster.connect(leader, number)
+    assert is_warned_by_reply()
+    cluster.run(200)
+    assert not is_warned_by_reply()
