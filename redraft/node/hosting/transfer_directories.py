@@ -65,6 +65,9 @@ class TransferDirectories:
             self._leftovers = files.children(path)
         self._sweep_later(None, min(KEEP_MS, COPY_KEEP_MS) if path.name == OUTGOING else KEEP_MS)
 
+    def has_leftover(self, prefix: str) -> bool:
+        return any(each.startswith(prefix) for each in self._leftovers)
+
     def take_leftover(self, prefix: str) -> str:
         """Return the name of a directory from an earlier start, but only once, or "" if none has the prefix.
 

@@ -14,8 +14,9 @@ A snapshot is committed state, so a transfer belongs to its two ends and outlast
 
 1. Every second, the leader tells the other voters the pin and the sender (`SnapshotNotice`).  They pin their
    logs too, until a leader has not repeated the notice for `NOTICE_MS`.
-2. A node that doesn't lead sends only while the notices name it.  After a restart they make it resume.  It
-   repeats the notice itself as long as the follower answers, and withdraws it if the transfer fails.
+2. A node that doesn't lead sends only while the notices name it.  After a restart they make it resume, so
+   it keeps its log until they can have come.  It repeats the notice itself as long as the follower answers,
+   and withdraws it if the transfer fails.
 3. A leader that inherits a notice waits for that sender.  It starts over if it lacks the log, or if the
    sender stays silent for longer than a restart and a repetition of its work would take.  While the group
    has no quorum without the follower, it doesn't allow for a restart.
@@ -374,12 +375,18 @@ class SnapshotSender:
 
     def pinned_index(self, group: int) -> int | None:
         """Return the index after which followers being sent snapshots need a group's log, or None."""
+        replica, is_new = self._replicas[group], self._context.now_ms() - self._context.started_ms < NOTICE_MS
+        if is_new and replica.disk is not None and self._sources.storage.outgoing.has_leftover(f"{group}-"):
+            return replica.raft.log.first_index - 1  # A notice may yet ask this node to resume that copy.
         pins = (self._pin_of(each) for (of, _peer), each in self._followers.items() if of == group)
         return min((pin for pin in pins if pin is not None), default=None)
 
     def _pin_of(self, follower: _Follower) -> int | None:
         transfer, progress = self._transfers.get(follower.key), progress_of(follower.replica, follower.peer)
-        index = follower.notice.index if transfer is None else transfer.source.index
+        index = follower.notice.index
+        may_resume = follower.notice.sender == self._context.node_id
+        if transfer is not None and (transfer.source.header or not may_resume):
+            index = transfer.source.index
         if index and progress is not None:
             index = max(index, progress.match_index)
         return index if transfer or index >= max(follower.replica.raft.log.first_index - 1, 1) else None

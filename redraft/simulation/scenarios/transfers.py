@@ -247,7 +247,10 @@ def sender_restarts_in_transfer(stage: Stage) -> None:
         stage.cluster.kill(SENDER, power=False)
         stage.leader((2, 3))
         stage.wait(700)
+        stage.hold(Match(SnapshotNotice, receiver=SENDER))  # It catches up before it learns of the pin.
         stage.restart(SENDER)
+        stage.wait(500)
+        stage.release()
 
     _move_slowly(stage, "tables", disturb)
 
