@@ -192,12 +192,18 @@ class OutgoingSnapshot:
                     return False  # The follower has lost data, or this reply is stale.
                 if reply.offset < source.released:
                     raise StartOverError("the receiver lost what it had received")
+                if not has_answered and self._is_end_of_stream(reply.offset):
+                    raise StartOverError("the receiver still waits for its end, so it was damaged on the way")
                 if source.has(reply.offset):  # Otherwise the reply belongs to an earlier transfer.
                     self.sent = max(self.sent, reply.offset) if has_answered else reply.offset
                     self._acknowledge(reply.offset)
                     has_answered = True
             if has_answered:
                 self._send_chunks(header)
+
+    def _is_end_of_stream(self, offset: int) -> bool:
+        """Return whether the follower had already acknowledged the whole stream, which ends at `offset`."""
+        return self.source.store is None and 0 < offset == self.acked and self.source.read(offset, 1) == b""
 
     def _wait(self) -> InstallSnapshotReply | None:
         """Wait for a reply, more snapshot data or a tick.  Keeps waiting during elections and outages."""

@@ -5,7 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot
+from redraft.raft.messages import InstallSnapshot
+from redraft.storage.snapshot.format import MAGIC
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.node.snapshots import (
     SETTINGS,
@@ -69,6 +73,27 @@ def test_node_discards_a_partial_snapshot_that_it_does_not_need() -> None:
     cluster.run(1000)
     assert receiving.progress(1) is None
     assert not [name for name in cluster.snapshot_files[late].names(_DIRECTORY) if name.endswith(".new")]
+
+
+def test_stream_whose_block_seems_to_outlast_it_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No checksum can show that a block's length is damaged, because the block never ends."""
+    cluster, deliver, damaged = Cluster(settings=SETTINGS), IncomingSnapshot.deliver, []
+
+    def lengthen_first_block(incoming: IncomingSnapshot, chunk: InstallSnapshot) -> None:
+        if chunk.data and not damaged:
+            damaged.append(data := bytearray(chunk.data))
+            data[len(MAGIC) + 6] = 0x40
+            chunk = replace(chunk, data=bytes(data))
+        deliver(incoming, chunk)
+
+    monkeypatch.setattr(IncomingSnapshot, "deliver", lengthen_first_block)
+    leader = led_where_it_belongs(cluster)
+    late = others(cluster, leader)[0]
+    cluster.crash(late)
+    fill(cluster, leader, 120)
+    cluster.start(late)
+    assert cluster.run(20_000, until=lambda: keys(cluster, late) == 120)
+    assert damaged
 
 
 @pytest.mark.slow
