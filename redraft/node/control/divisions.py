@@ -36,6 +36,7 @@ from redraft.raft.log_view import matches_term
 from redraft.replica.division import divide, divide_copy, split_point
 from redraft.replica.request_batch import decode_split
 from redraft.replica.snapshot_conversion import checkpoint_has_weights
+from redraft.replica.state.splits import Action
 from redraft.topology.changes import edit_of
 from redraft.topology.records import GROUP_ID
 
@@ -246,7 +247,11 @@ class Divisions:
         if index <= parent.applier.applied_index or not matches_term(own, index, view.term(index)):
             return False
         (entry,) = own.slice(index, index + 1, 0)
-        return entry.kind == EntryKind.SPLIT and decode_split(entry.data).child == child
+        if entry.kind != EntryKind.SPLIT:
+            return False
+        # A child that has lost a snapshot may begin at its parent's END by chance, which proves no commit.
+        step = decode_split(entry.data)
+        return step.action is Action.BEGIN and step.child == child
 
     def _is_ready(self, parent: Replica, record: GroupRecord) -> bool:
         """Return whether the parent can be divided now, starting a checkpoint if one is needed first.

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -15,6 +17,7 @@ from redraft.node.control.split_driver import SplitDriver
 from redraft.node.hosting import weigher
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.replica_storage import DiskStorage
+from redraft.node.runtime.scheduler import wait_until
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.messages import AppendEntries
 from redraft.replica import snapshot_conversion
@@ -22,6 +25,8 @@ from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.storage.engine import disk_engine
 from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, WITH_HEADS
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.snapshot.store import SnapshotStore
+from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores.disk_store import prefix_end
 from redraft.topology.group_changes import MergeGroups, SplitGroup
 from redraft.topology.slot_migrations import CancelMigration
@@ -31,6 +36,7 @@ from tests.support.campaign import first_then_slow, seeds
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.node.engines import Make, made
 from tests.support.node.groups import KEYS, WITHIN_MS, comes_to, put, stands
+from tests.support.node.scenarios import others
 from tests.support.node.splits import HIGH, LOW, MEMBERS, check, filled
 
 __all__ = ["made"]
@@ -387,3 +393,41 @@ def test_store_of_the_new_group_is_not_opened_on_the_loop(made: Make) -> None:
     with patch.object(DiskStorage, "_open_generation", side_effect=AssertionError):
         put(cluster, SplitGroup(1))
         check(cluster, 1, 2)
+
+
+def test_child_that_has_lost_its_snapshot_commits_no_end_of_its_parent(made: Make) -> None:
+    """The snapshot had the index and the term of an END that only this node has logged."""
+    cluster, may_end = filled(made, "hash", settings={"log_tail_bytes": 0}), False
+    with patch.object(SplitDriver, "_await_first_commit", lambda *_: wait_until(lambda: may_end)):
+        put(cluster, SplitGroup(1))
+        assert cluster.run(WITHIN_MS, until=lambda: cluster.leader(2))
+        cluster.run(500)
+        number = cluster.leader(1) % 3 + 1
+        node = cluster.nodes[number]
+        parent, child = node.replicas[1], node.replicas[2]
+        cluster.nodes[cluster.leader(1)].leader_balance.transfer(parent.group, number)
+        assert cluster.catch(WITHIN_MS, lambda: parent.leads and parent.raft.committed_in_term)
+        cluster.settle()
+        end = parent.raft.last_index + 1
+        while child.applier.applied_index < end:
+            cluster.call(number, [b"DEL", b"none" + HIGH], write=True, group=2)
+            cluster.run(20)
+        for other in others(cluster, number):
+            cluster.silence(number, other)
+        may_end = True
+        node.snapshots.make(child)
+        cluster.run(200)
+    assert parent.raft.commit_index + 1 == parent.raft.last_index == end == child.raft.log.first_index - 1
+    assert child.raft.log.term(end) == parent.raft.log.term(end)
+    cluster.disks[number].flush()
+    cluster.disks[number].sync()
+    cluster.crash(number)
+    with closing(Worker(threaded=False)) as worker:
+        SnapshotStore(Path("/snapshots"), cluster.snapshot_files[number], worker).set_aside(2)
+    cluster.run(3 * cluster.config.election_timeout_ms)
+    cluster.cut = {frozenset((number, other)) for other in cluster.nodes}
+    raft = cluster.start(number).replicas[1].raft
+    cluster.run(200)
+    assert raft.commit_index < end
+    cluster.heal()
+    check(cluster, 1, 2)
