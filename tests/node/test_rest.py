@@ -204,3 +204,15 @@ def test_time_report_does_not_end_a_doze() -> None:
     cluster.nodes[1].clock_sync._report_to(2)
     cluster.settle()
     assert node.doze.is_on
+
+
+def test_resting_leader_removes_expired_keys_once_active_expiry_is_turned_on() -> None:
+    cluster = resting_cluster(active_expire=False)
+    node = cluster.nodes[cluster.leader()]
+    keyspace = node.replicas[1].applier.keyspace
+    cluster.call(cluster.leader(), (b"SET", b"key", b"value", b"PX", b"1"), write=True)
+    assert cluster.run(5000, until=lambda: rests(cluster))
+    assert keyspace.key_count == 1
+    node.context.config = node.context.config.changed(active_expire="yes")
+    node.settings_changed()
+    assert cluster.run(1000, until=lambda: not keyspace.key_count)

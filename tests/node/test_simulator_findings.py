@@ -7,14 +7,19 @@ from unittest.mock import patch
 
 import pytest
 
+from redraft.accel import usage
 from redraft.node.node import Node
+from redraft.node.transport.keyspace_messages import KeysUsed
 from redraft.node.transport.node_messages import ReadIndexRequest
+from redraft.raft.messages import InstallSnapshotReply, RevokeLease
 from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
 from tests.rules import checks, raft_rules
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.node.engines import Make, check_equal, made
 from tests.support.node.scenarios import (
     in_flight,
+    others,
     replies_of,
     run_until_converged,
     stable_cluster,
@@ -22,6 +27,8 @@ from tests.support.node.scenarios import (
     without_applying,
 )
 from tests.support.node.snapshots import fill
+
+__all__ = ["made"]
 
 
 def test_node_with_a_full_disk_transfers_only_to_voters() -> None:
@@ -175,3 +182,68 @@ def test_replica_writes_no_snapshot_under_the_name_of_a_received_one() -> None:
     cluster.run(200)
     store = node.snapshots._store
     assert store.newest[1].path.name in store.files.names(store.directory)
+
+
+def test_replica_that_is_removed_during_a_sync_acknowledges_nothing() -> None:
+    cluster, leader, follower, _third = stable_cluster(thrifty_delay_ms=0)
+    node, raft = cluster.nodes[follower], cluster.nodes[leader].replicas[1].raft
+    cluster.disks[follower].stuck = True
+    cluster.call(leader, [b"SET", b"a", b"1"], write=True)
+    assert node.replicas[1].raft.last_index == raft.last_index
+    node.hosted.stop_deleted(1)
+    cluster.disks[follower].stuck = False
+    cluster.run(50)
+    assert raft.progress[follower].match_index < raft.last_index
+
+
+def test_holder_of_a_lease_can_be_removed() -> None:
+    """Its timer and its leader's messages come too late, and writes wait only until the lease ends."""
+    cluster, leader, follower, _third = stable_cluster(read_mode="local")
+    node, raft = cluster.nodes[follower], cluster.nodes[leader].replicas[1].raft
+    assert cluster.run(
+        5000, until=lambda: cluster.call(follower, [b"GET", b"a"], write=False) and raft.grants
+    )
+    node.hosted.stop_deleted(1)
+    node.on_frame(leader, 1, RevokeLease(raft.term))
+    node.on_frame(leader, 1, InstallSnapshotReply(raft.term, 1, 1, 0, False))
+    assert cluster.call(leader, [b"SET", b"a", b"1"], write=True) == [b"+OK\r\n"]
+    assert cluster.call(follower, [b"GET", b"a"], write=False) == [b"$1\r\n1\r\n"]
+
+
+def test_store_that_the_log_has_overtaken_is_not_installed(made: Make) -> None:
+    cluster = made(1, "btree", settings={"log_tail_bytes": 0})
+    cluster.elect()
+    cluster.run(2000)
+    leader = cluster.leader()
+    heir, late = others(cluster, leader)
+    cluster.crash(late)
+    fill(cluster, leader, 10)
+    cluster.nodes[leader].snapshots.make(cluster.nodes[leader].replicas[1])
+    assert cluster.run(2000, until=lambda: cluster.disks[leader].group(1).first_index > 10)
+    node = cluster.start(late)
+    incoming = node.snapshots.receiver.incoming
+    assert cluster.catch(5000, lambda: 1 in incoming and incoming[1].is_installing)
+    with patch.object(cluster.workers[late], "step", return_value=False):
+        _overtake_snapshot(cluster, leader, heir, late)
+    assert cluster.run(2000, until=lambda: not incoming)
+    assert not node.hosted.installed_count
+    assert len(list(cluster.path.glob(f"{late}/*/1/*"))) == 1
+    check_equal(cluster)
+
+
+def test_late_work_for_a_removed_group_is_ignored() -> None:
+    """Timers, threads and the uses of keys may all outlive the group that they name."""
+    cluster = Cluster(size=4, settings={"replication_factor": 3})
+    cluster.elect()
+    node = cluster.nodes[cluster.leader()]
+    gateway = node.gateways[1]
+    node.hosted.stop_deleted(1)
+    del node.gateways[1]
+    gateway.close()
+    node.work.wake(gateway)
+    gateway.reads._ask_spare_replicas()
+    node.divisions._apply_again(1)
+    assert not node.work.to_apply
+    node.flush()
+    assert not node.work.to_pump
+    assert node.key_usage._shares(KeysUsed(usage.uses_of([b"a"]))) == []

@@ -98,3 +98,10 @@ def test_offer_replaces_neither_committed_entries_nor_a_better_log_nor_that_of_a
         before = terms(raft)
         raft.step(3, OfferEntries(2, 2, 1, 1, (Entry(2, 2, EntryKind.NOOP, b""),)), 0.0)
         assert (terms(raft), sent(raft)) == (before, [])
+
+
+def test_offer_of_a_log_that_lacks_a_committed_entry_gets_no_answer() -> None:
+    """Its last term is newer, but older than that of the leader that committed the entry (figure 8)."""
+    raft = raft_of(1, 2, term=5, applied_index=2)
+    raft.step(3, OfferEntries(3, 3, 2, 1, (Entry(3, 3, EntryKind.NOOP, b""),)), 0.0)
+    assert (terms(raft), sent(raft)) == ([1, 2], [])

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
+from redraft.raft import replication
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, Role
 from redraft.raft.entry import Entry, EntryKind, HardState
@@ -589,3 +592,19 @@ def test_acknowledgements_of_an_earlier_membership_are_not_counted() -> None:
     leader.step(3, AppendReply(1, False, 0, raft.last_index, 1), group.now)
     assert leader.progress[3].match_index == 0
     assert leader.progress[3].snapshot_index == leader.configuration_index
+
+
+def test_removed_leader_steps_down_if_its_links_break_before_the_commit() -> None:
+    """A follower's read lease can hold the commit back until no voter is reachable."""
+    group, leader = with_learners(4)
+    joint = leader.change((2, 3, 4))
+    group.deliver(
+        lambda envelope: not (isinstance(envelope[2], AppendReply) and envelope[2].match_index > joint)
+    )
+    with patch.object(replication, "advance_commit"):
+        for voter in (2, 3):
+            leader.step(voter, AppendReply(1, True, joint + 1, 0, 0), group.now)
+    for voter in (2, 3, 4):
+        leader.peer_lost(voter)
+    replication.on_leases_ended(leader)
+    assert (leader.role, leader.commit_index) == (Role.FOLLOWER, joint + 1)

@@ -135,3 +135,13 @@ def test_proposals_say_not_executed_of_what_nobody_sends_to_another_group() -> N
     batch = proposals.next_batch(0.0)
     proposals.complete(batch.sequence, [b"a", REFUSED])
     assert half.replies == [b"a", TRYAGAIN]
+
+
+def test_closed_proposals_return_in_order_what_was_never_sent() -> None:
+    """A leader without room keeps a batch unsent while it steps aside."""
+    sent, unsent, pending = RecordedRequest(), RecordedRequest(), RecordedRequest()
+    proposals = proposals_with(sent, unsent, pending, commands_max=1)
+    proposals.next_batch(0).sends = 1
+    proposals.next_batch(0)
+    assert proposals.close() == [unsent, pending]
+    assert (sent.replies, unsent.replies, pending.replies) == ([TIMEOUT], None, None)

@@ -17,6 +17,7 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.wait_queue import SWEPT_KEYS_MAX, WOKEN_MS_MAX, Ticket, WaitQueue
 from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
+from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from tests.rules import checks, request_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import new_context
@@ -302,3 +303,14 @@ def test_sweep_finds_changes_that_name_no_key() -> None:
     for expected in ([], [(1, 0)]):
         queue.sweep(state.applier)
         assert state.woken() == expected
+
+
+def test_request_is_passed_over_while_one_of_its_slots_is_not_served() -> None:
+    state, slots = State(), {key_slot(b"a"), key_slot(b"b")}
+    add(state.queue, (1, 1), 1, "BLPOP a b 0")
+    add(state.queue, (1, 2), 2, "BLPOP a 0")
+    state.do("RPUSH a x y")
+    state.context.keyspace.set_ownership(SlotOwnership(slots - {key_slot(b"b")}))
+    assert state.woken() == [(1, 2)]
+    state.context.keyspace.set_ownership(SlotOwnership(slots))
+    assert state.woken() == [(1, 1)]

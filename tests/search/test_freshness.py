@@ -510,3 +510,11 @@ def test_nodes_doze_with_an_index_and_free_a_dropped_one(site):
     client.call("FT.DROPINDEX", "i")
     site.run(500)
     assert not any(node.memory.indexes_bytes or node.replicas[1].applier.keyspace.changes for node in nodes)
+
+
+def test_key_of_another_database_does_not_make_a_watch_stale() -> None:
+    with ServedCluster(size=1, groups=1) as site:
+        on_stale, client = Mock(), site.client()
+        watch = key_watch.KeyWatch(site.cluster.nodes[1].replicas[1].applier, (b"",), on_stale)
+        assert [client.call("SELECT", 1), client.call("SET", "a", 1)] == ["OK", "OK"]
+        assert (watch.keys, on_stale.called) == ({}, False)

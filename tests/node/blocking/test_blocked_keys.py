@@ -269,3 +269,14 @@ def test_requests_are_neither_named_nor_forgotten_while_a_node_is_older(monkeypa
     cluster.run(int(SILENT_MS_MAX) + HEALS_MS)
     assert sent & {Wait, Waiting} == {Wait}
     assert len(cluster.nodes[leader].blocked_keys.wait_queues[1]) == 1
+
+
+def test_wait_queue_is_dropped_with_its_leaders_replica() -> None:
+    cluster = Cluster()
+    cluster.elect()
+    node = Waiter(cluster, cluster.leader()).node
+    cluster.run(100)
+    assert node.blocked_keys.wait_queues
+    node.hosted.stop_deleted(1)
+    node.blocked_keys.sweep()
+    assert not node.blocked_keys.wait_queues

@@ -431,3 +431,57 @@ def test_child_that_has_lost_its_snapshot_commits_no_end_of_its_parent(made: Mak
     assert raft.commit_index < end
     cluster.heal()
     check(cluster, 1, 2)
+
+
+@pytest.mark.parametrize("is_copying", [False, True])
+def test_child_that_is_deleted_before_a_slow_node_has_divided_leaves_nothing(
+    made: Make, is_copying: bool
+) -> None:
+    """The node's worker is busy with the parent's checkpoint, or with the copy for the child."""
+    cluster = filled(made, "hash", "hash", "rocksdb")
+    node, worker = cluster.nodes[3], cluster.workers[3]
+    put(cluster, SplitGroup(1))
+    assert cluster.catch(WITHIN_MS, step_reached(cluster, 3, "begun"))
+    if is_copying:
+        assert cluster.catch(WITHIN_MS, lambda: node.divisions.lends(1))
+    with patch.object(worker, "step", return_value=False):
+        assert cluster.run(1000, until=lambda: node.divisions.lends(1) or node.replicas[1].is_checkpointing)
+        node.hosted.stop_deleted(2)
+        cluster.run(100)
+    assert cluster.run(WITHIN_MS, until=step_reached(cluster, 3, "ended"))
+    cluster.run(200)
+    assert 2 not in node.replicas
+    assert not list(cluster.path.glob("3/*/2/*"))
+
+
+def test_parent_is_not_divided_while_it_receives_a_snapshot(made: Make) -> None:
+    cluster = filled(made, "hash")
+    node = cluster.nodes[cluster.leader(1) % 3 + 1]
+    with patch.object(node.snapshots.receiver, "progress", {1: (0, 1)}.get):
+        put(cluster, SplitGroup(1))
+        assert cluster.run(WITHIN_MS, until=step_reached(cluster, node.context.node_id, "begun"))
+        cluster.run(200)
+        assert 2 not in node.replicas
+    check(cluster, 1, 2)
+    assert not copied(cluster)
+
+
+@pytest.mark.parametrize("engine", ["hash", "rocksdb"])
+def test_child_gets_a_snapshot_if_its_parent_has_lost_the_begin_entry(made: Make, engine: str) -> None:
+    """The child has no snapshot yet, and the node may restart with a disk engine."""
+    cluster = filled(made, "hash")
+    files = cluster.snapshot_files[3]
+    capacity, files.capacity = files.capacity, 0
+    put(cluster, SplitGroup(1))
+    check(cluster, 1, 2)
+    cluster.crash(3)
+    files.capacity, cluster.engines = capacity, ("hash", "hash", engine)
+    parent = cluster.disks[3].group(1)
+    del parent.entries[cluster.disks[3].group(2).first_index - 1 - parent.first_index :]
+    cluster.cut = {frozenset((3, other)) for other in cluster.nodes}
+    node = cluster.start(3)
+    assert cluster.run(1000, until=lambda: 2 in node.replicas)
+    assert node.replicas[2].raft.is_uninitialized
+    cluster.heal()
+    assert cluster.run(WITHIN_MS, until=lambda: not node.replicas[2].raft.is_uninitialized)
+    check(cluster, 1, 2)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from redraft.base.errors import CorruptionError
+from redraft.node.control.split_driver import SplitDriver
+from redraft.node.runtime.scheduler import wait
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.group_changes import SplitGroup
@@ -88,6 +91,24 @@ def test_split_that_is_over_only_in_the_topologys_log_is_settled(made: Make, has
     replicas = cluster.nodes[SURVIVOR].replicas
     keyspaces = [each.applier.keyspace for group, each in replicas.items() if group != TOPOLOGY_GROUP]
     assert cluster.run(WITHIN_MS, until=lambda: sum(len(each.slots) for each in keyspaces) == SLOTS)
+
+
+def test_split_that_only_the_topology_has_accepted_begins_again(made: Make) -> None:
+    """The slots already belong to the child, but the survivor's parent has not received BEGIN."""
+    cluster = filled(made, "hash")
+    assert cluster.run(WITHIN_MS, until=lambda: cluster.leader(1) == 1)
+    node = cluster.nodes[SURVIVOR]
+    on_frame = node.on_frame
+    node.on_frame = lambda peer, group, message: group in (1, 2) or on_frame(peer, group, message)
+    with patch.object(SplitDriver, "_await_first_commit", lambda *_: wait(None)):
+        put(cluster, SplitGroup(1))
+        assert cluster.run(
+            WITHIN_MS, until=lambda: any(each.accepted for each in node.topology.current.migrations)
+        )
+        cluster.run(100)
+    assert not recover_survivor(cluster)
+    comes_to(cluster, 1, 2)
+    assert read_all(cluster, SURVIVOR) == VALUE
 
 
 def test_child_that_was_damaged_and_is_blank_is_refused(made: Make) -> None:

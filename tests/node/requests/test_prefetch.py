@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -479,3 +480,19 @@ def test_read_of_many_keys_shows_no_expired_one(is_removed: bool) -> None:
         write_meanwhile(site, writer, *[("DEL", keys[300])] * is_removed)
         assert reader.next() == [None if at == 300 else str(at) for at in range(MANY)]
         assert not SlowStore.waits
+
+
+def test_task_that_is_canceled_after_a_snapshot_leaves_the_old_engine_alone(site: Site) -> None:
+    (key,) = fill(site.client(), 1)
+    site.checkpoint()
+    site.cluster.stalled = True
+    node, replica = site.node, site.node.replicas[1]
+    prefetch, old = node.gateways[1].prefetch, replica.applier
+    read = partial(replica.preload, request("GET", key), None, 1)
+    task = node.context.scheduler.spawn(prefetch.read_in_task, read)
+    assert not task.has_ended
+    replica.applier, _header = node.hosted._loader.storage.open(replica.group, replica.raft.log)
+    with patch.object(type(old.disk), "trim_cache") as trim_cache:
+        task.cancel()
+    replica.applier = old
+    assert not trim_cache.called

@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -28,6 +29,7 @@ from redraft.node.snapshots import (
     snapshot_sources,
 )
 from redraft.node.snapshots.received_files import check_file_list
+from redraft.node.snapshots.snapshot_receiver import SnapshotReceiver
 from redraft.node.transport.snapshot_messages import SnapshotOffer, StoreFileList
 from redraft.raft.messages import InstallSnapshot
 from redraft.replica.snapshot_conversion import checkpoint_header
@@ -517,3 +519,42 @@ def test_repairs_and_large_groups_have_a_higher_floor(
         assert pacer._rate < math.inf
         expected = {"move": FLOOR_BYTES_PER_S, "large group": FILES_BYTES_PER_S}.get(case, REPAIR_BYTES_PER_S)
         assert max(pacer._peer_floor, FLOOR_BYTES_PER_S) == expected
+
+
+@pytest.mark.parametrize("why", ["needs a newer snapshot", "the log after it is compacted"])
+def test_snapshot_that_has_become_too_old_is_replaced(
+    begin: Begin, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, why: str
+) -> None:
+    monkeypatch.setattr(outgoing_snapshot, "SILENCE_MS", 100)
+    monkeypatch.setattr(outgoing_snapshot, "IGNORED_MS", 200)
+    transfer = begin()
+    cluster, node = transfer.cluster, transfer.cluster.nodes[1]
+    transfer.run_until(0.1)
+    source = node.snapshots.sender._transfers[1, 2].source
+    cluster.call(1, [b"DEL", b"none"], write=True)
+    if "newer" in why:
+        source.index_min = source.index + 1
+    else:
+        node.snapshots.make(source.replica)
+        assert cluster.run(100, until=lambda: node.snapshots.durable_index(source.replica) > source.index)
+        source.replica.raft.log.compact(source.index + 1)
+    with patch.object(SnapshotReceiver, "on_message"):
+        assert cluster.run(1000, until=lambda: restarts(cluster))
+    assert why in caplog.text
+    transfer.finish()
+
+
+def test_refused_copy_from_an_earlier_start_is_not_verified(begin: Begin) -> None:
+    """The store may have been rebuilt since, so damage in the copy must not stop the node."""
+    transfer = begin()
+    transfer.run_until(0.5)
+    transfer.cluster.crash(1)
+    transfer.cluster.start(1)
+    transfer.watch()
+    with (
+        patch.object(snapshot_receiver, "check_copy", side_effect=StoreCorruptionError("It is damaged.")),
+        patch.object(snapshot_sources, "check_copy") as check_own,
+    ):
+        transfer.finish()
+    assert transfer.formats == ["files", "stream"]
+    assert not check_own.called
