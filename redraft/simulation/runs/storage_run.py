@@ -35,6 +35,8 @@ START_MS = 2000
 THRESHOLDS = ("backlogs", "import bytes", "imports", "retries", "snapshots", "splits", "steps", "transfers")
 PAUSES_MS = (0, 20, 300)
 """The possible pauses of a backup between two reads."""
+FILES_SHARE = 0.25
+"""The share of runs that keep sending store files, with only the sites that let these arrive."""
 
 
 class StorageRun(Run):
@@ -48,15 +50,21 @@ class StorageRun(Run):
             "snapshot_log_bytes": rng.choice((1 << 10, 1 << 20)),
             "log_tail_bytes": rng.choice((0, 0, 2000)),
         }
+        self._sends_files = rng.random() < FILES_SHARE
+        if self._sends_files:
+            sites = rng.sample(snapshots.LATE_IN_TRANSFERS, 3)
+            settings["log_tail_bytes"] = 0
+        else:
+            sites = rng.sample(list(snapshots.SITES), 2) + rng.sample(list(snapshots.REMOTE_SITES), 7)
         shape = Shape(
             nodes,
             rng.choice((1, 2)),
             settings,
             old_nodes=[nodes] * (rng.random() < 0.1),
             old_semantics=rng.choice(RELEASED[:-1]),
-            disk_engines=rng.choice((0.0, 0.6, 1.0, 1.0)),
+            disk_engines=1.0 if self._sends_files else rng.choice((0.0, 0.6, 1.0, 1.0)),
             scaled_down=[each for each in THRESHOLDS if rng.random() < 0.7],
-            rare_outcomes=rng.sample(list(snapshots.SITES), 2) + rng.sample(list(snapshots.REMOTE_SITES), 7),
+            rare_outcomes=sites,
         )
         super().__init__(seed, shape, trace)
 
@@ -77,7 +85,8 @@ class StorageRun(Run):
         self._counts.append(changes.counts)
         changes.repeat(changes.split, rng.choice((150, 400, 5000)))
         changes.repeat(changes.migrate, rng.choice((200, 2000)))
-        changes.repeat(lambda _topology: aimed.need_snapshots(), rng.choice((250, 400, 2000)))
+        snapshots_ms = 250 if self._sends_files else rng.choice((250, 400, 2000))
+        changes.repeat(lambda _topology: aimed.need_snapshots(), snapshots_ms)
         changes.repeat(lambda _topology: self.administration.move(), rng.choice((300, 5000)))
         changes.repeat(lambda _topology: self.administration.drop(), 300)
         changes.repeat(lambda _topology: self._spawn(self._back_up), rng.choice((150, 1000)))

@@ -20,6 +20,7 @@ from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.replica_storage import DiskStorage
 from redraft.node.message_dispatch import RaftMessages
 from redraft.node.node import Node
+from redraft.node.requests.group_gateway import GroupGateway
 from redraft.node.requests.thrifty import Thrifty
 from redraft.node.runtime.pacer import TokenBucket
 from redraft.node.runtime.scheduler import Cancelled, current_task
@@ -72,6 +73,21 @@ def _save(_rng: random.Random, tick: Method, node: Node) -> None:
     if node.snapshots.saves.began_ms is None:
         node.snapshots.saves.begin()
     tick(node)
+
+
+def _report(_rng: random.Random, tick: Method, node: Node) -> None:
+    """Act as if an operator asked for the status of the snapshots."""
+    for group in node.replicas:
+        node.snapshots.status(group)
+    tick(node)
+
+
+def _outlive_replica(rng: random.Random, replica_removed: Method, gateway: GroupGateway) -> None:
+    """Act as if a disk read and the timers of a read round and a batch ended after the removal."""
+    replica_removed(gateway)
+    work, scheduler = gateway._work, gateway._services.context.scheduler
+    for late in partial(work.wake, gateway), partial(work.touch, gateway), gateway.reads._ask_spare_replicas:
+        scheduler.call_later(late, rng.choice(LATE_MS))
 
 
 def _exceed_log_limit(_rng: random.Random, find_largest: Method, snapshots: SnapshotScheduler) -> Any:
@@ -221,4 +237,11 @@ REMOTE_SITES = {
     "progress is repeated": Site(RaftMessages, "on_install_snapshot_reply", repeat_later, OFTEN),
     "transfer begins twice": Site(SnapshotReceiver, "_begin_again", repeat_later, ALWAYS),
     "division is slow": Site(divisions, "run_job", _end_late, (0.5, 1.0)),
+    "status is asked for": Site(Node, "tick", _report, (0.2,)),
+    "work outlives a replica": Site(GroupGateway, "replica_removed", _outlive_replica, ALWAYS),
 }  # fmt: skip
+LATE_IN_TRANSFERS = (
+    "received file is damaged", "receiver's job is slow", "progress is repeated", "status is asked for",
+    "division is slow",
+)  # fmt: skip
+"""The remote sites that stop no transfer before its last byte has arrived."""
