@@ -113,8 +113,8 @@ def test_error_names_the_lock_and_the_group(text: str, has_replica: bool) -> Non
             assert client.reply() in {error(SLOT_LOCKED), error(KEYS_KEPT_LOCKED)}
 
 
-@pytest.mark.parametrize("has_replica", [True, False])
-def test_lasting_lock_fails_only_the_scripts_that_use_its_key(has_replica: bool, monkeypatch) -> None:
+@pytest.mark.parametrize(("has_replica", "guesses"), [(True, True), (False, True), (False, False)])
+def test_lasting_lock_fails_only_the_scripts_that_use_its_key(has_replica, guesses, monkeypatch) -> None:
     """They declare no keys, and have all had to leave the shared batches, so they wait together."""
     add = JobQueues.add_each
 
@@ -124,6 +124,8 @@ def test_lasting_lock_fails_only_the_scripts_that_use_its_key(has_replica: bool,
         add(queues, jobs)
 
     monkeypatch.setattr(JobQueues, "add_each", add_unshared)
+    if not guesses:  # As in a queue whose guesses have cost too much.
+        monkeypatch.setattr("redraft.transactions.workspace.guesses.RUNS_MAX", 0)
     with Site() as site:
         fail_group(site, b"PREPARE")
         post(site.client(), "MSET a 1 b 1")

@@ -480,7 +480,7 @@ class Batch(Generic[JobT]):
         self._kind.conflicts += 1
         self._has_conflicted = True
         node, read = self._node, reads.wanted
-        if self._lock_failure is not None and reads.blocked(read):
+        if self._lock_failure is not None and (reads.was_refused or reads.blocked(read)):
             self._fail_first(tries, self._lock_failure)
             return True
         has_new_keys = self._expects_writes and self._mark_contended(read)

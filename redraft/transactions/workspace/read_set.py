@@ -115,6 +115,8 @@ class ReadSet:
         """Maps each group that has a leased view to the entries that were unapplied then."""
         self.withheld: set[bytes] = set()
         """The fetched keys that were locked or had changed.  Reading one is a conflict."""
+        self.was_refused = False
+        """Whether a group has refused a whole fetch, without saying which key was locked or had changed."""
         self.silent: set[int] = set()
         """The groups for which the attempt has stopped waiting."""
         self.too_large = too_large
@@ -389,6 +391,7 @@ class ReadSet:
             self._failures[group] = fetched.reply
             raise AbortError(fetched.reply)
         if not fetched.is_bulk:
+            self.was_refused = True
             raise ConflictError
         self.fetched_bytes += len(fetched.reply)
         answer, view = decode_answer(fetched.reply), self.views.get(group)
