@@ -354,8 +354,6 @@ class JoinedPipeline(LightTask):
             if each.group != LOCAL:
                 arrived = parts[JOINED if is_divided else each.group].replies
                 self._take(each, arrived.popleft() if arrived else error(ABANDONED))
-        while self._stamped:
-            self._stamped.pop().end()
 
     def _take(self, operation: Operation, reply: Reply) -> None:
         if self._stamped and operation.is_publishing_block:
