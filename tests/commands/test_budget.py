@@ -300,3 +300,10 @@ def test_a_rehearsal_measures_the_same_with_and_without_c(monkeypatch, seed):
         replicas.apply(encode_request(transaction.encode_exec([(40, 2, requests)], ())))
     assert len(sizes) == 20
     assert sizes[::2] == sizes[1::2]
+
+
+def test_a_command_that_can_no_longer_be_undone_is_not_refused() -> None:
+    spent = budget.RequestBudget(steps=1, bytes_max=1)
+    spent.is_final = True
+    spent.build(MIB)
+    assert (spent.steps_left < 0, spent.refusal) == (True, b"")

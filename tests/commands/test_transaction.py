@@ -13,7 +13,7 @@ from redraft.commands import semantics, transaction
 from redraft.commands.context import Context
 from redraft.commands.errors import TRANSACTION_REPLIES_TOO_LARGE
 from redraft.commands.reply import array, bulk
-from redraft.commands.strings.uploads import upload_name
+from redraft.commands.strings.uploads import UPLOAD_MS, upload_name
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.replica.state import execute
 from redraft.replica.state.execute import execute_batch
@@ -313,6 +313,14 @@ def test_upload_is_no_change_for_watch_and_no_random_key(group: Group) -> None:
     assert group.apply_words([exec_of("INCR k", watched=watched)]) == [b"*1\r\n:2\r\n"]
     group.apply("DEL k")
     assert group.read(b"RANDOMKEY") == b"$-1\r\n"
+
+
+def test_upload_that_begins_again_after_its_expiry_frees_its_old_pieces(group: Group) -> None:
+    upload = [b"REDRAFT", b"UPLOAD", b"%d" % key_slot(b"k"), upload_name(1, 1, 1), b"0", b"part"]
+    for _ in range(2):
+        assert group.apply_words([upload]) == [b"+OK\r\n"]
+        assert not group.ctx.keyspace.dropped
+        group.now_ms += UPLOAD_MS
 
 
 def test_segments_of_exec_share_the_limit_of_replies(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:

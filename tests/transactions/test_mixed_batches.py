@@ -11,6 +11,9 @@ from redraft.base.apply_format import STUCK_VOTE_MS
 from redraft.commands import transaction
 from redraft.replica.state import group_reads
 from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.jobs.mixed_jobs import NO_WRITE
+from redraft.transactions.jobs.shared_batch import _count_final
+from redraft.transactions.requests.transaction import LockedError
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.lost_quorum import fail_group, locks
@@ -210,3 +213,9 @@ def test_large_replies_do_not_cost_other_clients_theirs(site, monkeypatch):
         site.client().ask("SET", f"{{b}}{at}", "x" * 3000)
     clients = send_together(site, *(f"MULTI; INCR {{a}}{at}; GET {{b}}{at}; EXEC" for at in range(4)))
     assert {last_reply(each, 4) for each in clients} == {b"*2\r\n:1\r\n$3000\r\n" + b"x" * 3000 + b"\r\n"}
+
+
+def test_job_without_keys_is_retried_with_the_job_before_it() -> None:
+    """It has had no effect, unlike a later write that has committed."""
+    assert _count_final([0, 1, NO_WRITE], [None, LockedError(), None]) == 1
+    assert _count_final([0, 1, NO_WRITE], [LockedError(), None, None]) == 3

@@ -107,6 +107,26 @@ def test_fast_path_hands_a_full_socket_to_the_output_buffer(site: Site) -> None:
     assert site.front.memory.buffered_bytes == 0
 
 
+def test_fast_path_drops_the_unsent_replies_of_a_client_that_its_neighbor_has_evicted(site: Site) -> None:
+    """The first client's full socket may take the memory of clients over its limit."""
+    value = b"v" * (FAST_PATH_REPLY_BYTES_MAX - 100)
+    assert site.client().ask("SET", "a", value) == OK
+    first, second = clients = attached(site, 2)
+    for client in clients:
+        client.connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        client.sock.sendall(request("GET", "a"))
+    send_replies = Session.send_replies
+
+    def evicting(connection: Session, replies: list[bytes]) -> None:
+        second.connection.close()
+        send_replies(connection, replies)
+
+    with patch.object(Session, "send_replies", evicting):
+        site.cycle()
+    first.expect(bulk(value))
+    assert site.front.memory.buffered_bytes == 0
+
+
 def test_fast_path_counts_as_activity() -> None:
     """For `timeout` and for CLIENT LIST."""
     with Site(timeout=5) as site:

@@ -212,6 +212,7 @@ def test_client_pause_holds_the_later_steps(site):
         ("RENAME b c", [b"-NOPERM"]),
         ("MULTI; RENAME b c; EXEC", [b"+OK", b"+QUEUED", b"-EXECABORT"]),
         ("RENAME b a", [b"+OK"]),
+        ("OBJECT NOTHING b; RENAME b a", [b"-ERR", b"+OK"]),
     ],
 )
 def test_later_steps_obey_new_permissions(site, later, replies):

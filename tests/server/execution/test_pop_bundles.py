@@ -10,6 +10,7 @@ from redraft.accel.native import NATIVE
 from redraft.commands import semantics
 from redraft.server.clients.blocked_clients import BlockedClient
 from redraft.server.execution.pop_bundles import PopBundle
+from redraft.simulation.world.thresholds import scaled_down
 from tests.rules import checks, request_rules
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
@@ -57,6 +58,18 @@ def test_the_rest_of_a_pipeline_waits_behind_an_empty_pop(site, node, database, 
     assert [worker.next() for _ in range(4)] == [["q", "2"], ["q", "3"], 1, "1"]
     totals = site.fronts[node].stats.totals
     assert [totals[name].calls for name in (b"blpop", b"rpush", b"incr", b"zadd")] == [3, 2, 1, 1]
+
+
+@pytest.mark.parametrize("node", [1, 4])
+def test_pops_that_large_replies_have_postponed_get_their_elements(site, monkeypatch, node):
+    """Their timeouts don't end before they have had a try."""
+    parts, complete_part = [], PopBundle.complete_part
+    monkeypatch.setattr(PopBundle, "complete_part", lambda *own: parts.append(complete_part(*own)))
+    worker = site.client(node)
+    with scaled_down(["large replies"]):
+        send(worker, f"RPUSH q {'x' * 70} y z" + "|BLPOP q 0.001" * 3 + "|LLEN q")
+        assert [worker.next() for _ in range(5)] == [3, ["q", "x" * 70], ["q", "y"], ["q", "z"], 0]
+    assert parts
 
 
 def test_workers_that_come_too_late_wait_in_order(site):

@@ -12,6 +12,7 @@ from redraft.base.limits import MIB, REDIRECT_RETRY_MS
 from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.errors import CROSSSLOT, PARTLY_EXECUTED
+from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.replica.request import TRYAGAIN
 from tests.rules import checks, cluster_rules
 from tests.support.server.harness import Client, request
@@ -475,6 +476,28 @@ def test_watched_keys_that_migrate_to_several_groups_fail_the_transaction(migrat
         client.expect(b"+OK\r\n")
         start_transaction(client, ("INCR", f"{{{tag}}}a"))
         assert client.ask("EXEC") == GONE
+
+
+def test_watch_whose_keys_migrate_apart_on_its_way_fails_the_transaction(migrating: MigratingSite) -> None:
+    """No single log index fits both keys, even after they are together again."""
+    client, one, two = migrating.client(), migrating.key(1), migrating.key(1, 1)
+    migrating.node.hand_over([slot_of(two)], 2)
+    client.send(request("WATCH", one, two))
+    migrating.node.show()
+    client.expect(b"+OK\r\n")
+    migrating.node.migrate([slot_of(two)], 1)
+    start_transaction(client, ("INCR", one))
+    assert client.ask("EXEC") == GONE
+
+
+def test_write_whose_keys_migrate_apart_is_refused_during_an_upgrade(migrating: MigratingSite) -> None:
+    """The oldest nodes have no transactions over several groups."""
+    client, one, two = migrating.client(), migrating.key(1), migrating.key(1, 1)
+    migrating.node.semantics = CROSS_GROUP_TRANSACTIONS - 1
+    migrating.node.hand_over([slot_of(two)], 2)
+    client.send(request("RENAME", one, two))
+    migrating.node.show()
+    client.expect(TRYAGAIN)
 
 
 def test_waiting_command_is_not_dropped_after_its_limit_is_lowered(migrating: MigratingSite) -> None:

@@ -123,3 +123,14 @@ def test_transaction_publishes_although_its_client_was_killed_in_the_wave(site):
     site.node.release()
     site.tick()
     assert subscriber.reply() == request("message", "news", "2")
+
+
+def test_script_is_refused_if_its_permission_ends_in_the_wave(site):
+    operator = site.client()
+    send_together(site, 10, "SET", "b", "1")
+    (client,) = send_together(site, 1, "EVAL", "return 1", "1", "b")
+    assert operator.ask("ACL", "SETUSER", "default", "resetkeys") == b"+OK\r\n"
+    run_timers(site, WAVE_MS)
+    site.node.release()
+    site.tick()
+    assert client.reply().startswith(b"-NOPERM")

@@ -1,12 +1,15 @@
 """Change streams as a client sees them, on a cluster in memory."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import CHANGE_RULES_MAX
+from redraft.base.resp import CommandError
 from redraft.replica.state import change_capture, change_streams
+from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.topology.slots import SLOTS, parse_ranges, slots_in
 from tests.rules import change_rules, checks
 from tests.support.server.served_cluster import ServedCluster
@@ -222,6 +225,18 @@ def test_only_a_burst_may_exceed_a_groups_share(site, client, monkeypatch):
     site.run(2100)
     send(client, "SET a 1", f"DEL {STREAM}")
     assert read() == ["gap stream-deleted", "gap overflow"]
+
+
+def test_a_value_that_cannot_be_read_is_omitted(client, monkeypatch):
+    """The write itself must not fail for that."""
+
+    def refuse(_ctx, _words):
+        raise CommandError(TOO_MUCH_WORK)
+
+    read = Reader(client, "VALUES", 1000, prefix="a")
+    monkeypatch.setattr(change_capture, "ROWS", {b"json.get": SimpleNamespace(handler=refuse)})
+    assert client.call("JSON.SET", "a", "$", "[1]") == "OK"
+    assert ["omitted" in each for each in read.entries()] == [True]
 
 
 def test_one_rules_large_values_cost_another_rule_nothing(client, monkeypatch):

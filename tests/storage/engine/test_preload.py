@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from redraft.base.resp import encode_request
+from redraft.base.resp import CommandError, encode_request
 from redraft.commands.context import Context
 from redraft.commands.reply import bulk
 from redraft.node.requests.prefetcher import KEPT_MS, Prefetch, Prefetcher
 from redraft.node.runtime.scheduler import Scheduler
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.group_reads import decode_found, encode_lookup
-from redraft.replica.state.preload import preload
+from redraft.replica.state.preload import _Source, preload
 from redraft.simulation.world.memory_store import MemoryStore
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.disk_expiry_queue import DiskExpiryQueue
@@ -178,3 +178,15 @@ def test_appends_to_an_uncached_collection_equal_those_in_memory(append: str, re
         assert not engine.cached_bytes()[Cached.COLLECTIONS]
     run("DUMP k", 1)
     assert contexts[0].keyspace.counts == contexts[1].keyspace.counts
+
+
+def test_a_dry_run_does_not_skip_to_a_far_offset() -> None:
+    """Only the real command should make a long scan."""
+    engine = DiskEngine(MemoryStore())
+    ctx = Context(Keyspace(engine, range(SLOTS)))
+    ctx.begin(now_ms=1000, write=True)
+    execute_batch(ctx, encode_request([b"HSET", b"h", b"f", b"x" * 1000]), [(1, 2)])
+    source = _Source(engine, NotCachedError())
+    source.allow_scans(10)
+    with pytest.raises(CommandError, match="dry run"):
+        source.range(b"h", (b"", None), 10, 1, reverse=False)

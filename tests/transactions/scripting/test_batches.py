@@ -11,7 +11,7 @@ from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import encode_request, error
 from redraft.commands.context import Context
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_CHANGING
-from redraft.commands.semantics import RELEASE_0_2
+from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_7
 from redraft.commands.table.all_commands import ROWS
 from redraft.replica import stored_scripts
 from redraft.replica.proposals import CLUSTERDOWN
@@ -21,7 +21,9 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.host import ScriptHost
 from redraft.transactions.commit.recovery import SLOW_MS
+from redraft.transactions.jobs import shared_batch
 from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.scripting.programs import sha1hex
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Client, Site, request
@@ -262,13 +264,27 @@ def test_script_that_writes_too_much_has_no_effect(site: Site, monkeypatch: pyte
         monkeypatch.setattr(f"redraft.transactions.workspace.{module}.TRANSACTION_BYTES_MAX", 5000)
     client = site.client()
     client.ask("SADD", "b", *map(str, range(600)))
-    for count, script in enumerate(
-        ("for i = 1, 1e9 do redis.pcall('set', i, i) end", "redis.call('rename', 'b', 'c')")
-    ):
+    client.ask("MSET", *[word for number in range(100) for word in (f"key{number}", "x" * 50)])
+    calls = ("redis.call('rename', 'b', 'c')", "redis.call('swapdb', 0, 1)")
+    calls += ("redis.call('set', 'c', ('x'):rep(4500)) redis.call('swapdb', 0, 1)",)
+    for count, script in enumerate(("for i = 1, 1e9 do redis.pcall('set', i, i) end", *calls)):
         client.send(request("EVAL", INCREMENT, "0") + request("EVAL", script, "0"))
         assert client.reply() == b":%d\r\n" % (count + 1)
         assert client.reply().endswith(b"Not executed\r\n")
     assert client.ask("EXISTS", "1", "c") == b":0\r\n"
+
+
+def test_watched_key_has_changed_if_an_earlier_job_of_the_batch_has_flushed_it(site: Site) -> None:
+    """The workspace has already read the key, before it was cleared."""
+    flusher, watcher = site.client(), site.client()
+    for words in (("SET", "a", "1"), ("WATCH", "a"), ("MULTI",), ("EVAL", INCREMENT, "0")):
+        watcher.ask(*words)
+    flusher.ask("MULTI")
+    flusher.ask("EVAL", "redis.call('get', 'a') return redis.call('flushall')", "1", "a")
+    for client in (flusher, watcher):
+        client.sock.sendall(request("EXEC"))
+    site.tick()
+    assert (flusher.reply(), watcher.reply()) == (b"*1\r\n+OK\r\n", b"*-1\r\n")
 
 
 def test_script_sees_no_expired_key(site: Site) -> None:
@@ -377,3 +393,31 @@ def test_large_records_are_not_fetched_ahead(site: Site, monkeypatch: pytest.Mon
     site.node.submitted = []
     assert client.ask("EVAL", "return redis.call('strlen', KEYS[2])", "2", "a", "{a}2") == b":30\r\n"
     assert sum(b"FETCH" in data for _group, data, _count, _write in site.node.submitted) == 2
+
+
+def send_counters(site: Site, *counts: int) -> list[Client]:
+    """Have clients send pipelines in one turn, whose scripts count in two keys of each client's own."""
+    clients, script = (
+        [site.client() for _ in counts],
+        "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])",
+    )
+    for number, (client, count) in enumerate(zip(clients, counts, strict=True)):
+        client.sock.sendall(request("EVAL", script, "2", f"{{a}}{number}", f"{{b}}{number}") * count)
+    site.tick()
+    return clients
+
+
+def test_rest_of_a_pipeline_follows_a_mixed_commit_that_had_its_first_jobs(site: Site, monkeypatch) -> None:
+    """The run's time is up in the middle of the second pipeline."""
+    execute = Run.execute
+    monkeypatch.setattr(Run, "execute", lambda run, jobs, *rest, **how: execute(run, jobs[:4], *rest, **how))
+    for client in send_counters(site, 3, 3, 3):
+        client.expect(b":1\r\n:2\r\n:3\r\n")
+
+
+def test_jobs_under_locks_share_their_outcome_beside_nodes_of_release_0_7(site: Site, monkeypatch) -> None:
+    site.node.semantics = RELEASE_0_7
+    monkeypatch.setattr(shared_batch.SharedBatch, "_begins_with_locks", True)
+    monkeypatch.setattr(shared_batch, "MixedCommit", None)
+    for client in send_counters(site, 1, 1, 1):
+        client.expect(b":1\r\n")

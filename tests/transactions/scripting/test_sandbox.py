@@ -185,6 +185,19 @@ def test_exception_of_the_host_is_not_seen_by_the_script(interpreter: Interprete
     assert run(interpreter, "return {pcall(redis.pcall, 'ping')}") == b"-host"
 
 
+def test_first_failure_of_a_callback_stands(interpreter: Interpreter) -> None:
+    """A checkpoint may come while Lua unwinds."""
+    calls = []
+
+    def unwind() -> None:
+        interpreter._guarded(FailingHost().call)(2, [])
+        interpreter._guarded(calls.append)("checkpoint")
+
+    with pytest.raises(AbortError):
+        interpreter._enter(0, unwind, ())
+    assert not calls
+
+
 @pytest.mark.parametrize(
     ("source", "reason"),
     [

@@ -11,8 +11,9 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.databases import prefix_of
-from redraft.base.resp import error
+from redraft.base.resp import CommandError, error
 from redraft.commands.context import Context
+from redraft.replica.state import stored_reads
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.engine import native_overlay
@@ -217,6 +218,14 @@ def test_commands_on_all_keys_see_the_writes_of_the_script(site: Site) -> None:
     until cursor == '0'
     return table.concat(found) .. redis.call('dbsize') .. redis.call('del', 'b') .. redis.call('randomkey')"""
     assert client.ask("EVAL", script, "0") == b"$7\r\nbcbc21c\r\n"
+
+
+def test_a_script_gets_the_error_of_a_group_that_refuses_a_random_key(site: Site, monkeypatch) -> None:
+    def refuse(_ctx, _words):
+        raise CommandError("ERR refused")
+
+    monkeypatch.setitem(stored_reads._ON_WHOLE_KEYSPACE, b"randomkey", refuse)
+    assert site.client().ask("EVAL", "return redis.pcall('randomkey')", "0") == b"-ERR refused\r\n"
 
 
 @pytest.mark.parametrize("call", ["call('keys', '*')", "pcall('keys', '*')", "call('scan', 0, 'count', 900)"])
