@@ -71,6 +71,7 @@ EXCHANGES = (
     ),
     Exchange(r"EVAL 'return 1' 0 => :1; TIME => \*2"),
     Exchange(rf"{_MULTI}; SCAN x => {_QUEUED}; DEL $k $x => {_QUEUED}; EXEC => \*2\r\n-ERR", lists_keys=True),
+    Exchange("EVAL 'return redis.call([[SCAN]],0,[[COUNT]],0)' 0 => -ERR syntax", lists_keys=True),
     Exchange(r"SCAN 0 MATCH $k => \*2; SCAN => -ERR wrong; SCAN 0 MATCH $k => \*2", lists_keys=True),
     Exchange(rf"SELECT $b => \+OK; {_MULTI}; FLUSHDB => {_QUEUED}; EXEC => \*1", audited=1),
     Exchange(rf"{_MULTI}; DBSIZE => {_QUEUED}|-CROSSSLOT; DISCARD => \+OK", "primary"),
@@ -104,7 +105,7 @@ EXCHANGES = (
     ),
     Exchange(
         r"ACL SETUSER narrow on nopass ~untouched* +@all => \+OK; AUTH narrow any => \+OK; "
-        "SORT $k BY * STORE $k => -ERR BY option"
+        "SORT $k BY * STORE $k => -ERR BY option; EVAL 'return 1' 1 $n => -NOPERM"
     ),
     Exchange(
         r"ACL SETUSER counter on nopass +dbsize => \+OK; AUTH counter any => \+OK; DBSIZE => :; "
@@ -151,6 +152,7 @@ WITH_SCRATCH_KEYS = (
         r"XREADGROUP GROUP g c STREAMS $s > => \*1; "
         r"XREADGROUP GROUP g d BLOCK 200 CLAIM 50 STREAMS $s > => \*1.*1-0|\*-1; DEL $s => :1"
     ),
+    Exchange("; ".join([f"RPUSH $s {'x' * 70} y z => :3", *[r"BLPOP $s 0.01 => \*2"] * 3])),
     Exchange(rf"SET $s {'x' * 700} => \+OK; STRLEN $s => :700; DEL $s => :1"),
     Exchange(rf"RPUSH $s {'x ' * 150} => :150; RENAME $s $t => \+OK; LLEN $t => :150; DEL $s $t => :1"),
     Exchange(

@@ -26,6 +26,7 @@ local function visit(key)
   local reply
   if ARGV[2] == "FIELDS" then reply = redis.call(command[1], command[2], key, unpack(command, 4))
   else reply = redis.call(command[1], key, unpack(command, 3)) end
+  if string.sub(key, -1) == "3" then redis.call("TIME") end
   visits[#visits + 1] = {key, reply}
   return reply
 end
@@ -51,7 +52,10 @@ else
 end
 return visits
 """
-"""ARGV has the command, the kind of loop and its arguments.  A sum fails if a counter is guessed absent."""
+"""ARGV has the command, the kind of loop and its arguments.  A sum fails if a counter is guessed absent.
+
+Some turns read the time, which a run has to repeat or renew after a wrong guess.
+"""
 ROW_LENGTH = 12
 ON_COUNTERS = ("GET $k", "INCRBY $k $v")
 ON_FIELDS = ("HGET $k $m", "HINCRBY $k $m $v")

@@ -26,6 +26,7 @@ from redraft.server.execution import command_checks, long_commands, queued_comma
 from redraft.server.execution.joined_pipeline import JoinedPipeline
 from redraft.server.execution.operations import MESSAGES
 from redraft.server.execution.planner import Planner
+from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.simulation.faults.sites.site import (
@@ -47,11 +48,14 @@ from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs import batch
 from redraft.transactions.jobs.job import Host
 from redraft.transactions.jobs.job_runs import Run
+from redraft.transactions.pauses import TransactionPauses
+from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.plan import WatchedKey
 from redraft.transactions.requests.transaction import LockedError, Retries
 from redraft.transactions.scripting import interpreter
 from redraft.transactions.workspace.guesses import GuessingReads
+from redraft.transactions.workspace.read_set import GroupView, ReadSet
 from redraft.transactions.workspace.workspace import Workspace
 
 
@@ -129,6 +133,42 @@ def _exceed_receipt(_rng: random.Random, fill_receipts: Method, *arguments: obje
         return fill_receipts(*arguments)
 
 
+def _exceed_joint_receipt(
+    rng: random.Random, fill_receipts: Method, of: batch.Batch[Any], *arguments: Any
+) -> Any:
+    """Do the same only if a delegation has several results, which few have."""
+    senders = [job.delegation for job in of._jobs[: len(arguments[-1])] if job.delegation is not None]
+    if len(set(senders)) < len(senders):
+        return _exceed_receipt(rng, fill_receipts, of, *arguments)
+    return fill_receipts(of, *arguments)
+
+
+def _end_run(
+    rng: random.Random, execute: Method, run: Run[Any], jobs: list[Any], *rest: object, **options: bool
+) -> None:
+    """Act as if the run's time were up after some job.  A single job would guess differently."""
+    execute(run, jobs[: rng.randint(2, max(2, len(jobs)))], *rest, **options)
+
+
+def _slow_down_script(_rng: random.Random, call: Method, host: ScriptHost, *command: object) -> Any:
+    """Act as if a local script had computed for long, while other nodes' jobs share its batch."""
+    if host.script.must_be_short and host.script.call.delegation is None:
+        host.script.mark_slow()
+    return call(host, *command)
+
+
+def _outdate_view(_rng: random.Random, latest_clock_ms: Method, reads: ReadSet, view: GroupView) -> Any:
+    """Act as if the machine had been suspended for nearly as long as an unconfirmed view lasts."""
+    return latest_clock_ms(reads, view) and view.clock_ms
+
+
+def _miss_pause(
+    _rng: random.Random, send: Method, pauses: TransactionPauses, ask: Method, needs_ms: float, _until: float
+) -> Any:
+    """Act as if a query had no time left to wait for its pause."""
+    return send(pauses, ask, needs_ms, pauses._node.now_ms())
+
+
 def _lose_race(rng: random.Random, _write: Method, node: NodeApi, _command: object) -> bytes:
     """Act as if another change of the libraries had come first, possibly after a long time."""
     sleep(rng.choice((0, node.config.capped_request_timeout_ms)))
@@ -203,4 +243,10 @@ REMOTE_SITES = {
     "replies are too large": Site(Host, "_counted", _exceed_replies, (0.01, 0.05)),
     "script is busy": Site(command_checks, "_check_not_busy", _run_long_script, (0.01, 0.05)),
     "group is set aside": Site(NodeApi, "refusal_of", returns(CLUSTERDOWN), SELDOM),
+    "delegate is unknown": Site(delegation, "destination_of", returns(None), (0.01, 0.05)),
+    "joint receipts are large": Site(batch.Batch, "_fill_receipts", _exceed_joint_receipt, SELDOM),
+    "run ends early": Site(Run, "execute", _end_run, OFTEN),
+    "script is slow": Site(ScriptHost, "_call", _slow_down_script, SELDOM),
+    "view is outdated": Site(ReadSet, "latest_clock_ms", _outdate_view, SELDOM),
+    "pause comes late": Site(TransactionPauses, "send", _miss_pause, OFTEN),
 }  # fmt: skip
