@@ -24,11 +24,13 @@ STEADY_MS = 1000
 
 class SharedFates:
     def __init__(self, cluster: Cluster, companions: Companions) -> None:
-        self._cluster, self._companions = cluster, companions
+        self._cluster, self.companions = cluster, companions
         self._writes = defaultdict[tuple[TransactionId, int], tuple[set[int], list[bytes]]](
             lambda: (set(), [])
         )
         """The groups and keys of each write.  An ordinary transaction is a single write."""
+        self._voters: dict[TransactionId, dict[int, frozenset[int]]] = {}
+        """The voters of all groups, as each transaction's coordinator knew them at its first PREPARE."""
         self._layout = _layout_of(cluster.founding)
         self._steady_from_us = 0
 
@@ -36,6 +38,7 @@ class SharedFates:
         assert self._cluster.running is not None
         topology = self._cluster.running.node.topology
         voters = {each.group_id: frozenset(each.voters) for each in topology.current.groups}
+        self._voters.setdefault(name, voters)
         if not self._is_steady():
             return
         keys_by_write: dict[int, list[bytes]] = defaultdict(list)
@@ -47,13 +50,18 @@ class SharedFates:
             groups.add(group)
             keys += own
             for key in keys:
-                if (others := self._companions(key)) is not None:
+                if (others := self.companions(key)) is not None:
                     needed = {voters.get(topology.group_of_slot[key_slot(each)]) for each in others}
                     needless = [each for each in groups if voters.get(each) not in needed]
                     Checker.LOCK_RULES.require(
                         not needless,
                         f"{name} ties {key!r} to the groups {needless}, which nobody has used with it",
                     )
+
+    def were_one_quorum(self, name: TransactionId, some: Collection[int], others: Collection[int]) -> bool:
+        """Return whether a group of each kind had the same voters when a transaction asked for its votes."""
+        voters = self._voters.get(name, {})
+        return any(voters[each] in map(voters.get, others) for each in some if each in voters)
 
     def _is_steady(self) -> bool:
         cluster, now_us = self._cluster, self._cluster.events.now_us

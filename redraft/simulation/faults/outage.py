@@ -1,7 +1,8 @@
 """Ends a run's faults with an *outage*, in which some nodes stay down after all else is healed.
 
 - A group whose voters are mostly up has a leader.
-- Such a group keeps a client's key locked only if one of its operations has used a lost group too.
+- Such a group keeps a client's key locked only if one of its operations has used a lost group too, or a
+  group that had the same voters when the votes were requested.
 
 The nodes die together, preferably as one of their groups is asked for a vote.
 """
@@ -13,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from redraft.accel.scan import key_slot
-from redraft.simulation.checkers.shared_fates import Companions
+from redraft.simulation.checkers.shared_fates import SharedFates
 from redraft.simulation.faults.injector import Faults
 from redraft.simulation.faults.points import Point, Points
 from redraft.simulation.world.event_queue import MS
@@ -32,9 +33,9 @@ COPES_MS = 8000
 
 
 class Outage:
-    def __init__(self, faults: Faults, points: Points, rng: random.Random, companions: Companions) -> None:
+    def __init__(self, faults: Faults, points: Points, rng: random.Random, fates: SharedFates) -> None:
         self.counts = Counter[str]()
-        self._faults, self._points, self._rng, self._companions = faults, points, rng, companions
+        self._faults, self._points, self._rng, self._fates = faults, points, rng, fates
         self._cluster, self._down = faults.context.cluster, faults.machines.kept_down
 
     def begin(self) -> None:
@@ -91,9 +92,11 @@ class Outage:
             for replica in process.node.leaders.led.values():
                 for name, vote in replica.applier.keyspace.transactions.votes.items():
                     for key in vote.keys or () if vote.phase in LOCKING else ():
-                        others = self._companions(key)
-                        if others is not None and lost.isdisjoint(
-                            slot_map[key_slot(each)] for each in others
+                        if (others := self._fates.companions(key)) is None:
+                            continue
+                        needed = {slot_map[key_slot(each)] for each in others}
+                        if lost.isdisjoint(needed) and not self._fates.were_one_quorum(
+                            name, lost.intersection(vote.groups), needed
                         ):
                             what = f"{name} keeps {key!r} locked {during}, though it needs no lost group"
                             yield ViolationError(Checker.UNLOCKING, what)

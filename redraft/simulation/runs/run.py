@@ -210,7 +210,8 @@ class Run(ABC):
         self.pipelines = Pipelines(cluster, self._applies, self.rng_of("pipelines"))
         MovedSlots(self._applies)
         self._commits = AtomicCommit(self._applies)
-        self._commits.on_prepare.append(SharedFates(cluster, self.pipelines.companions_of).prepares)
+        fates = SharedFates(cluster, self.pipelines.companions_of)
+        self._commits.on_prepare.append(fates.prepares)
         self.backups = Backups(cluster, self.rng_of("backups"), self._commits)
         self.caches = Caches(cluster, self.rng_of("caches"))
         self.fields = FieldClients(cluster, self.rng_of("fields"))
@@ -262,7 +263,7 @@ class Run(ABC):
         self.rare_outcomes = RareOutcomes(
             shape.rare_outcomes, self.rng_of("rare outcomes"), partial(cluster.trace_event, 0)
         )
-        self.outage = Outage(self.faults, self.points, self.rng_of("outage"), self.pipelines.companions_of)
+        self.outage = Outage(self.faults, self.points, self.rng_of("outage"), fates)
         self._counts += [self.aimed.counts, self.rare_outcomes.counts, self.outage.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         self.states = States(cluster)
