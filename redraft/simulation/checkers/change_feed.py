@@ -154,7 +154,8 @@ class ChangeFeeds:
     def settle(self) -> None:
         """Wait until the nodes that ask for changes have all those that they are owed now."""
         self._is_switching = False
-        feeds = [each.node.change_feed for each in self._cluster.processes]
+        # Without keyspace notifications, a node that has only subscribers doesn't listen.
+        feeds = [feed for each in self._cluster.processes if (feed := each.node.change_feed).is_listening]
         listeners = [_listener_of(feed) for feed in feeds if feed._is_tracking or feed._is_subscribed]
         due = [
             (each, group, owed) for each in listeners for group in each.owed for owed in each.unexcused(group)
