@@ -77,6 +77,8 @@ VALUE_BYTES = (1, 1, 70, 330)
 PAIRS_MAX = 24
 RACED_MEMBERS = [b"m%d" % at for at in range(11)] + [b"m" * (PACKED_STRING_BYTES_MAX + 1)]
 """Enough members for a read to last several turns.  The long one keeps the collection from being packed."""
+RACED_READS_MAX = 8
+"""The most raced reads in flight.  Tiny slices make them so slow that more would only form a queue."""
 RACE_MS = 15
 SCRIPT = b"""local replies, at = {}, 1
 while at < #ARGV do
@@ -119,6 +121,7 @@ class Values:
         self._pairs: list[_Pair] = []
         self._written: list[_Pair] = []
         self._open: dict[Then, Process] = {}
+        self._raced_reads: set[Then] = set()
         self._mean_us = self._number = 0
         cluster.on_death.append(self._process_died)
 
@@ -161,7 +164,10 @@ class Values:
         pair = _Pair("", [key], uses_front_end=False)
         # Each request needs its own callback.
         self._send(process, pair, [write], partial(answered), write=True)
-        self._send(process, pair, [read, read], answered, write=False)
+        self._raced_reads &= self._open.keys()
+        if len(self._raced_reads) < RACED_READS_MAX:
+            self._raced_reads.add(answered)
+            self._send(process, pair, [read, read], answered, write=False)
 
     def stop(self) -> None:
         self._mean_us = 0
