@@ -37,6 +37,7 @@ from redraft.node.transport.node_messages import (
     ExpireUrgently,
     ForwardBatch,
     ForwardRead,
+    ForwardStatus,
     LoadReport,
     Missed,
     Ordered,
@@ -115,7 +116,8 @@ def message_handlers(node: NodeParts) -> dict[type, Handler]:
         gateways[group].on_forward_read(peer, message)
 
     def on_batch_reply(peer: int, group: int, message: BatchReply) -> None:
-        node.change_feed.before_reply(peer, group)
+        if message.status == ForwardStatus.DONE:
+            node.change_feed.before_reply(peer, group)
         gateways[group].writes.on_batch_reply(peer, message)
 
     def on_support(peer: int, group: int, message: Any) -> None:

@@ -288,7 +288,7 @@ class ChangeFeed:
 
     def before_reply(self, peer: int, group: int) -> None:
         """Warn tracking clients if a leader answers a write before it has begun or resumed its reports."""
-        if self._is_tracking and self._reporters.get(group) != peer:
+        if self._is_tracking and group != TOPOLOGY_GROUP and self._reporters.get(group) != peer:
             self._lost()
 
     def _author(self, group: int, author: Author) -> int:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
+
 from redraft.node.keys.change_feed import ChangeListener
 from redraft.node.transport.keyspace_messages import KeysChanged
 from redraft.node.transport.node_messages import NO_GROUP, BatchReply, ForwardStatus
+from redraft.topology.state import TOPOLOGY_GROUP
 from tests.rules import checks, request_rules
 from tests.support.node.cluster_in_memory import elected_cluster, follower
 
@@ -53,3 +56,19 @@ def test_node_warns_before_it_passes_on_the_reply_of_a_leader_that_has_not_resum
     assert is_warned_by_reply()
     cluster.run(200)
     assert not is_warned_by_reply()
+
+
+@pytest.mark.parametrize(
+    ("group", "status"), [(TOPOLOGY_GROUP, ForwardStatus.DONE), (1, ForwardStatus.NOT_LEADER)]
+)
+def test_reply_that_can_follow_no_change_of_a_key_is_no_reason_for_a_warning(group, status):
+    """Each warning empties the caches of all tracking clients."""
+    cluster = elected_cluster()
+    number, other = sorted(set(cluster.nodes) - {cluster.leader()})
+    node = cluster.nodes[number]
+    node.change_feed.listener = listener = Mock(ChangeListener)
+    node.change_feed.set_tracking(on=True)
+    cluster.run(200)
+    listener.reset_mock()
+    node.on_frame(other, group, BatchReply(node.context.incarnation, 1, status, []))
+    listener.lost.assert_not_called()
