@@ -307,6 +307,17 @@ class Replica:
         return (changes := self.applier.keyspace.changes) is not None and changes.has_listeners
 
     @property
+    def reports_changes(self) -> bool:
+        """Whether this node leads the group, and has caught up enough to report to the change feed."""
+        has_caught_up = self.clock is not None or self.applier.applied_index == self.raft.commit_index
+        return self.leads and self.raft.committed_in_term and has_caught_up
+
+    @property
+    def withholds_changes(self) -> bool:
+        """Whether the replica records changes that it doesn't report, so that a reply could overtake them."""
+        return self.records_changes and not self.reports_changes
+
+    @property
     def outbox(self) -> Outbox:
         return self.applier.keyspace.outbox
 

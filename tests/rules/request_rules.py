@@ -191,7 +191,7 @@ CONFIRMATION_WAITS_FOR_BACKLOG = Rule(
 )
 CHANGES_REACH_LISTENERS = Rule(
     "A node with tracking clients gets each changed key once and in log order, unless it is warned of a "
-    "loss. While a group keeps its leader, this happens before the node answers the write.",
+    "loss. This happens before the node answers the write.",
     without_it="A client that has just written a key still finds the old value in its cache.",
 )
 MISSED_CHANGES_INVALIDATE_ALL = Rule(

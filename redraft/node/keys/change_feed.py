@@ -2,18 +2,17 @@
 
 While any node listens, every replica records the keys that it changes, and keeps a few seconds of history.  A
 leader sends an entry's changes to the listeners before it sends the entry's replies, and a new leader resends
-its history.  A listener also takes changes from its own replicas if they are faster, and drops duplicates by
-log index.
+its history once it has caught up.  Until then, it answers no writes of other nodes.  A listener also takes
+changes from its own replicas if they are faster, and drops duplicates by log index.
 
 When keyspace notifications are enabled, all nodes listen, but only nodes with matching subscribers or
 tracking clients *ask* for the changes.  The others receive them on a best-effort basis, within a
 `BroadcastBudget`.
 
 A listener that asks receives each change exactly once and in log order.  Tracking clients get it before their
-node answers the write, unless it is a new leader that has yet to catch up.  Otherwise the listener is
-notified that changes may have been lost.  That happens after a gap, when a link breaks, when groups are added
-or removed, when a replica can't continue the leader's reports, when a leader answers before it reports, and
-repeatedly while a leader is unreachable.
+node answers the write.  Otherwise the listener is notified that changes may have been lost.  That happens
+after a gap, when a link breaks, when groups are added or removed, when a replica can't continue the leader's
+reports, when a leader answers before it reports, and repeatedly while a leader is unreachable.
 
 Most of these lose nothing in the end, so `on_gap` separately reports the changes that will never arrive.
 """
@@ -188,8 +187,11 @@ class ChangeFeed:
             if gateway.replica is not None:
                 self.publish(gateway.replica)
 
-    def publish(self, replica: Replica) -> None:
-        """Deliver the key changes that a replica has recorded, and start its recording if necessary."""
+    def publish(self, replica: Replica, *, has_replies: bool = False) -> None:
+        """Deliver the key changes that a replica has recorded, and start its recording if necessary.
+
+        Replies can come without changes, if they repeat those of a batch that was part of a snapshot.
+        """
         group = replica.group.group_id
         if group == TOPOLOGY_GROUP:
             return
@@ -198,17 +200,14 @@ class ChangeFeed:
             backlog = self._backlogs[group] = ChangeBacklog(replica.applier)
         previous, changes = backlog.collect(self._context.now_ms(), KEPT_MS)
         assert not changes or changes[-1].index <= through, "a listener would get the change twice"
-        if (
-            replica.leads
-            and replica.raft.committed_in_term
-            and (replica.clock or through == replica.raft.commit_index)
-        ):
+        if replica.reports_changes:
             self._send(replica, backlog, changes)
             if changes and self._event_classes and self._must_ask:
                 self._broadcast(KeysChanged(group, previous, through, False, changes))
-        elif changes and group in self._heard:
+        elif (changes or has_replies) and group in self._heard:
             if previous <= self._delivered[group]:
-                self.on_changes(0, NO_GROUP, KeysChanged(group, previous, through, False, changes))
+                if changes:
+                    self.on_changes(0, NO_GROUP, KeysChanged(group, previous, through, False, changes))
             elif self._is_tracking:
                 # The leader has yet to report earlier entries, but this node is about to answer these writes.
                 self._lost()

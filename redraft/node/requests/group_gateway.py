@@ -44,7 +44,7 @@ class ChangePublisher(Protocol):
 
     is_recording: bool
 
-    def publish(self, replica: Replica) -> None:
+    def publish(self, replica: Replica, *, has_replies: bool = False) -> None:
         """Deliver the key changes that a replica has recorded, and start its recording if necessary."""
 
 
@@ -245,8 +245,9 @@ class GroupGateway(GroupQueues):
             feed.publish(replica)
         results = (self.prefetch or replica).apply(APPLY_SLICE_BYTES)
         if feed.is_recording:
-            feed.publish(replica)
-        self.writes.applied(results, leads=replica.raft.role is LEADER)
+            feed.publish(replica, has_replies=bool(results))
+        # A leader that is catching up applies batches of earlier terms, which their origins send again.
+        self.writes.applied(results, leads=replica.raft.role is LEADER and not replica.withholds_changes)
 
     # ---- time ----
 

@@ -183,7 +183,7 @@ class WritePath:
             status = ForwardStatus.NOT_LEADER
         elif (known := replica.applier.sessions.replies_to(origin, incarnation, sequence)) is not None:
             reached("a resent batch is answered from its session")
-            status, replies = _DONE, known
+            status, replies = (ForwardStatus.NOT_LEADER, []) if replica.withholds_changes else (_DONE, known)
         elif self._node.links.role_epochs[peer] < self._node.context.role.epoch and not uses_reserve(batch):
             replies = [FENCED]
         elif self._node.health.has_room_for(batch):

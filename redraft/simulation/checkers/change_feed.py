@@ -7,8 +7,7 @@ the keys that are owed at that moment, because the listener then forgets all tha
 - The changes of a group arrive in order, and those of an entry only once.
 - When a report reaches an entry, the entry's keys have arrived or are excused.  If they are skipped in the
   middle of a group's reports, any subscribers are told of a gap.
-- A node with tracking clients answers a write only when its entry's keys have arrived or are excused, unless
-  a later term has begun.
+- A node with tracking clients answers a write only when its entry's keys have arrived or are excused.
 - Once the faults have ended, a node that asks for the changes gets them all.
 """
 
@@ -30,7 +29,6 @@ from redraft.simulation.checkers.changed_keys import ChangedKeys
 from redraft.simulation.checkers.writes import Batch, Writes
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
-from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import replaced, wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
 
@@ -42,7 +40,6 @@ DELIVERED_MS = 3000
 @dataclass(slots=True)
 class _Owed:
     index: int
-    term: int
     keys: set[bytes]
     warnings: int
     """The number of warnings that the listener had got before the entry."""
@@ -81,8 +78,8 @@ class _Listener:
 
 
 class ChangeFeeds:
-    def __init__(self, cluster: Cluster, applies: FirstApplies, changed: ChangedKeys, writes: Writes) -> None:
-        self._cluster, self._applies, self._is_switching = cluster, applies, False
+    def __init__(self, cluster: Cluster, changed: ChangedKeys, writes: Writes) -> None:
+        self._cluster, self._is_switching = cluster, False
         changed.observers.append(self._applied)
         writes.on_answer.append(self._answered)
 
@@ -115,7 +112,7 @@ class ChangeFeeds:
             feed = process.node.change_feed if hasattr(process, "node") else None  # It may still be starting.
             if feed is not None and feed.is_listening and feed.listener is not None:
                 listener = _listener_of(feed)
-                listener.owed[group].append(_Owed(index, self._applies.term, keys, listener.warnings))
+                listener.owed[group].append(_Owed(index, keys, listener.warnings))
 
     def _on_changes(
         self, handle: Callable[..., None], feed: ChangeFeed, peer: int, of: int, report: KeysChanged
@@ -147,9 +144,7 @@ class ChangeFeeds:
         feed = cluster.running.node.change_feed if cluster.running is not None else None
         if feed is not None and feed._is_tracking and group in feed._heard:
             for owed in _listener_of(feed).unexcused(group):
-                if owed.index == batch.index:
-                    terms = (cluster.invariants.term_of(each.number, group) for each in cluster.processes)
-                    batch.require(max(terms) > owed.term, f"is answered before the change {owed}")
+                batch.require(owed.index != batch.index, f"is answered before the change {owed}")
 
     def settle(self) -> None:
         """Wait until the nodes that ask for changes have all those that they are owed now."""

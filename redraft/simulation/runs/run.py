@@ -225,7 +225,7 @@ class Run(ABC):
         )
         leases = Leases(cluster)
         self.reads, self.writes = Reads(cluster, leases), Writes()
-        self.feeds = ChangeFeeds(cluster, self._applies, ChangedKeys(self._applies), self.writes)
+        self.feeds = ChangeFeeds(cluster, ChangedKeys(self._applies), self.writes)
         self.batch_faults = BatchFaults(cluster, self.writes, self.rng_of("batch faults"))
         self.diagnostics = Diagnostics(cluster, self.rng_of("diagnostics"))
         self.visitors = Visitors(cluster, self.rng_of("visitors"))

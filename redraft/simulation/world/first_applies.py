@@ -17,8 +17,8 @@ class FirstApplies:
     def __init__(self) -> None:
         self.observers: list[Callable[[int, Applier], None]] = []
         """Callbacks that receive a group and its state after a new entry."""
-        self.kind = self.term = 0
-        """The kind and the term of that entry."""
+        self.kind = 0
+        """The kind of that entry."""
         self._indexes: dict[int, int] = {}
         self._applier: Applier | None = None
 
@@ -40,7 +40,7 @@ class FirstApplies:
     def _watched(self, applier: Applier, entries: Iterable[Entry]) -> Iterator[Entry]:
         for entry in entries:
             self._applier = applier if entry.index > self._indexes.get(applier.guard.group, 0) else None
-            self.kind, self.term = entry.kind, entry.term
+            self.kind = entry.kind
             yield entry
             self._report(applier)
 
