@@ -98,6 +98,11 @@ class Stream:
         last_id, max_deleted_id, _, entries_added, _, _ = _EXTRA.unpack_from(extra)
         return last_id, max_deleted_id, entries_added
 
+    @staticmethod
+    def groups_created_in(record: bytes) -> int:
+        """Return `groups_created` of a stream's record."""
+        return int(_EXTRA.unpack_from(collection_of(body_of(record))[1])[-1])
+
     @property
     def follows_redis_8(self) -> bool:
         """Whether the stream tracks radix tree nodes and computes lag like Redis 8, not like Redis 7.2."""

@@ -37,6 +37,7 @@ from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.splitmix import SplitMix64
+from redraft.commands.streams.stream import Stream
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Event, wait
@@ -83,10 +84,10 @@ _COPYING: Final = frozenset(
     name for name, row in ROWS.items() if row.group == "generic" and row.keys == (1, 2, 1)
 )
 """The commands after which a write set has all members of their first key."""
-_SUPPLYING: Final = _COPYING | {
-    name for name, row in ROWS.items() if row.group == "generic" and row.denied_on_oom
+_SUPPLYING: Final = (_COPYING | {b"xgroup|setid"}) | {
+    name for name, row in ROWS.items() if row.group in {"generic", "stream"} and row.denied_on_oom
 }
-"""Besides pushes and the commands of streams, these can give a blocked client an element."""
+"""Besides the writes to lists and sorted sets, these can give a blocked client an element."""
 _PLACEHOLDER: Final = bulk(b"")
 """The record with which a write set creates a key, so that its group sees a change in any case."""
 NEW_IDS: Final = 1 << 62
@@ -167,7 +168,7 @@ class Workspace:
         """The slots that contain keys on which clients are blocked."""
         self._filling: set[bytes] = set()
         self._filled: set[bytes] = set()
-        """The lists and sorted sets that earlier jobs have created in slots where clients are blocked."""
+        """The keys in which earlier jobs may have left an element for a blocked client."""
         self.has_seen_push = False
         """Whether a job has read a key that an earlier job filled, and a blocked client should see first."""
         self._has_written = self._has_shown_time = self._is_closed = False
@@ -338,8 +339,6 @@ class Workspace:
         row, words, size_max = command.row.resolve(command.words), command.words, self.size + SMALL_BYTES_MAX
         if row.name in _COPYING and self._member_bytes_of(words[1]) > SMALL_BYTES_MAX:
             raise AbortError(self.reads.too_large)
-        if self.waited_slots and row.group == "stream" and row.denied_on_oom:
-            self._filling.update(key for key in command.keys if key_slot(key) in self.waited_slots)
         written_max = self.engine.written_bytes + 2 * len(command.request) + SMALL_EDIT_BYTES_MAX
         self._steps_max = SMALL_STEPS_MAX
         try:
@@ -368,7 +367,7 @@ class Workspace:
         engine = self.engine
         for key in self._filling:
             record = engine.get(key_slot(key), key) if key in engine.stored else None
-            if record and (type_of(record) == STREAM or not _has_type_of(engine.stored[key], record)):
+            if record and (_may_have_consumers(record) or not _has_type_of(engine.stored[key], record)):
                 self._filled.add(key)
         self._filling.clear()
         if self.footprints is not None:
@@ -651,6 +650,10 @@ class WorkspaceUsage:
         if self._node.config.maxmemory_policy.endswith("lfu"):
             keys = [key for key in keys for _ in range(min(self._count(key), COUNTED_USES_MAX))]
         self._node.keys_used(uses_of(keys))
+
+
+def _may_have_consumers(record: bytes) -> bool:
+    return type_of(record) == STREAM and Stream.groups_created_in(record) > 0
 
 
 def _has_type_of(stored: bytes | None, record: bytes) -> bool:

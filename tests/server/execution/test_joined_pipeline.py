@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 import weakref
+from unittest import mock
 
 import pytest
 
@@ -246,19 +247,23 @@ def test_locked_key_fails_only_its_command(site):
     other.expect(b":1\r\n")
 
 
+ON_STREAM = (
+    "EVAL redis.call('XADD','a','1','job',1)redis.call('XGROUP','CREATE','a','g','$') 1 a",
+    "XREADGROUP GROUP g w BLOCK 0 STREAMS a >",
+)
+TAKE_ENTRY = "EVAL return(redis.call('XREADGROUP','GROUP','g','c','STREAMS','a','>')) 1 a"
+
+
 @pytest.mark.parametrize(
     ("node", "before", "wait", "give", "take"),
     [
         (1, "PING", "BLPOP a 0", "RPUSH a job", "LPOP a"),
         (2, "RPUSH {a}1 job", "BLPOP a 0", "RENAME {a}1 a", "LPOP a"),
         (1, "RPUSH {a}1 job", "BLPOP a 0", f"{CALL} {{a}}1 RENAME a", "LPOP a"),
-        (
-            3,
-            "XGROUP CREATE a g 0 MKSTREAM",
-            "XREADGROUP GROUP g w BLOCK 0 STREAMS a >",
-            "XADD a * job 1",
-            "XREADGROUP GROUP g c STREAMS a >",
-        ),
+        (3, *ON_STREAM, "XADD a * job 1", "XREADGROUP GROUP g c STREAMS a >"),
+        (1, *ON_STREAM, f"{CALL} a XADD * job 1", TAKE_ENTRY),
+        (2, *ON_STREAM, "XGROUP SETID a g 0", "XREADGROUP GROUP g c STREAMS a >"),
+        (1, *ON_STREAM, "EVAL redis.call('XGROUP','SETID','a','g',0) 1 a", TAKE_ENTRY),
     ],
 )
 def test_blocked_client_gets_an_element_before_the_rest_of_the_pipeline(node, before, wait, give, take):
@@ -270,6 +275,19 @@ def test_blocked_client_gets_an_element_before_the_rest_of_the_pipeline(node, be
         post(client, f"{give}; {CALL} b INCR; {take}")
         assert [client.next() for _ in range(3)][1:] == [1, None]
         assert b"job" in worker.reply()
+
+
+def test_stream_without_consumer_groups_does_not_end_a_batch():
+    """Scripts of job queues log events to such a stream, in the slot in which their workers are blocked."""
+    with ServedCluster() as served:
+        worker, client = served.client(1), served.client(1)
+        client.call("XADD", "{a}1", "*", "event", "1")
+        post(worker, "BLPOP a 0")
+        served.run(100)
+        with mock.patch.object(workspace, "observed_keys") as observed_keys:
+            post(client, f"{CALL} {{a}}1 XADD * event 2; {CALL} b INCR; {CALL} {{a}}1 XLEN")
+            assert [client.next() for _ in range(3)][1:] == [1, 2]
+        observed_keys.assert_not_called()
 
 
 @checks(transaction_rules.WATCH_MISSES_NO_CHANGE)
