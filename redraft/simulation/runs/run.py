@@ -413,5 +413,6 @@ class Run(ABC):
         )
         for workload in self._workloads:
             workload.check()
+        self._converge()  # A check may have waited for the last write of a scenario that a fault cut short.
         progress.check_replicas(self.cluster)
         leftovers.check_leftovers(self.cluster)

@@ -98,7 +98,7 @@ class Races:
 
     @property
     def have_ended(self) -> bool:
-        return not any(race.clients for race in self._races)
+        return not (self.unanswered or any(race.clients for race in self._races))
 
     def stop(self) -> None:
         self._active = False
