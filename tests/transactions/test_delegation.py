@@ -569,3 +569,16 @@ def test_sequenced_bundle_does_not_take_the_element_of_a_blocked_client(site):
     post_all(pusher, ["MULTI"], ["RPUSH", "b", "x"], ["INCR", "c"], ["EXEC"])
     post_all(deleter, ["DEL", "b", "c"])
     assert worker.next() == ["b", "x"]
+
+
+def test_script_without_keys_does_not_depend_on_the_group_of_its_pipeline(site, monkeypatch):
+    """If that group were lost, the origin could not know whether the script has run."""
+    client, coordinator = site.client(ORIGIN), site.fronts[ORIGIN].coordinator
+    count_up = known(client, COUNT)
+    coordinator.contended.add([b"b"])
+    with delegations(COMMITTED):
+        assert call_all(client, count_up, ("EVAL", "return 7", 0)) == [1, 7]
+    monkeypatch.setattr(coordinator.quorums, "review", lambda: None)
+    coordinator.quorums.differ = True
+    with delegations():
+        assert call_all(client, count_up, ("EVAL", "return 7", 0)) == [2, 7]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.replica.proposals import CLUSTERDOWN
+from redraft.replica.proposals import CLUSTERDOWN, TIMEOUT
 from redraft.transactions import coordinator
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import PERIOD_MS, SEQUENCED_KEYS_MAX
@@ -237,3 +237,33 @@ def test_reader_does_not_fail_with_another_whose_group_is_lost_before_its_valida
     stuck, spared = send_together(site, *reads)
     lost.pop().fail(CLUSTERDOWN)
     assert (stuck.reply(), spared.reply()) == (CLUSTERDOWN, b":0\r\n")
+
+
+KEYLESS = request("EVAL", "return redis.call('publish', 'news', 'hello')", "0")
+UNDECLARED = "for _, key in ipairs(ARGV) do redis.call('incr', key) end"
+
+
+@pytest.mark.parametrize(
+    "pipelines",
+    [
+        [request("EVAL", UNDECLARED, "0", "a", "b"), KEYLESS],
+        [request("EVAL", UNDECLARED, "0", "a", "b") + KEYLESS],
+        [script("a b") + KEYLESS],
+        [script("{b}2 c"), script("a b") + KEYLESS],
+    ],
+    ids=["other client", "undeclared keys", "declared keys", "mixed commit"],
+)
+def test_script_that_uses_no_key_does_not_time_out_with_its_batch(site, pipelines):
+    subscriber = site.client()
+    subscriber.ask("SUBSCRIBE", "news")
+    lost = fail_group(site, b"PREPARE")
+    *_, spared = send_together(site, *pipelines)
+    answered = 0
+    for _ in range(40):
+        site.tick(500)
+        for each in lost[answered:]:
+            answered += 1
+            each.fail(TIMEOUT)
+    assert locks(site, 1) == [[b"b"]]
+    assert spared.read().endswith(ONE)
+    assert subscriber.read().count(b"hello") == 1

@@ -57,9 +57,10 @@ from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.batching.quorums import Quorums, groups_of
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs.attempt import Attempt, UnconfirmedError
-from redraft.transactions.jobs.commit_choice import choose, unfit_delegations
+from redraft.transactions.jobs.commit_choice import choose, may_go_together, unfit_delegations
 from redraft.transactions.jobs.job import (
     UNWANTED,
+    Job,
     JobKind,
     JobT,
     by_sender,
@@ -249,7 +250,7 @@ class Batch(Generic[JobT]):
             return None
         if self._split_for_delegate():
             return self._message()
-        if any(map(_PIPELINE, jobs)) and not self._context.quorums.are_alike([job.keys for job in jobs]):
+        if any(map(_PIPELINE, jobs)) and not may_go_together(self._context.quorums, jobs):
             return None
         kind.prepare_to_send(jobs)
         if (destination := find_destination()) is None:  # The route has changed during a wait.
@@ -564,7 +565,10 @@ class Batch(Generic[JobT]):
 
     def _tracks(self, jobs: list[JobT], /) -> bool:
         """Return whether a run must record each job's keys, because the jobs may need different quorums."""
-        return len(jobs) > 1 and (self._must_track or self._running.history.has_spanned_quorums)
+        may_need_none = self._context.quorums.differ and not all(map(_KEYS, jobs))
+        return len(jobs) > 1 and (
+            may_need_none or self._must_track or self._running.history.has_spanned_quorums
+        )
 
     def _may_mix(self, _workspace: Workspace, /) -> bool:
         """Return whether the jobs that have run can have separate outcomes."""
@@ -691,6 +695,7 @@ class Batch(Generic[JobT]):
         try:
             attempt.commit(workspace, self._jobs[0].author if len(outcomes) == 1 else 0, delegations)
         except AbortError as failure:
+            local = [(at, job) for at, job in enumerate(self._jobs[: len(outcomes)]) if not job.delegation]
             self._hand_back(delegations, Delegation.ask_for_recall)
             if len(self._failures) > failed_groups and len(outcomes) > 1:
                 return False  # A group hasn't confirmed the reads.  The next run fails only its own jobs.
@@ -698,7 +703,11 @@ class Batch(Generic[JobT]):
             if failure.reply == self._kind.too_large and len(outcomes) > 1:
                 self._jobs_max = tries.jobs_max = 1
                 return False
-            self._answer(0, [outcome_of_error(failure.reply)] * len(own))
+            failed = outcome_of_error(failure.reply)
+            self._answer(
+                0,
+                [outcomes[at] if spare(attempt, workspace, at, job, failed) else failed for at, job in local],
+            )
             return True
         workspace.messages.stamp = attempt.stamp(workspace.reads)
         if delegations:
@@ -811,6 +820,22 @@ class Batch(Generic[JobT]):
         count = sum(job.delegation is None for job in failed)
         self._hand_back(delegations_of(failed))
         self._answer(0, [outcome] * count)
+
+
+def spare(attempt: Attempt, workspace: Workspace, at: int, job: Job, failed: Outcome) -> bool:
+    """If a job has needed no group, publish its messages although its commit has failed, and return True.
+
+    A pipeline may repeat what has had no effect, and none of its jobs may overtake that.
+    """
+    if workspace.footprints is None or workspace.reads.locked is None:
+        return False
+    footprint = workspace.footprints[at]
+    if job.keys or footprint.keys or (job.pipeline and not failed.reply.startswith(b"-TIMEOUT")):
+        return False
+    workspace.messages.stamp = attempt.stamp(workspace.reads, {})
+    for action in footprint.deferred:
+        action()
+    return True
 
 
 def _keys_read(reads: GuessingReads) -> list[bytes]:

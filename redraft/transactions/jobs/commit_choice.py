@@ -37,6 +37,13 @@ def choose(
     return chosen + others, len(chosen) if others else len(uses)
 
 
+def may_go_together(quorums: Quorums, jobs: Sequence[Job]) -> bool:
+    """Return whether jobs may share a delegation.  A script that declares no key may need no group at all."""
+    if quorums.differ and keys_of(jobs) and not all(job.keys or job.has_fallback for job in jobs):
+        return False
+    return quorums.are_alike([job.keys for job in jobs])
+
+
 def unfit_delegations(quorums: Quorums, jobs: Sequence[Job], uses: list[list[bytes]]) -> list[Delegation]:
     """Return the delegations whose jobs can't have one outcome, which also depends on the session group."""
     end, unfit = 0, []

@@ -20,7 +20,7 @@ from redraft.transactions.batching.batches import await_wave
 from redraft.transactions.batching.quorums import groups_of
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.jobs.attempt import Attempt
-from redraft.transactions.jobs.batch import Batch, BatchPhase, Tries
+from redraft.transactions.jobs.batch import Batch, BatchPhase, Tries, spare
 from redraft.transactions.jobs.job import UNWANTED, JobT, by_sender, delegations_of, keys_of, sender_of
 from redraft.transactions.jobs.mixed_jobs import NO_WRITE, MixedJobs
 from redraft.transactions.requests.outcomes import AbortError, Outcome, outcome_of_error
@@ -160,7 +160,9 @@ class SharedBatch(Batch[JobT]):
         self._context.count(workspace)
         keys = mixed.keys_by_write() if attempt.is_stamped else {}
         stamp_of = cache(lambda write: attempt.stamp(reads, keys[write])) if keys else lambda _write: None
-        tries.has_lost_jobs = self._take_verdicts(verdicts, mixed.writes, outcomes, workspace, stamp_of)
+        tries.has_lost_jobs = self._take_verdicts(
+            verdicts, mixed.writes, outcomes, attempt, workspace, stamp_of
+        )
         return True
 
     def _done(self, answered: int) -> None:
@@ -172,6 +174,7 @@ class SharedBatch(Batch[JobT]):
         verdicts: Iterable[Verdict],
         writes: list[int],
         outcomes: list[Outcome],
+        attempt: Attempt,
         workspace: Workspace,
         stamp_of: Callable[[int], Stamp | None],
     ) -> bool:
@@ -200,6 +203,8 @@ class SharedBatch(Batch[JobT]):
                     continue
                 for at, failure in enumerate(ended[:count], first):
                     results.append(outcome_of_error(failure.reply) if failure else outcomes[at])
+                    if failure and spare(attempt, workspace, at, jobs[at - first], results[-1]):
+                        results[-1] = outcomes[at]
                     for action in () if failure else footprints[at].deferred:
                         workspace.messages.stamp = stamp_of(writes[at])
                         action()
