@@ -8,10 +8,13 @@ from __future__ import annotations
 import pytest
 
 from redraft.replica.proposals import CLUSTERDOWN, TIMEOUT
+from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions import coordinator
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import PERIOD_MS, SEQUENCED_KEYS_MAX
 from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.jobs.attempt import Attempt
+from redraft.transactions.jobs.batch import Batch
 from redraft.transactions.jobs.shared_batch import SequencedBatch
 from redraft.transactions.requests.outcomes import TOO_LATE
 from tests.rules import checks, transaction_rules
@@ -267,3 +270,45 @@ def test_script_that_uses_no_key_does_not_time_out_with_its_batch(site, pipeline
     assert locks(site, 1) == [[b"b"]]
     assert spared.read().endswith(ONE)
     assert subscriber.read().count(b"hello") == 1
+
+
+def vary_keys(monkeypatch, *runs):
+    """Return a script whose attempts all take locks, and each use "b" and the next of these sets of keys."""
+    begin, later = Batch._begin_attempt, iter(runs)
+
+    def begin_with_other_keys(batch, tries, **options):
+        batch._jobs[0].words[4:] = next(later).encode().split()
+        return begin(batch, tries, **options)
+
+    monkeypatch.setattr(Batch, "_begin_attempt", begin_with_other_keys)
+    monkeypatch.setattr(Batch, "_begins_with_locks", True)
+    monkeypatch.setattr(Batch, "_found_earlier", lambda _batch: [b"{b}0", b"a"])
+    return request("EVAL", f"{UNDECLARED} return redis.call('incr', KEYS[1])", "1", "b")
+
+
+def test_key_that_only_an_earlier_run_wanted_does_not_stay_locked(site, monkeypatch):
+    fail_group(site, b"PREPARE")
+    (client,) = send_together(site, vary_keys(monkeypatch, "{b}1 a", "{b}2 a", "{b}3 a"))
+    assert reply_within(site, client, 500) == b""
+    assert list(map(sorted, locks(site, 1))) == [[b"b", b"{b}3"]]
+
+
+def test_group_that_only_an_earlier_run_wanted_does_not_vote(site, monkeypatch):
+    (client,) = send_together(site, vary_keys(monkeypatch, "{b}1 c a", "c"))
+    assert (reply_within(site, client, 500), prepared(site)) == (ONE, [1, 2])
+    assert locks(site, 1) == locks(site, 2) == locks(site, 3) == []
+
+
+def test_conflict_brings_back_the_locks_of_earlier_runs(site, monkeypatch):
+    """Otherwise a script that takes turns on a few hot keys might never hold the lock that it needs."""
+    commit, unlocked = Attempt.commit, []
+
+    def commit_only_under_locks(attempt, workspace, *rest):
+        if keys := workspace.reads.unlocked(workspace.reads.wanted):
+            unlocked.append(keys)
+            raise ConflictError
+        commit(attempt, workspace, *rest)
+
+    monkeypatch.setattr(Attempt, "commit", commit_only_under_locks)
+    (client,) = send_together(site, vary_keys(monkeypatch, "{b}1 a", "{b}2 a", "{b}3 a", "{b}1 a"))
+    assert (reply_within(site, client, 500), unlocked) == (ONE, [[b"{b}3"]])

@@ -263,6 +263,12 @@ class Commit:
             # A group whose leader ended the lease has recorded a no vote, which must be forgotten.
             self.steps.forget(self.leased, self._word)
 
+    def keep_leases_in(self, groups: Collection[int]) -> None:
+        """Unlock all other groups, in which nothing was read.  They must not be asked for a vote."""
+        assert self._phase is CommitPhase.LOCKED
+        self.leave(set(self.leased).difference(groups))
+        self.leased = [group for group in self.leased if group in groups]
+
     def _keep_leases(self, owner: Task) -> None:
         """Renew the leases, and give them up if their owner waits for a group without a leader."""
 

@@ -70,6 +70,8 @@ class Attempt:
         """The time on the request clock at which the attempt stops waiting for locks and leaders."""
         self.has_barrier = False
         """Whether the attempt began at an open barrier in its groups (`redraft.node.requests.barriers`)."""
+        self.leaves_unused_groups = False
+        """Whether groups that the commit doesn't need are unlocked instead of being asked for a vote."""
         self.on_sent: Callable[[], None] | None = None
         """Called once a write set that needs no votes is on its way."""
         self._name: tuple[int, int, int] | None = None
@@ -181,9 +183,10 @@ class Attempt:
             )
             if has_all_locks:  # The vote frees the keys that were only read, but the views were under locks.
                 commit.positions = None
-            commit.vote(
-                _branches(workspace, writes, delegated), frees_reads=has_all_locks, latest_ms=latest_ms
-            )
+            branches = _branches(workspace, writes, delegated)
+            if self.leaves_unused_groups:
+                commit.keep_leases_in(views.keys() | branches.keys())
+            commit.vote(branches, frees_reads=has_all_locks, latest_ms=latest_ms)
             if commit.may_answer_early and not any(map(_IS_LISTENING, delegations)):
                 self.decided = commit
             else:

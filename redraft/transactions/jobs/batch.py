@@ -48,6 +48,7 @@ from redraft.base.limits import (
 )
 from redraft.base.resp import error
 from redraft.commands.errors import LEADER_WENT_SILENT
+from redraft.commands.gates import EARLY_UNLOCK
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import sleep
@@ -144,7 +145,7 @@ class _RedoError(Exception):
 class Tries(Retries):
     """What all attempts to commit the same leading jobs share."""
 
-    __slots__ = ("has_lost_jobs", "has_relocked", "jobs_max", "patient_until_ms", "seed")
+    __slots__ = ("has_lost_jobs", "has_relocked", "jobs_max", "patient_until_ms", "put_aside", "seed")
 
     jobs_max: int
     """The most jobs that this commit may include, for its size, its quorums or a blocked client's sake."""
@@ -156,6 +157,8 @@ class Tries(Retries):
     """Whether a mixed commit has left out jobs for a conflict."""
     has_relocked: bool
     """Whether an attempt was redone to lock exactly the keys that the jobs have used."""
+    put_aside: list[bytes]
+    """The locks that an attempt does without.  A conflict brings them back, or it could recur for ever."""
 
     @property
     def elapsed_ms(self) -> float:
@@ -355,6 +358,7 @@ class Batch(Generic[JobT]):
         tries = Tries(node, self._optimistic_tries, self._has_priority)
         tries.jobs_max, tries.seed = min(self._jobs_max, self._run_max), random.getrandbits(63)
         tries.patient_until_ms, tries.has_lost_jobs, tries.has_relocked = inf, False, False
+        tries.put_aside = []
         self._run_max = min(2 * self._run_max, sys.maxsize)
         # A dict keeps the keys in a deterministic order.  None means all keys.
         to_lock: dict[bytes, None] | None = {}
@@ -385,7 +389,7 @@ class Batch(Generic[JobT]):
                 self._needs_round = True
             except ConflictError as conflict:
                 attempt.release()
-                read = reads.wanted
+                read, tries.put_aside = reads.wanted + tries.put_aside, []
                 if has_barrier and self._contended and reads.has_guessed:  # Every fetch ends the barrier.
                     tries.optimistic_tries = 0
                 count = len(self._jobs)
@@ -688,7 +692,7 @@ class Batch(Generic[JobT]):
         """Commit and answer the jobs that have run.  Return False if they must run again."""
         delegations = delegations_of(self._jobs[: len(outcomes)])
         if workspace.reads.locked and self._context.quorums.differ and _may_vote(attempt, workspace):
-            self._check_locks(tries, workspace.reads, len(outcomes))
+            self._check_locks(tries, attempt, workspace.reads, len(outcomes))
         own = list(compress(outcomes, map(not_, map(_DELEGATION, self._jobs))))
         self._enter(BatchPhase.COMMITTING)
         sent_ms, failed_groups = self._node.now_ms(), len(self._failures)
@@ -770,14 +774,23 @@ class Batch(Generic[JobT]):
             self._jobs, tries.jobs_max = jobs, count
         return count == len(uses)
 
-    def _check_locks(self, tries: Tries, reads: GuessingReads, count: int) -> None:
-        """An ordinary vote covers all leases, so these must not include other jobs' keys or quorums."""
+    def _check_locks(self, tries: Tries, attempt: Attempt, reads: GuessingReads, count: int) -> None:
+        """An ordinary vote covers all leases, so these must not include other runs' keys or quorums.
+
+        Keys may vary from run to run.  After one try with the used keys, the locks therefore only get fewer.
+        """
         used, locked = keys_of(self._jobs[:count]) + _keys_read(reads), list(reads.locked or ())
-        if tries.has_relocked or set(used).issuperset(locked):
+        unused = set(locked).difference(used)
+        if not unused or not self._context.quorums.are_spanned_by(used + locked):
             return
-        if self._context.quorums.are_spanned_by(used + locked):
-            tries.jobs_max, tries.has_relocked = count, True
-            raise _RedoError(used)
+        if tries.has_relocked:
+            if not reads.unlocked(used) and self._node.semantics >= EARLY_UNLOCK:
+                attempt.leaves_unused_groups = True  # The vote frees the other keys.
+                return
+            tries.put_aside += locked
+            used = [key for key in locked if key not in unused]
+        tries.jobs_max, tries.has_relocked = count, True
+        raise _RedoError(used)
 
     # ---- answers ----
 
