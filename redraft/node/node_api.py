@@ -5,7 +5,7 @@ All calls are synchronous, and must be made on the event loop's thread.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -321,6 +321,11 @@ class NodeApi:
     @property
     def groups(self) -> Sequence[Group]:
         return self._topology.cluster.groups
+
+    @property
+    def moving_groups(self) -> Collection[int]:
+        """The groups whose voters may still differ from those in `groups`."""
+        return self._topology.reconfiguring
 
     @property
     def migrations(self) -> Sequence[MigrationRecord]:

@@ -7,7 +7,10 @@ import pytest
 from redraft.base.resp import error
 from redraft.cli.client.status_view import locks_table
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_LEADER, SLOT_LOCKED, locked_for_group
+from redraft.node.control.topology_client import TopologyClient
 from redraft.tools.status import GroupRow, LockRow, Report
+from redraft.topology.state import Place
+from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.jobs.job_queues import JobQueues
 from redraft.transactions.requests.transaction import Sharing
 from tests.rules import checks, transaction_rules
@@ -164,3 +167,19 @@ def test_status_shows_the_locks_that_wait_for_a_group(monkeypatch: pytest.Monkey
         "b and 4 more",
         "group 3 (no leader)",
     ]
+
+
+def test_group_is_a_quorum_of_its_own_while_it_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    """From the moment that a node learns of the move, even if the wanted voters are those of the others."""
+    with ServedCluster() as site:
+        node, quorums = site.cluster.nodes[1], site.fronts[1].coordinator.quorums
+        monkeypatch.setattr(Coordinator, "review", lambda _coordinator: None)
+        for voters, settled in ((1, 2), 2), ((1, 2, 3), 1):
+            TopologyClient(node.context, node.requests.submit).put(Place(3, voters))
+            while not node.topology.reconfiguring:
+                site.run(1)
+            while node.topology.reconfiguring:
+                assert (quorums.differ, len(quorums.of_groups([1, 2, 3]))) == (True, 2)
+                site.run(10)
+            assert len(quorums.of_groups([1, 2, 3])) == settled
+        assert not quorums.differ

@@ -25,13 +25,18 @@ class Quorums:
         """Whether there may be several quorums.  Otherwise, any operations may share an outcome."""
 
     def review(self) -> None:
-        """Catch up with the topology.  Until then, a new group counts as a quorum of its own."""
+        """Catch up with the topology.  Until then, a new group counts as a quorum of its own.
+
+        So does a group that is moving, because the topology has only the voters that it should get.
+        """
         firsts: dict[frozenset[int], int] = {}
+        moving = self._node.moving_groups
         self._names = {
             group.group_id: firsts.setdefault(frozenset(group.voters), group.group_id)
             for group in self._node.groups
+            if group.group_id not in moving
         }
-        self.differ = len(firsts) > 1
+        self.differ = len(firsts) + len(moving) > 1
 
     def of_groups(self, groups: Iterable[int]) -> frozenset[int]:
         return frozenset([self._names.get(group, group) for group in groups])

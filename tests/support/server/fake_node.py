@@ -332,6 +332,10 @@ class FakeNode:
     def groups(self) -> Sequence[Group]:
         return self.map.groups
 
+    @property
+    def moving_groups(self) -> Sequence[int]:
+        return ()
+
     def objection(self, _command: Command) -> Refused | None:
         return self.refusal
 
