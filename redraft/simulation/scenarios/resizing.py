@@ -27,7 +27,8 @@ class Moves:
         self._stage = stage
         self._filling: dict[int, set[tuple[int, int]]] = {}
         """Maps each leader to the (group, learner) pairs that it is bringing up to date."""
-        self._made: set[tuple[int, int]] = set()
+        self._made: dict[tuple[int, int], int] = {}
+        """Maps each pair to the leader that has begun its move.  A later leader can't help inheriting it."""
         self._at_once = 0
         stage.cluster.on_tick.append(self._ticked)
 
@@ -38,11 +39,11 @@ class Moves:
             if group != TOPOLOGY_GROUP and replica.leads
             for learner in replica.raft.configuration.learners
         }
+        own = [each for each in filling if self._made.setdefault(each, process.number) == process.number]
         Checker.LAYOUT.require(
-            len(filling) <= self._stage.cluster.config.controller_sends_per_node,
-            f"node {process.number} fills {len(filling)} replicas at once",
+            len(own) <= self._stage.cluster.config.controller_sends_per_node,
+            f"node {process.number} fills {len(own)} replicas at once",
         )
-        self._made |= filling
         self._at_once = max(self._at_once, len(set().union(*self._filling.values())))
 
     def expect(self, change: Callable[[], object], nodes: set[int], moves: int) -> None:
@@ -50,7 +51,7 @@ class Moves:
 
         At most `moves` + 1 replicas may move, and several must move concurrently.
         """
-        stage, self._made, self._at_once = self._stage, set(), 0
+        stage, self._made, self._at_once = self._stage, {}, 0
         change()
 
         def is_even() -> bool:
