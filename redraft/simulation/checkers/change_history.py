@@ -142,7 +142,9 @@ class ChangeHistory:
     def _describes(self, copied: Value | None, stored: Value | None) -> bool:
         if copied and stored and copied.content is None and stored.content:
             size = sum(len(name) + len(value) for name, value in stored.content.items())
-            return size > self.rule.value_bytes and copied == stored._replace(content=None)
+            # The stored size of a hash also has its overhead, and expired fields until they are removed.
+            may_be_large = size > self.rule.value_bytes or stored.type == b"hash"
+            return may_be_large and copied == stored._replace(content=None)
         return copied == stored
 
     @property
@@ -169,6 +171,7 @@ class ChangeHistory:
         else:
             content = {name: value for name, value in fields.items() if name.startswith(b"value")}
             is_whole = b"omitted" not in fields
+            self._require(is_whole or int(fields[b"omitted"]) > self.rule.value_bytes, f"has {fields}")
             self.copy[key] = Value(fields[b"type"], b"expires" in fields, content if is_whole else None)
         if key.startswith(LEDGER):
             self._require(b"value" in fields, f"has {fields}")
