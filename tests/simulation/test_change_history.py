@@ -72,6 +72,8 @@ def test_copy_must_equal_the_data() -> None:
 
 @pytest.mark.parametrize(("size", "is_wrong"), [(1, True), (30, False)])
 def test_only_a_large_value_may_be_omitted(size: int, is_wrong: bool) -> None:
-    history = history_of({b"key": b"watched:a", b"type": b"string", b"omitted": b"%d" % size})
+    history = history_of({b"key": b"watched:a", b"type": b"string", b"omitted": b"30"})
     data = {b"watched:a": Value(b"string", False, {b"value": bytes(size)})}
     assert bool(history.differences(data)) is is_wrong
+    with pytest.raises(ViolationError, match="omitted"):
+        history_of({b"key": b"watched:a", b"type": b"hash", b"omitted": b"1"})

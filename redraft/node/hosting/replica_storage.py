@@ -98,6 +98,10 @@ class ReplicaStorage:
         """Return the format of the files of a group's store, or "" if they can't be sent."""
         return ""
 
+    def has_earlier_copy(self, group: int) -> bool:  # noqa: ARG002
+        """Return whether the last process has left a copy of a group's store, which it was sending."""
+        return False
+
     def sent_store(self, group: int) -> SentStore:
         """Return a group's store for transferring its files.  Requires a nonempty `file_format`."""
         raise NotImplementedError
@@ -193,6 +197,9 @@ class DiskStorage(ReplicaStorage):
             partial(self._worker.submit, lane=Lane.SENDING),
             scheduler,
         )
+
+    def has_earlier_copy(self, group: int) -> bool:
+        return self.outgoing.has_leftover(f"{group}-")
 
     def is_prepared(self, group: int) -> bool:
         return group in self._prepared

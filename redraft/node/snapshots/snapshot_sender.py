@@ -375,9 +375,9 @@ class SnapshotSender:
 
     def pinned_index(self, group: int) -> int | None:
         """Return the index after which followers being sent snapshots need a group's log, or None."""
-        replica, is_new = self._replicas[group], self._context.now_ms() - self._context.started_ms < NOTICE_MS
-        if is_new and replica.disk is not None and self._sources.storage.outgoing.has_leftover(f"{group}-"):
-            return replica.raft.log.first_index - 1  # A notice may yet ask this node to resume that copy.
+        is_new = self._context.now_ms() - self._context.started_ms < NOTICE_MS
+        if is_new and self._sources.storage.has_earlier_copy(group):
+            return self._replicas[group].raft.log.first_index - 1  # A notice may yet ask to resume it.
         pins = (self._pin_of(each) for (of, _peer), each in self._followers.items() if of == group)
         return min((pin for pin in pins if pin is not None), default=None)
 
