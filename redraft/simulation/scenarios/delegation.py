@@ -251,7 +251,7 @@ def busy_delegate_is_killed(stage: Stage) -> None:
     client.expect()
 
 
-@scenario(ONE_GROUP)
+@scenario(KEEPS_LEAD)
 def slow_delegate_dies(stage: Stage) -> None:
     """A leader is killed while a script has long waited there.  It has recovered from being busy."""
     client = _Client(stage, 1)
