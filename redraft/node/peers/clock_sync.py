@@ -73,8 +73,9 @@ class ClockSync:
     def _update(self) -> None:
         context, time = self._context, self._time
         time.steps_ms = self._topology().clock_steps_ms
-        time.update(*self._readings(), context.now_ms())
+        # This comes first, because a gap that a node finds at its start is no step that groups are following.
         time.allow_records(context.semantics >= RECORDED_CLOCK_STEPS and not context.role.is_standby)
+        time.update(*self._readings(), context.now_ms())
         if time.is_settled:
             self._heard.clear()
             self._needed_ms = inf

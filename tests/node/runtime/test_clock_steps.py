@@ -129,3 +129,15 @@ def test_keys_survive_a_restart_of_all_nodes_while_wall_clocks_are_ahead() -> No
     at_ms = unix_ms(cluster) + 3_600_000
     ask(cluster, "SET", "k", "v", "PXAT", str(at_ms))
     assert number(cluster, "PTTL", "k") == pytest.approx(3_600_000, abs=1000)
+
+
+def test_node_that_finds_a_jump_at_its_start_records_it_and_keeps_its_steady_time() -> None:
+    cluster = Cluster(size=1)
+    cluster.elect()
+    cluster.run(1000)
+    steady_ms = cluster.nodes[1].context.cluster_time.steady_ms
+    cluster.crash(1)
+    cluster.clocks[1].offset_ms = DAY_MS
+    time = cluster.start(1).context.cluster_time
+    cluster.run(4 * STEP_LASTS_MS)
+    assert (time.steady_ms, time.steps_ms) == pytest.approx((steady_ms, -DAY_MS), abs=1000)
