@@ -98,7 +98,7 @@ class RaftInvariants(LogInvariants):
         ]
 
     def committed_in(self, group: int, index: int) -> int:
-        """Return the term in which an entry was first seen to be committed."""
+        """Return the earliest term in which a leader was seen to commit an entry."""
         return self._committed_in[group][index - 1]
 
     def started(self, number: int, views: Iterable[tuple[int, LogView]]) -> None:
@@ -312,6 +312,10 @@ class RaftInvariants(LogInvariants):
                 core.fail(
                     Checker.COMMITS, f"committed entry {index} of term {log.term(index)}, not of {term}"
                 )
+        if self._sees_every_input and before and (before.role, before.term) == (LEADER, core.state.term):
+            # A late acknowledgement may let a deposed leader commit what its successor has already committed.
+            terms = self._committed_in.get(core.group, [])
+            terms[known:commit_index] = [min(each, before.term) for each in terms[known:commit_index]]
         if commit_index <= len(committed):
             return
         if not self._sees_every_input:
