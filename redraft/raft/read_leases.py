@@ -136,9 +136,13 @@ def request(state: State) -> None:
 
 
 def on_grant(state: State, sender: int, message: LeaseGrant) -> None:
-    """Accept a lease, unless this follower has released its leases since it asked for that one."""
+    """Accept a lease, unless this follower has released its leases since it asked for that one.
+
+    The leader relies on earlier acknowledgements for rule 6, but a disk may have lost those entries since.
+    """
     is_awaited = state.lease_accepted_from_ms <= message.asked_ms <= state.lease_asked_ms
-    if is_awaited and (sender, message.term) == (state.leader_id, state.term):
+    has_leaders_log = state.log.term(state.log.last_index) == message.term
+    if is_awaited and has_leaders_log and (sender, message.term) == (state.leader_id, state.term):
         state.lease = message
 
 

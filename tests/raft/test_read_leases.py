@@ -11,7 +11,7 @@ from redraft.raft.core import Role
 from redraft.raft.entry import EntryKind
 from redraft.raft.messages import AppendEntries, LeaseGrant, Received, RequestVote, VoteReply
 from tests.rules import checks, raft_rules
-from tests.support.raft.group import TIMEOUT_MS, Group, sent
+from tests.support.raft.group import TIMEOUT_MS, Group, raft_of, sent
 
 LENGTH_MS = 400.0
 
@@ -219,3 +219,12 @@ def test_holder_that_releases_its_lease_is_barred_if_writes_have_waited_long(gro
     group.deliver()
     assert group[1].commit_index == group[1].last_index
     assert (group[1].progress[3].barred_until_ms > group.now) == is_barred
+
+
+def test_follower_whose_disk_has_brought_back_an_older_log_takes_no_lease():
+    """That log is as long as the leader's, which goes by acknowledgements from before the loss."""
+    follower = raft_of(1, 1, node_id=3, term=2)
+    follower.step(1, AppendEntries(2, 2, 2, 2, ()), 10.0)
+    follower.request_lease(10.0)
+    follower.step(1, LeaseGrant(2, 10.0, LENGTH_MS, 2, 0), 10.0)
+    assert follower.lease_end_ms(0.0) == -inf
