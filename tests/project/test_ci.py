@@ -13,6 +13,7 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 STAGES = sorted(re.findall(r"(?m)^stage_(\w+)\(\)", SCRIPT))
+DEFAULT_STAGES = [name for name in STAGES if name != "spread"]
 
 
 def run(folder: Path, *arguments: str, **steps: str) -> tuple[int, list[str]]:
@@ -29,10 +30,10 @@ def run(folder: Path, *arguments: str, **steps: str) -> tuple[int, list[str]]:
     return result.returncode, sorted(re.findall(r"(?m)^completed (\w+)$", result.stdout))
 
 
-def test_all_stages_are_listed_and_run_by_default(tmp_path: Path) -> None:
+def test_all_stages_are_listed_and_all_but_one_run_by_default(tmp_path: Path) -> None:
     listed = subprocess.check_output(["bash", ROOT / ".ci/run", "--list"], text=True)
     assert sorted(line.split()[0] for line in listed.splitlines()) == STAGES
-    assert run(tmp_path) == (0, STAGES)
+    assert run(tmp_path) == (0, DEFAULT_STAGES)
 
 
 def test_the_workflow_has_a_job_for_each_stage() -> None:
@@ -41,7 +42,7 @@ def test_the_workflow_has_a_job_for_each_stage() -> None:
 
 
 def test_only_the_named_stages_run(tmp_path: Path) -> None:
-    assert run(tmp_path, "lint", "image") == (0, ["image", "lint"])
+    assert run(tmp_path, "lint", "spread") == (0, ["lint", "spread"])
     assert run(tmp_path, "lint", "imgae") == (2, [])
 
 
@@ -55,7 +56,7 @@ def test_a_campaign_runs_instead_of_the_stages(tmp_path: Path) -> None:
 @pytest.mark.parametrize("step", ["false", "together env true false", "once build/tool 1 false"])
 @pytest.mark.slow
 def test_a_failed_step_ends_its_stage_and_fails_the_run(tmp_path: Path, stage: str, step: str) -> None:
-    assert run(tmp_path, **{stage: step}) == (1, [name for name in STAGES if name != stage])
+    assert run(tmp_path, **{stage: step}) == (1, [name for name in DEFAULT_STAGES if name != stage])
 
 
 def test_a_tool_is_installed_again_only_for_another_version(tmp_path: Path) -> None:
