@@ -44,8 +44,8 @@ SLICE_ENTRIES: Final = 256
 """The most entries that an on-disk replica applies per turn, and the most in one run."""
 AHEAD_BYTES_MAX: Final = 1 * MIB
 """The most bytes of log entries that are scanned for prefetching in one turn."""
-EXPIRY_AHEAD_ENTRIES: Final = 3
-EXPIRY_AHEAD_MS: Final = 500
+EXPIRY_AHEAD_ENTRIES: Final = 5
+EXPIRY_AHEAD_MS: Final = 1000
 """While keys expire on a cold store, those of the next entries are loaded if they are due this soon."""
 
 _Result = TypeVar("_Result")

@@ -270,11 +270,14 @@ class DiskExpiryQueue(ExpiryQueue):
         elif self.bytes <= self.bytes_max:  # Windows are half full on average.
             share = 2 * self.bytes_max // len(self._windows) // (len(bound) + ITEM_BYTES)
             count = max(count, min(share, WINDOW_ITEMS_MAX))
+        self._store.reader.in_bulk = True  # These rows are about to be deleted, so no cache needs them.
         try:
             rows = list(islice(self._store.iterate(slot, DEADLINES, _name_of(bound), wanted=count), count))
         except NotCachedError as missed:
             self._add_next_pages(missed, end, wanted)
             raise
+        finally:
+            self._store.reader.in_bulk = False
         middle = bound[_DEADLINE.size : _KEY_AT]
         window = [name[: _DEADLINE.size] + middle + name[_DEADLINE.size :] for name, _ in rows]
         if len(window) < count:
@@ -293,9 +296,8 @@ class DiskExpiryQueue(ExpiryQueue):
         for bound in islice(firsts.values(), 1, None):
             if bound < end:
                 prefix = self._store.state.prefix(_slot_of(bound), DEADLINES)
-                pages.append(
-                    PageRequest(prefix + _name_of(bound), prefix_end(prefix), False, WINDOW_ITEMS_MAX)
-                )
+                low, high = prefix + _name_of(bound), prefix_end(prefix)
+                pages.append(PageRequest(low, high, False, WINDOW_ITEMS_MAX, is_bulk=True))
         try:
             self._store.reader.load_pages(pages)
         except NotCachedError as more:
