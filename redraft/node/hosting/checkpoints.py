@@ -77,6 +77,8 @@ class Checkpoints:
         self._on_written = on_written
         self._on_failure = on_failure
         self.memtables = Memtables(replicas, context.awake, work, context.now_ms)
+        self.pooled_bytes_max = UNLIMITED
+        """The limit on the memory that all stores together keep from their writes."""
         self.written: Event[None] = Event()
         """Wakes tasks after each checkpoint, before the next one can begin."""
         self._queued: deque[Action] = deque()
@@ -177,6 +179,7 @@ class Checkpoints:
             then(False)
             return
         replica.finish_checkpoint(engine)
+        self._limit_pools(engine)
         self.memtables.checkpoint_ended(replica.group.group_id)
         self._work.has_garbage(replica)
         self._work.stepped(replica)  # Applying may have been stalled by a full memtable.
@@ -185,6 +188,13 @@ class Checkpoints:
         self.written.notify()
         if engine.has_garbage:
             self._collecting.start()
+
+    def _limit_pools(self, written: DiskEngine) -> None:
+        """Free the pool of the store that has just been written, if the pools have become too large."""
+        if written.store.usage(0).pooled_bytes:
+            stores = [each.disk.store for each in self._replicas.values() if each.disk is not None]
+            if sum(store.usage(0).pooled_bytes for store in stores) > self.pooled_bytes_max:
+                written.recover(frees_pool=True)
 
     def _try_until_written(self, replica: Replica, engine: DiskEngine) -> None:
         failure, errors = "", 0

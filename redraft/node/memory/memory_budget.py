@@ -24,10 +24,15 @@ from redraft.node.runtime.context import NodeContext
 from redraft.replica import statistics
 from redraft.replica.replica import Replica
 from redraft.storage.engine.interface import Cached
+from redraft.storage.keyspace.budget import UNLIMITED
 
 MEMTABLES_PERCENT: Final = 50
 MEMTABLES_BYTES_MIN: Final = 4 * MIB
-"""The memory that memtables may use no matter how low `maxmemory` is."""
+"""The memory that memtables may use no matter how low `maxmemory` is, or how many pages LMDB copies."""
+PAGES_PERCENT: Final = 50
+"""The share of the memory budget for the pages that LMDB copies, which the caches make room for as waste."""
+PAGES_FACTOR: Final = 8
+"""A checkpoint of short, scattered rows copies about this many times the limit of all memtables."""
 BLOCK_CACHE_PERCENT: Final = 20
 BLOCK_CACHE_PERCENT_MAX: Final = 40
 BLOCK_CACHE_BYTES_PER_KEY: Final = 5
@@ -91,6 +96,7 @@ class MemoryBudget:
         self._replicas = replicas
         self._fixed_bytes = context.awake.total(_fixed_bytes)
         self._keys = context.awake.total(lambda replica: replica.applier.keyspace.key_count)
+        self._memtables_bytes_max = UNLIMITED
         self._lacking = context.awake.total(_lacking_followers)
         self._links = links
         self._requests = requests
@@ -163,6 +169,8 @@ class MemoryBudget:
         self._requests.bytes_max = max(self._share(REQUESTS_PERCENT), REQUESTS_BYTES_MIN)
         if config.engine == "rocksdb":
             self._limit_block_cache()
+        if config.engine == "btree":
+            self._limit_pages()
         self.enforce()
 
     def enforce(self) -> None:
@@ -229,6 +237,14 @@ class MemoryBudget:
         room = self._block_cache.bytes + self._room_for_caches() - self._share(CACHES_PERCENT_MIN)
         self._block_cache.limit(max(min(wanted, room), self._share(BLOCK_CACHE_PERCENT)))
 
+    def _limit_pages(self) -> None:
+        """Keep the memtables small, unless a checkpoint of any size has room for the pages that it copies."""
+        bytes_max = self._checkpoints.pooled_bytes_max = self.bytes * PAGES_PERCENT // 100
+        stores = [each.disk.store for each in self._replicas.values() if each.disk is not None]
+        self._memtables_bytes_max = UNLIMITED
+        if any(store.usage(UNLIMITED).copied_bytes > bytes_max for store in stores):
+            self._memtables_bytes_max = max(bytes_max // PAGES_FACTOR, MEMTABLES_BYTES_MIN)
+
     def _room_for_caches(self) -> int:
         return self.bytes - sum(self.parts().values()) + sum(self._caches.bytes)
 
@@ -243,7 +259,7 @@ class MemoryBudget:
         # The log must keep whatever is only in memtables.  Half of its limit is left for the followers'
         # tails.
         bytes_max = min(self._share(MEMTABLES_PERCENT), config.log_bytes_max // 2)
-        bytes_max = min(bytes_max, self._checkpoints.room.memtable_bytes_max)
+        bytes_max = min(bytes_max, self._checkpoints.room.memtable_bytes_max, self._memtables_bytes_max)
         # Memtables then count toward `maxmemory`, and must not cause writes to be rejected.
         if config.maxmemory and not self._context.evicts:
             bytes_max = min(bytes_max, max(config.share(config.maxmemory) // 2, MEMTABLES_BYTES_MIN))

@@ -80,7 +80,7 @@ class MemoryStore:
     def damaged(self, why: str) -> StoreCorruptionError:
         return StoreCorruptionError(f"The store is damaged: {why}.")
 
-    def recover(self, room_bytes: int = 0) -> None:
+    def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:
         """Do nothing, because an in-memory store has no errors to recover from."""
 
     def finish_bulk_load(self) -> None:

@@ -576,13 +576,13 @@ class DiskEngine(LayeredStore, Engine):
             stored[slot] = kind
         return bytes(stored)
 
-    def recover(self) -> None:
+    def recover(self, *, frees_pool: bool = False) -> None:
         """Repair and grow the store's files ahead of a write, unless a read view is open.
 
         Runs in the node's thread while no worker uses the engine.  Raises StorageFailedError.
         """
         if not self.has_read_view:
-            self.store.recover(self._batch.size if self._batch is not None else 0)
+            self.store.recover(self._batch.size if self._batch is not None else 0, frees_pool=frees_pool)
 
     def write_checkpoint(self) -> None:
         """Write the checkpoint and make it durable.  Runs in a worker.  Raises OSError.

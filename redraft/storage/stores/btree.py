@@ -11,6 +11,9 @@ key and beyond both ends of a range (`_Checks`).  Only `check_rows` notices a pa
 LMDB maps the whole tree, and a tree can't outgrow its map.  Address space is scarce on small machines and
 with many groups, so the map grows with the tree: between writes, while there are no views
 (`BTreeStore.recover`).
+
+A write copies each page that it changes into memory.  LMDB keeps those copies in a *pool* for later writes,
+and frees them only when the tree is closed.
 """
 
 from __future__ import annotations
@@ -85,6 +88,8 @@ GAPS: Final = "gaps"
 """The file that holds `_Pages.gaps` in decimal digits.  It is only a hint, so it is never synced."""
 COPIED_FACTOR: Final = 40
 """The most pages that a write copies, as a multiple of the memtable's size: one for each short row."""
+POOLED_BYTES_MAX: Final = 512 << 20
+"""LMDB writes some of its copies out early once they take this much memory."""
 WORKING_BYTES_MAX: Final = 256 << 20
 """The space for the pages that two small writes copy.  Only a third write can reuse those of the first."""
 
@@ -104,7 +109,10 @@ class _Pages(NamedTuple):
 class BTreeStore:
     """Implements `redraft.storage.stores.disk_store.DiskStore`."""
 
-    __slots__ = ("_checks", "_env", "_gate", "_has_aged", "_is_full", "_pages", "_path", "_read", "_synced")
+    __slots__ = (
+        "_checks", "_env", "_gate", "_has_aged", "_is_full", "_pages", "_path", "_pooled_bytes", "_read",
+        "_synced",
+    )  # fmt: skip
 
     needs_refresh = True
     tells_waits = False
@@ -176,6 +184,7 @@ class BTreeStore:
                     map_bytes = max(map_bytes // 2, least)
             self._read = self._env.begin()
         self._is_full = False
+        self._pooled_bytes = 0
         self._gate = ReadGate()
 
     def _is_tight(self, room_bytes: int) -> bool:
@@ -218,7 +227,7 @@ class BTreeStore:
                 raise StorageFailedError(f"{self._path} can't be synced: {error}; this node stops") from error
         try:
             with _errors(self._path), self._env.begin(write=True) as txn:
-                _write(txn, batch)
+                rows = _write(txn, batch)
         except OSError as error:
             self._is_full = isinstance(error.__cause__, lmdb.MapFullError)
             # LMDB reports a short write, which is how a disk fills up, as an I/O error.
@@ -229,6 +238,8 @@ class BTreeStore:
                 raise OSError(errno.ENOSPC, "No space left on device", error.filename) from error
             raise
         self._record_end()
+        copied = min(rows * self._env.stat()["psize"], self._pages.inner, POOLED_BYTES_MAX)
+        self._pooled_bytes = max(self._pooled_bytes, copied)
 
     def _age_free_pages(self) -> None:
         """Commit a transaction that changes no row, and give back the space that a failed write has taken.
@@ -276,8 +287,16 @@ class BTreeStore:
     def usage(self, dirty_bytes: int) -> Usage:
         """Count the free pages toward those that writes copy, and only the rest as reusable."""
         _rows, inner, overflow, free, gaps = self._pages
-        copied = max(min(2 * inner, WORKING_BYTES_MAX), min(inner, COPIED_FACTOR * dirty_bytes))
-        return Usage(inner + overflow - gaps, max(copied - free, 0), max(free - copied, 0), gap_bytes=gaps)
+        copied = min(inner, COPIED_FACTOR * dirty_bytes)
+        working = max(min(2 * inner, WORKING_BYTES_MAX), copied)
+        return Usage(
+            live_bytes=inner + overflow - gaps,
+            working_bytes=max(working - free, 0),
+            reusable_bytes=max(free - working, 0),
+            gap_bytes=gaps,
+            copied_bytes=min(copied, POOLED_BYTES_MAX),
+            pooled_bytes=self._pooled_bytes,
+        )
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:
         """Delete a bounded number of keys one by one, because LMDB has no range deletion."""
@@ -305,11 +324,11 @@ class BTreeStore:
             unfinished.mkdir()
             self._copy_pages(unfinished / DATA)
 
-    def recover(self, room_bytes: int = 0) -> None:
+    def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:
         """Reopen the tree if its map is too small, or if a failed root write has disabled LMDB."""
         try:
             self._env.begin().abort()
-            reopen = self._is_tight(room_bytes)
+            reopen = frees_pool or self._is_tight(room_bytes)
         except lmdb.PanicError:
             reopen = True
         if reopen and (self._path / DATA).exists():  # Closing a deleted tree would lose it.
@@ -530,9 +549,11 @@ def _stored_key(key: bytes) -> bytes:
     return key[:PLAIN_BYTES_MAX] + b"\xff" + blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
-def _write(txn: Any, batch: Iterable[Write]) -> None:
-    put, delete = txn.put, txn.delete
+def _write(txn: Any, batch: Iterable[Write]) -> int:
+    """Write a batch, and return its number of rows."""
+    put, delete, rows = txn.put, txn.delete, 0
     for key, value in batch:
+        rows += 1
         long = len(key) > PLAIN_BYTES_MAX
         stored = _stored_key(key) if long else key
         if value is None:
@@ -540,6 +561,7 @@ def _write(txn: Any, batch: Iterable[Write]) -> None:
         else:
             crc = _CRC.pack(crc32(value, crc32(key)))
             put(stored, crc + _LENGTH.pack(len(key)) + key + value if long else crc + value)
+    return rows
 
 
 def _get(txn: Any, checks: _Checks, key: bytes) -> bytes | None:

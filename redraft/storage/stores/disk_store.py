@@ -81,7 +81,7 @@ def take_columns(
 
 
 class Usage(NamedTuple):
-    """How a store uses its disk, in bytes."""
+    """How a store uses its disk, and the memory for writing to it, in bytes."""
 
     live_bytes: int
     """The size of the files, without `reusable_bytes`, `gap_bytes` and other known garbage."""
@@ -93,6 +93,10 @@ class Usage(NamedTuple):
     """Whether the store is using or awaiting its `working_bytes` in the background."""
     gap_bytes: int = 0
     """The space that only new keys can fill which sort near the deleted ones."""
+    copied_bytes: int = 0
+    """The most memory that the write takes for copies of the store's pages."""
+    pooled_bytes: int = 0
+    """The most memory that the store has kept from earlier writes, and that `recover` can free."""
 
 
 class StoreCorruptionError(CorruptionError):
@@ -260,7 +264,7 @@ class DiskStore(StoreView, Protocol):
         none; a crash may also leave one with `PARTIAL_SUFFIX`, which the next attempt removes.
         """
 
-    def recover(self, room_bytes: int = 0) -> None:
+    def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:
         """Make the store ready for a `write` of `room_bytes`.  No views may be open.
 
         An earlier write may have failed, or the store may need to grow.  Raises StorageFailedError if the

@@ -482,7 +482,7 @@ class RocksDBStore:
     def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
         return verify_files(path, check, self._path if is_own else None)
 
-    def recover(self, room_bytes: int = 0) -> None:
+    def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:
         """Do nothing, since RocksDB either resumes by itself or `write` stops the node."""
 
     def bulk_load(self, batch: Iterable[Write]) -> None:

@@ -27,6 +27,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Cached
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.worker import Worker
+from redraft.storage.stores.disk_store import Usage
 from redraft.topology.cluster_map import Group
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Cluster
@@ -136,6 +137,35 @@ def test_largest_memtable_is_written_first_and_as_late_as_possible() -> None:
 
 
 @needs_c
+@pytest.mark.parametrize(("tree_bytes", "memtable_bytes"), [(BUDGET // 4, 3.5 * MIB), (BUDGET, 2 * MIB)])
+def test_memtables_stay_small_if_their_pages_would_not_fit(monkeypatch, tree_bytes, memtable_bytes) -> None:
+    monkeypatch.setattr(MemoryStore, "usage", lambda *_: Usage(0, copied_bytes=tree_bytes))
+    cluster, largest = Budgeted(settings={"engine": "btree"}), 0
+    cluster.node.memory.review()
+    for key in cluster.keys(1, 120):
+        cluster.write(1, [key])
+        largest = max(largest, cluster.engine(1).dirty_bytes)
+    assert largest == pytest.approx(memtable_bytes, rel=0.25)
+
+
+def test_pools_of_all_stores_share_one_limit(monkeypatch) -> None:
+    pools, write = {}, MemoryStore.write
+
+    def fill_pool(store, batch):
+        pools[store] = BUDGET // 5
+        write(store, batch)
+
+    monkeypatch.setattr(MemoryStore, "write", fill_pool)
+    monkeypatch.setattr(MemoryStore, "usage", lambda store, _: Usage(0, pooled_bytes=pools.get(store, 0)))
+    monkeypatch.setattr(MemoryStore, "recover", lambda store, _, frees_pool: frees_pool and pools.pop(store))
+    cluster = Budgeted(settings={"engine": "btree"})
+    for group in range(1, 6):
+        cluster.write(group, cluster.keys(group, 120))
+        cluster.run(20)
+        assert cluster.engine(group).durable_index
+    assert len(pools) == 2
+
+
 def test_idle_group_gives_its_cache_to_a_busy_one() -> None:
     """Both have read more than fits."""
     cluster = Budgeted()
