@@ -7,9 +7,9 @@ baselines can be remeasured.  The rate falls quickly when a signal is well above
 slowly otherwise.
 
 Migrations have their own rate, because all replicas of the target handle every key on their event loops.  It
-falls only on *strain*, but then below the floor of the other work.  Strain is a signal far above its
-baseline, a target that answers late or has a lagging voter, or an event loop that is seldom idle.  The last
-needs no baseline, which a pause can't measure while requests queue for the CPU.
+falls only on *strain*.  That is a signal far above its baseline, a target that answers late or has a lagging
+voter, or an event loop that is seldom idle.  The last needs no baseline, which a pause can't measure while
+requests queue for the CPU.
 
 Invariants:
 
@@ -50,7 +50,7 @@ delays caused by the others for its baseline.
 FLOOR_BYTES_PER_S: Final = 8 * MIB
 MIGRATION_BYTES_PER_S: Final = 32 * MIB
 """The rate that migrations reach without strain.  They go faster only if the other work may."""
-MIGRATION_FLOOR_BYTES_PER_S: Final = 4 * MIB
+MIGRATION_FLOOR_BYTES_PER_S: Final = 12 * MIB
 REPAIR_BYTES_PER_S: Final = 16 * MIB
 """The minimum rate of a node that sends or receives a snapshot for a group that is short of a voter."""
 LONG_COPY_S: Final = 64

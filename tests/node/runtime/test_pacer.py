@@ -165,16 +165,16 @@ def test_migration_reaches_full_speed_if_no_client_suffers(options: dict[str, An
 
 @pytest.mark.parametrize("signal", ["commit", "sync", "loop", "import"])
 def test_migration_gives_way_to_long_delays_but_never_stops(signal: str) -> None:
-    assert 4.5 * MIB < migration(signal, harmless=6 * MIB, latency_ms=4).rate() < 6 * MIB
+    assert 15 * MIB < migration(signal, harmless=20 * MIB, latency_ms=4).rate() < 20 * MIB
     assert migration(signal, harmless=MIB, latency_ms=4).rate() == pytest.approx(
         MIGRATION_FLOOR_BYTES_PER_S, rel=0.1
     )
 
 
-@pytest.mark.parametrize(("clients_share", "least", "most"), [(0.2, 11, 15), (0.5, 7, 9), (1.0, 3.6, 4)])
+@pytest.mark.parametrize(("clients_share", "least", "most"), [(0.2, 22, 30), (0.5, 14, 18), (1.0, 10.8, 12)])
 def test_migration_takes_only_spare_cpu_time(clients_share: float, least: float, most: float) -> None:
     """Requests that queue for the CPU also wait during a pause, so their latency seems usual."""
-    model = migration(latency_ms=100, clients_share=clients_share, cpu_bytes_per_s=20 * MIB)
+    model = migration(latency_ms=100, clients_share=clients_share, cpu_bytes_per_s=40 * MIB)
     assert least * MIB < model.rate() < most * MIB
 
 
