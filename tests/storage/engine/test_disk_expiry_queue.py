@@ -143,6 +143,18 @@ def test_expiry_seeks_once_for_many_keys_and_reads_no_long_value(
     assert ctx.keyspace.counts == (0, 0, 0)
 
 
+def test_expiry_times_are_read_past_the_block_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A session store reads each of them once, and would fill the whole cache with them."""
+    ctx = context_of(engine := DiskEngine(MemoryStore()))
+    run(ctx, 1, [[b"SET", b"{%d}%d" % (n % 2, n), b"v", b"PXAT", b"%d" % (10 + n)] for n in range(100)])
+    write_checkpoint(engine)
+    requests, read_pages = [], MemoryStore.read_pages
+    monkeypatch.setattr(MemoryStore, "read_pages", lambda *at: requests.extend(at[1]) or read_pages(*at))
+    assert expire(ctx.keyspace, 1000, 100) == 100
+    assert {each.is_bulk for each in requests} == {True}
+    assert not engine.reader.in_bulk
+
+
 def test_expiry_times_in_memory_are_counted_and_limited() -> None:
     """Beyond the limit, each slot keeps only one."""
     engine, count = DiskEngine(MemoryStore(), 4000), 500
