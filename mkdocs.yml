@@ -138,6 +138,7 @@ nav:
           - internals/splits.md
           - internals/crash-loops.md
           - internals/topology.md
+          - internals/clocks.md
           - internals/controller.md
           - internals/peer-protocol.md
           - internals/scale.md
