@@ -13,6 +13,7 @@ from redraft.commands.command import Command, CommandKind
 from redraft.commands.generic.data_types import DATA_TYPES
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.table.unsupported import UNSUPPORTED
+from redraft.server.node_commands.info import memory
 
 INTRODUCTION: Final = """\
 # Commands
@@ -38,6 +39,12 @@ The notes describe how the command runs on the cluster's [groups](../start/conce
 | blocking | It can block the client. |
 """
 
+OWN_COMMANDS: Final = """\
+## Managing the cluster
+
+The [`redraft` program](cli.md) sends these commands. Applications don't need them.
+"""
+
 _FLAG_NOTES: Final = {"denyoom": "may need memory", "blocking": "blocking"}
 _KIND_NOTES: Final = {CommandKind.LOCAL: "node", CommandKind.READ: "read", CommandKind.WRITE: "write"}
 _TITLES: Final = {
@@ -55,27 +62,29 @@ _TITLES: Final = {
 def commands_page() -> str:
     """Return the page as Markdown."""
     groups = sorted({command.group for command in COMMANDS}, key=lambda group: _title(group).lower())
-    return "\n".join([INTRODUCTION, *map(_section, groups), _unsupported()])
+    own = _table([COMMANDS_BY_NAME[b"redraft"]])
+    return "\n".join([INTRODUCTION, *map(_section, groups), OWN_COMMANDS, own, _unsupported()])
 
 
 def _section(group: str) -> str:
     title = _title(group)
     anchor = title.lower().replace("/", "").replace(" ", "-")
-    rows = [
-        _row(row)
-        for command in sorted(COMMANDS, key=lambda each: each.name)
-        if command.group == group
-        for row in (command.subcommands or (command,))
-        if not row.name.endswith(b"|help")
-    ]
+    commands = [each for each in COMMANDS if each.group == group and each.name != b"redraft"]
     return "\n".join([
         f"## {title}\n",
         f"See also the [differences from Redis](commands-differences.md#{anchor}).\n",
-        "| Command | Notes | Summary |",
-        "| --- | --- | --- |",
-        *rows,
-        "",
+        _table(commands),
     ])  # fmt: skip
+
+
+def _table(commands: list[Command]) -> str:
+    rows = [
+        _row(row)
+        for command in sorted(commands, key=lambda each: each.name)
+        for row in sorted(command.subcommands or (command,), key=lambda each: each.name)
+        if not row.name.endswith(b"|help")
+    ]
+    return "\n".join(["| Command | Notes | Summary |", "| --- | --- | --- |", *rows, ""])
 
 
 def _title(group: str) -> str:
@@ -97,7 +106,10 @@ def _where(row: Command) -> str:
     """Return the note on where a command is executed."""
     if row.all_groups:
         return "all groups"
-    container = COMMANDS_BY_NAME[row.name.partition(b"|")[0]]
+    name, _, subcommand = row.name.partition(b"|")
+    if name == b"memory" and subcommand in memory.SUBCOMMANDS:
+        return _KIND_NOTES[CommandKind.LOCAL]
+    container = COMMANDS_BY_NAME[name]
     return _KIND_NOTES[container.kind if row is not container else row.kind]
 
 

@@ -510,7 +510,7 @@ class Settings(SecuritySettings):
         STORAGE,
         """The storage engine of this node. `hash` keeps keys in memory. `btree` (LMDB) and `rocksdb` keep
         them on disk, so the data can be larger than memory. Nodes of one cluster can use different
-        engines. The default applies to a new node: without this setting, any other keeps its engine.""",
+        engines. Without this setting, a node that already has data keeps its engine.""",
         choices=("hash", "btree", "rocksdb"),
     )
     engine_memory_bytes: int = setting(
