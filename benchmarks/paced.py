@@ -16,6 +16,7 @@ import asyncio
 import gc
 import json
 import random
+import selectors
 import subprocess
 import sys
 import time
@@ -297,7 +298,9 @@ def main(
     """Send requests, and say how it went."""
     gc.disable()  # its pauses are not the server's
     load = Load(numbers_of(slots_in(parse_ranges(slots)), keys, first), size, reads, is_skewed=skewed)
-    asyncio.run(load.run(connections, rate))
+    # With epoll, timers are rounded up to milliseconds, and that delay would count as latency.
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
+        runner.run(load.run(connections, rate))
     load.read_back()
     click.echo(load.take_report())
 
