@@ -4,6 +4,8 @@ Chosen workloads miss the combinations that nobody thought of.  A seed draws a k
 pipeline depth, number of keys and size of values, and sometimes a second load beside it.  Clients use all
 nodes, and a bystander writes and reads a key of its own meanwhile.  A *cliff* is a case with an error, a very
 low ratio, or a long wait of the bystander.  Needs valkey-server and valkey-benchmark, 9.0 or newer.
+
+Valkey runs each load once, before any cluster starts, so that no cluster's background work slows it down.
 """
 
 from __future__ import annotations
@@ -218,11 +220,13 @@ def main(
     resources.raise_open_files()
     parameters = {"seconds": seconds, "megabytes": megabytes, "flags": flags, "checkout": str(checkout or "")}
     rows: list[dict[str, Any]] = []
+    valkey_rps = {}
+    with Valkey(parent, LOOPBACK) as peer:
+        for seed, case in cases.items():
+            valkey_rps[seed] = rate_of(case, peer.routes(), seconds)
+            recover(peer)
     for layout in layouts or LAYOUTS:
-        with (
-            cluster_of(layout, flags, megabytes, checkout, parent) as cluster,
-            Valkey(parent, LOOPBACK) as peer,
-        ):
+        with cluster_of(layout, flags, megabytes, checkout, parent) as cluster:
             for seed, case in cases.items():
                 row = {
                     "layout": layout,
@@ -231,8 +235,7 @@ def main(
                     **measure(case, cluster.entrances, seconds),
                 }
                 recover(cluster, keeps_data=layout == "full")
-                row["valkey_rps"] = rate_of(case, peer.routes(), 1)
-                recover(peer)
+                row["valkey_rps"] = valkey_rps[seed]
                 row["ratio"] = max(row["rps"] / row["valkey_rps"], FAILED_RATIO)
                 row["is_cliff"] = row["ratio"] < RATIO_MIN or row["wait_s"] > WAIT_S_MAX
                 rows.append(row)
