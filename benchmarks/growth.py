@@ -152,9 +152,7 @@ class Queues:
 @click.option("--checkout", type=Path, help="Run the server of another checkout, built in place.")
 @click.option("--cgroup", type=Path, help="The parent of the quotas.  [default: this process's cgroup]")
 @click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="For the data.")
-@click.option(
-    "--json", "json_path", type=Path, help="Write the samples there, for `benchmarks.chart growth`."
-)
+@click.option("--json", "json_path", type=Path, help="Write the samples there, for `benchmarks.chart`.")
 def main(
     load: str,
     add: list[int],

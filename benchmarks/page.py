@@ -1,7 +1,8 @@
-"""`python -m benchmarks.page`: measure docs/reference/performance.md, and rewrite its tables and chart.
+"""`python -m benchmarks.page`: measure docs/reference/performance.md, and rewrite its tables.
 
-This runs the commands that the page shows, and also rewrites the README's table.  Nothing is written unless
-all of them pass, at one commit and on a quiet machine.  An interrupted run continues where it stopped.
+This runs the commands that the page shows, and the one for uncached data in long-runs.md.  It also rewrites
+the README's table.  Nothing is written until all of them have passed, at one commit and on a quiet machine.
+An interrupted run continues where it stopped.  With HEADINGS, only those sections are measured for now.
 """
 
 from __future__ import annotations
@@ -26,18 +27,30 @@ from benchmarks.results import write_json
 from tests.support.cluster.harness import ROOT
 
 PAGE: Final = ROOT / "docs/reference/performance.md"
-CHART: Final = ROOT / "docs/images/speed.svg"
+LONG_RUNS: Final = ROOT / "docs/reference/long-runs.md"
 README: Final = ROOT / "README.md"
 STOLEN_SHARE_MAX: Final = 0.05
-PROGRAMS: Final = ("redis-server", "valkey-server", "kvrocks", "etcd", "wrk", "sidekiq", "node")
+PROGRAMS: Final = ("redis-server", "valkey-server", "kvrocks", "etcd", "wrk", "node")
 COMMAND: Final = re.compile(r"(?m)^\$ python -m benchmarks\.(.+)$")
 TABLE: Final = re.compile(r"(?m)(?:^\|.*\n)+")
+MEASURED_WITH: Final = re.compile(r"(?m)^Measured with .*$")
 
 
 def section(text: str, heading: str) -> str:
     """Return a page's text from a heading to the next one of any level."""
     if not (found := re.search(rf"(?ms)^#+ {re.escape(heading)}\n.*?(?=^#|\Z)", text)):
         raise click.ClickException(f"The heading {heading!r} is missing.")
+    return found[0]
+
+
+def page_of(heading: str) -> Path:
+    return LONG_RUNS if heading == page_tables.UNCACHED else PAGE
+
+
+def command_of(heading: str) -> str:
+    """Return the benchmark below a heading, with its options."""
+    if len(found := COMMAND.findall(section(page_of(heading).read_text(), heading))) != 1:
+        raise click.ClickException(f"{heading!r} has {len(found)} commands instead of one.")
     return found[0]
 
 
@@ -54,6 +67,25 @@ def with_tables(text: str, heading: str, tables: Sequence[Table]) -> str:
         raise click.ClickException(f"{heading!r} has {len(before)} tables instead of {len(tables)}.")
     new = "".join(prose + markdown(table) for prose, table in zip(before, tables, strict=True))
     return text.replace(old, new + last)
+
+
+def with_origin(text: str, heading: str, facts: dict[str, str]) -> str:
+    """Return a page in which the line "Measured with" below a heading names this run."""
+    old, release = section(text, heading), facts["redraft"].split()[0]
+    return text.replace(old, MEASURED_WITH.sub(f"Measured with release {release} ({facts['cpu']}).", old))
+
+
+def rewritten(documents: dict[str, Document]) -> dict[Path, str]:
+    """Return the new text of each page, given the results for every heading."""
+    texts = {path: path.read_text() for path in (PAGE, LONG_RUNS, README)}
+    tables = {heading: page_tables.BY_HEADING[heading](each) for heading, each in documents.items()}
+    for heading, new in tables.items():
+        texts[page_of(heading)] = with_tables(texts[page_of(heading)], heading, new)
+    texts[PAGE] = with_tables(texts[PAGE], "Method", [page_tables.method(list(documents.values()))])
+    texts[README] = with_tables(texts[README], "Speed", [page_tables.summary(tables)])
+    for path, heading in ((LONG_RUNS, page_tables.UNCACHED), (README, "Speed")):
+        texts[path] = with_origin(texts[path], heading, documents[page_tables.UNCACHED]["machine"])
+    return texts
 
 
 def run(module: str, *flags: str | Path) -> None:
@@ -73,7 +105,9 @@ def measured(command: str, results: Path) -> Document:
         click.secho(f"\n{command}", bold=True)
         began_s, stolen_s = time.monotonic(), machine.stolen_s()
         run(*shlex.split(command), "--json", unchecked)
-        share = (machine.stolen_s() - stolen_s) / (time.monotonic() - began_s)
+        taken_s = time.monotonic() - began_s
+        share = (machine.stolen_s() - stolen_s) / taken_s
+        click.echo(f"This took {taken_s / 60:.1f} minutes.")
         document = json.loads(unchecked.read_text()) | {"stolen_share": share}
         check_conditions(command, document)
         write_json(path, document)
@@ -107,25 +141,26 @@ def check_one_run(documents: Sequence[Document]) -> None:
 
 
 @click.command(help=__doc__)
+@click.argument(
+    "headings", nargs=-1, type=click.Choice(list(page_tables.BY_HEADING)), metavar="[HEADINGS]..."
+)
 @click.option("--results", type=Path, help="The folder for the results.  Default: build/performance/COMMIT")
-def main(results: Path | None) -> None:
+def main(headings: tuple[str, ...], results: Path | None) -> None:
     results = (results or ROOT / "build/performance" / machine.commit().removesuffix("-dirty")).resolve()
     results.mkdir(parents=True, exist_ok=True)
-    page = PAGE.read_text()
-    commands = {heading: COMMAND.findall(section(page, heading)) for heading in page_tables.BY_HEADING}
-    documents = {heading: [measured(each, results) for each in lines] for heading, lines in commands.items()}
-    everything = [each for some in documents.values() for each in some]
-    check_one_run(everything)
-    for heading, tables_of in page_tables.BY_HEADING.items():
-        page = with_tables(page, heading, tables_of(*documents[heading]))
-    page = with_tables(page, "Method", [page_tables.method(everything)])
-    summary = page_tables.summary(*documents[page_tables.PEERS], *documents[page_tables.DRAWN])
-    readme = with_tables(README.read_text(), "Speed", [summary])
-    charted = (commands[heading][0] for heading in (page_tables.WORKLOADS, page_tables.PROGRAMS))
-    run("chart", "speed", *(file_of(command, results) for command in charted), CHART)
-    PAGE.write_text(page)
-    README.write_text(readme)
-    click.echo("The tables and the chart are written.  Check that the text around them still holds.")
+    commands = {heading: command_of(heading) for heading in page_tables.BY_HEADING}
+    documents = {
+        heading: measured(command, results)
+        for heading, command in commands.items()
+        if not headings or heading in headings or file_of(command, results).exists()
+    }
+    if missing := [heading for heading in commands if heading not in documents]:
+        click.echo(f"No page is written until these are measured too: {', '.join(missing)}.")
+        return
+    check_one_run(list(documents.values()))
+    for path, text in rewritten(documents).items():
+        path.write_text(text)
+    click.echo("The tables are written.  Check that the text around them still holds.")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
-"""The tables of docs/reference/performance.md, from the JSON files of the benchmarks.
+"""The tables that `benchmarks.page` writes, from the JSON files of the benchmarks.
 
-Each function in `BY_HEADING` gets a document for each command below its heading, and returns its tables.
+Each function in `BY_HEADING` gets the document of the command below its heading, and returns its tables.
+The README has no figures of its own: its table repeats cells of these.
 """
 
 from __future__ import annotations
@@ -8,27 +9,24 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from statistics import geometric_mean, median
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from benchmarks.drawn import RATIO_MIN
 from benchmarks.paired import DEFAULT, LOCAL, PEER
-from benchmarks.placement import LEADER, OWN
 from benchmarks.results import short_rate
-from benchmarks.systems import Etcd
+from benchmarks.uncached import ENGINES, KVROCKS
 
 Document = dict[str, Any]
 Table = list[list[str]]
 """The first row has the headings."""
 
-WORKLOADS, PROGRAMS, LOOPBACK = "Everyday workloads", "Real programs", "Without network delays"
-PEERS, DRAWN = "Valkey and etcd", "Drawn loads"
+LATENCY, PEERS, QUEUES = "Latency at a fixed rate", "Valkey and etcd", "Job queues"
+MIXED, WORKLOADS, UNCACHED = "Mixed loads", "Everyday workloads", "Uncached data"
 REPLICATED: Final = f"{PEER}, 2 replicas"
 SYSTEMS: Final = {
     LOCAL: "Local reads",
     "--groups 3": "Three groups",
     REPLICATED: "Replicated Valkey",
-    "redis-server": "Redis",
-    "redis-server fsync": "Redis, syncing every write",
-    "redraft leader": "redraft",
     "etcd leader": "etcd",
 }
 BASIC_WORKLOADS: Final = {
@@ -37,14 +35,21 @@ BASIC_WORKLOADS: Final = {
     "SET, one client": "SET, one client",
     "GET, one client": "GET, one client",
 }
-LAYOUTS: Final = {"new": "A new cluster", "full": "A full cluster", "spread": "A spread cluster"}
-SHOWN_COMMANDS: Final = "GET SET HSET LPUSH ZADD XREAD JSON.SET PFCOUNT SCAN BLPOP RANDOMKEY"
+LAYOUTS: Final = {"new": "A new cluster", "spread": "A spread cluster"}
+SHOWN_UNCACHED: Final = {
+    **{name: f"`{name}`" for name in ("GET", "SET", "HGET", "HSET", "LPOP", "SADD", "ZADD", "ZRANK")},
+    "XADD with MAXLEN": "`XADD` with `MAXLEN`",
+    "script with HINCRBY": "A script with `HINCRBY`",
+}
+SHOWN_COMMANDS: Final = "GET SET HSET ZADD JSON.SET PFCOUNT SCAN BLPOP RANDOMKEY"
 SICKNESSES: Final = {
     "syncs": "Syncs hang",
     "writes": "Disk writes hang",
     "reads": "Disk reads hang",
     "cpu": "The node gets 2.5% of a core",
     "link": "Its link loses a fifth of the packets",
+    "pause": "Its process is frozen",
+    "kill": "Its process is killed",
 }
 
 
@@ -63,11 +68,11 @@ def mean_ratio(document: Document, system: str) -> float:
     return geometric_mean(row["ratio"] for row in document["results"] if row["system"] == system)
 
 
-def ratios(document: Document, title: str = "Workload") -> Table:
+def ratios(document: Document) -> Table:
     """Return the base's rate and the other systems' ratios."""
     cases = by_case(document)
     base, *others = next(iter(cases.values()))
-    table = [[title, *(SYSTEMS.get(name, name) for name in (base, *others))]]
+    table = [["Workload", *(SYSTEMS.get(name, name) for name in (base, *others))]]
     for case, rows in cases.items():
         cells = (two_decimals(rows[name]["ratio"]) for name in others)
         table.append([case, short_rate(rows[base]["median_rps"]), *cells])
@@ -75,57 +80,84 @@ def ratios(document: Document, title: str = "Workload") -> Table:
     return [*table, ["**Geometric mean**", "", *means]]
 
 
-def latencies(document: Document) -> Table:
+def queues(document: Document) -> list[Table]:
+    cases = by_case(document)
+    table = [["Library", *(SYSTEMS.get(name, name) for name in next(iter(cases.values())))]]
+    for case, rows in cases.items():
+        table.append([case, *(short_rate(row["median_rps"]) for row in rows.values())])
+    return [table]
+
+
+def latencies(document: Document, titles: dict[str, str]) -> Table:
     """The replicated Valkey is left out, because its latencies end before the reply to WAIT."""
 
     def cell(rounds: list[Document]) -> str:
-        return " / ".join(f"{median(each[name] for each in rounds):.2f}" for name in ("p50_ms", "p99_ms"))
+        p50_ms, p99_ms = (median(each[name] for each in rounds) for name in ("p50_ms", "p99_ms"))
+        return f"{p50_ms:.2f} / {p99_ms:.2f} ms"
 
     cases = by_case(document)
     systems = [name for name in cases["SET"] if name != REPLICATED]
     table = [["Workload", *(SYSTEMS.get(name, name) for name in systems)]]
-    for case, title in BASIC_WORKLOADS.items():
+    for case, title in titles.items():
         table.append([title, *(cell(cases[case][name]["rounds"]) for name in systems)])
     return table
 
 
-def by_layout(document: Document) -> dict[str, list[Document]]:
-    return {
-        title: [row for row in document["results"] if row["layout"] == name]
-        for name, title in LAYOUTS.items()
-    }
-
-
-def drawn(document: Document) -> list[Table]:
-    table = [["Cluster", "Geometric mean", "Best", "Worst", "Cliffs", "Errors", "Longest wait"]]
-    for title, rows in by_layout(document).items():
-        found = [row["ratio"] for row in rows]
-        counts = (f"{sum(bool(row[name]) for row in rows)} of {len(rows)}" for name in ("is_cliff", "error"))
-        figures = (f"{each:.2g}" for each in (geometric_mean(found), max(found), min(found)))
-        table.append([title, *figures, *counts, f"{max(row['wait_s'] for row in rows):.1f} s"])
+def peers(document: Document) -> list[Table]:
+    """A single client's mean latency is the inverse of its rate."""
+    cases = by_case(document)
+    table = [["Workload", *(SYSTEMS.get(name, name) for name in cases["SET"])]]
+    for case in ("SET", "GET"):
+        cells = (short_rate(row["median_rps"]) for row in cases[case].values())
+        table.append([f"{case}, rate of 50 clients", *cells])
+    for case in ("SET", "GET"):
+        cells = (f"{1000 / row['median_rps']:.2f} ms" for row in cases[f"{case}, one client"].values())
+        table.append([f"{case}, mean latency of one client", *cells])
     return [table]
 
 
-def placement(*documents: Document) -> list[Table]:
-    def cell(rows: dict[str, Document]) -> str:
-        return f"{short_rate(rows[OWN]['rps'])} ({rows[OWN]['rps'] / rows[LEADER]['rps']:.2f})"
+def mixed(document: Document) -> list[Table]:
+    """A failed load counts with the ratio that `benchmarks.drawn` gives it."""
+    limit = f"Ratios under {RATIO_MIN}"
+    table = [["Cluster", PEER, DEFAULT, "Best ratio", "Worst ratio", limit, "Errors", "Longest wait"]]
+    for layout, title in LAYOUTS.items():
+        rows = [row for row in document["results"] if row["layout"] == layout]
+        found, theirs = [row["ratio"] for row in rows], geometric_mean(row["valkey_rps"] for row in rows)
+        counts = sum(each < RATIO_MIN for each in found), sum(bool(row["error"]) for row in rows)
+        cells = [short_rate(theirs), short_rate(theirs * geometric_mean(found))]
+        cells += [f"{max(found):.2g}", f"{min(found):.2g}", *(f"{each} of {len(rows)}" for each in counts)]
+        table.append([title, *cells, f"{max(row['wait_s'] for row in rows):.1f} s"])
+    return [table]
 
-    runs = [by_case(each, "clients_at") for each in documents]
-    rows = ([name, *(cell(run[name]) for run in runs)] for name in runs[0])
-    return [[["Program", "Three nodes", "With two processes each", "Five nodes that all lead"], *rows]]
+
+def uncached(document: Document) -> list[Table]:
+    columns = [
+        {name: row["cpu_us"] for name, row in document["results"][system].items()}
+        for system in (*ENGINES, KVROCKS)
+    ]
+    base = columns[-1]
+    table = [["Command", *(f"`{engine}`" for engine in ENGINES), KVROCKS]]
+    table += [
+        [title, *(f"{each[name]:.0f} µs" for each in columns)] for name, title in SHOWN_UNCACHED.items()
+    ]
+    found = [[each[name] / base[name] for name in base] for each in columns]
+    mean = f"Mean ratio to Kvrocks, over all {len(base)} rows of the benchmark"
+    for title, statistic in ((mean, geometric_mean), ("Worst ratio", max)):
+        table.append([title, *(f"{statistic(each):.1f}" for each in found)])
+    return [table]
 
 
-def scaling(document: Document) -> Table:
+def scaling(document: Document) -> list[Table]:
     cases = by_case(document, "size")
     table = [["Load", *next(iter(cases.values()))]]
     for case, rows in cases.items():
         title = case.replace("Plain", "Standard")  # This is the manual's word.
         table.append([title, *(short_rate(row["rps"]) for row in rows.values())])
-    return table
+    return [table]
 
 
 def sick_nodes(document: Document) -> list[Table]:
-    table = [["Sickness", "At the leader", "At a follower"]]
+    table = [["Failure", "At the leader", "At a follower"]]
     for name, rows in by_case(document, "at").items():
         table.append([SICKNESSES[name], *(f"{row['longest_s']:.2f} s" for row in rows.values())])
     return [table]
@@ -145,7 +177,6 @@ def commands(document: Document) -> list[Table]:
     columns = [[each["ours_us"][engine] / each["peer_us"] for each in costs] for engine in engines]
     table += [
         [f"**Median of all {len(costs)} calls**", "", *(f"**{median(each):.1f}**" for each in columns)],
-        ["Calls with a ratio under 10", "", *(str(sum(ratio < 10 for ratio in each)) for each in columns)],
         ["Calls with a ratio over 30", "", *(str(sum(ratio > 30 for ratio in each)) for each in columns)],
     ]
     return [table]
@@ -166,13 +197,11 @@ def search(document: Document) -> list[Table]:
         "A tag query, one client (ratio to `HGETALL`)": compared("tag query -c 1"),
         "The same with 50 clients": compared("tag query -c 50"),
         "A common phrase (ratio to its rarest word)": compared("common phrase"),
-        "A rare phrase": compared("rare phrase"),
         "The 10 nearest vectors (ratio to plain numpy)": compared("KNN"),
         "Building the index": "{rebuild, seconds:.1f} s",
         "The index's memory per document": "{reported bytes per document:,.0f} B",
         "Another client's longest wait during a build": "{longest wait during the rebuild, ms:.0f} ms",
         "The same during bulk writes": "{longest wait during indexed writes, ms:.0f} ms",
-        "The same during vector queries": "{longest wait during KNN, ms:.0f} ms",
     }
     sizes = (f"{int(size):,}" for size in document["results"])
     return [[["Documents", *sizes], *formatted(document, templates)]]
@@ -180,7 +209,6 @@ def search(document: Document) -> list[Table]:
 
 def footprint(document: Document) -> list[Table]:
     templates = {
-        "First start": "{first_start_s:.2f} s",
         "Share of a core when idle": "{idle_cores:.1%}",
         "Memory when empty": "{empty_mb:.0f} MB",
         "Memory with the keys": "{full_mb:.0f} MB",
@@ -190,19 +218,18 @@ def footprint(document: Document) -> list[Table]:
     return [[["Per node", peer, *(f"`{engine}`" for engine in engines)], *formatted(document, templates)]]
 
 
-BY_HEADING: Final[dict[str, Callable[..., list[Table]]]] = {
-    PEERS: lambda peers: [ratios(peers)],
-    DRAWN: drawn,
-    WORKLOADS: lambda everyday, more: [ratios(everyday), ratios(more), latencies(everyday)],
-    PROGRAMS: lambda programs: [ratios(programs, "Library")],
-    "Clients at every node": placement,
-    "Sick nodes": sick_nodes,
-    "More nodes": lambda spread, chosen: [scaling(spread), scaling(chosen)],
-    LOOPBACK: lambda workloads, programs: [ratios(workloads), ratios(programs, "Library")],
-    "Redis without persistence": lambda compared: [ratios(compared)],
+BY_HEADING: Final[dict[str, Callable[[Document], list[Table]]]] = {
+    LATENCY: lambda document: [latencies(document, {"SET": "SET", "GET": "GET"})],
+    PEERS: peers,
+    QUEUES: queues,
+    MIXED: mixed,
+    WORKLOADS: lambda document: [ratios(document), latencies(document, BASIC_WORKLOADS)],
+    "Failing nodes": sick_nodes,
+    "More nodes": scaling,
     "The cost of each command": commands,
     "Search": search,
     "Memory and startup": footprint,
+    UNCACHED: uncached,
 }
 
 
@@ -221,21 +248,38 @@ def method(documents: Sequence[Document]) -> Table:
     ]
 
 
-def summary(peers: Document, drawn_loads: Document) -> Table:
-    """Return the README's table.  A single client's mean latency is the inverse of its rate."""
-    systems = {DEFAULT: "redraft", PEER: "One Valkey", REPLICATED: "Replicated Valkey", Etcd.name: "etcd"}
-    cases, table = by_case(peers), [["Load", *systems.values()]]
-    for case in ("SET", "GET"):
-        rates = (short_rate(cases[case][name]["median_rps"]) for name in systems)
-        table.append([f"`{case}`, rate of 50 clients", *rates])
-    for case in ("SET", "GET"):
-        means = (f"{1000 / cases[f'{case}, one client'][name]['median_rps']:.2f} ms" for name in systems)
-        table.append([f"`{case}`, latency of one client", *means])
-    # Valkey runs the same loads beside each cluster, whose background work can only slow it down.
-    layouts = by_layout(drawn_loads)
-    theirs = max(geometric_mean(row["valkey_rps"] for row in rows) for rows in layouts.values())
-    for title, rows in layouts.items():
-        ours = geometric_mean(row["ratio"] * row["valkey_rps"] for row in rows)  # A failed load counts too.
-        rates = (short_rate(ours), short_rate(theirs), "not run", "can't run")
-        table.append([f"Drawn loads on {title.lower()}", *rates])
+class Headline(NamedTuple):
+    """A row of the README, and the row that it repeats from the last table below a heading."""
+
+    title: str
+    heading: str
+    row: str
+    """The start of that row's first cell."""
+    others: tuple[str, ...] = ()
+    ours: str = DEFAULT
+
+
+DURABLE_PEERS: Final = ("Replicated Valkey", "etcd")
+HEADLINES: Final = (
+    Headline("`SET` at 1,000/s, median / p99", LATENCY, "SET"),
+    Headline("`GET` at 1,000/s, median / p99", LATENCY, "GET"),
+    Headline("`GET` by one client, with nodes in three zones, median / p99", WORKLOADS, "GET, one client"),
+    Headline("`SET` by 50 clients", PEERS, "SET, rate", DURABLE_PEERS),
+    Headline("`GET` by 50 clients", PEERS, "GET, rate", DURABLE_PEERS),
+    Headline("Jobs through BullMQ", QUEUES, "BullMQ"),
+    Headline("Mixed loads on a new cluster", MIXED, LAYOUTS["new"]),
+    Headline("Mixed loads, with the keys sharded over five nodes", MIXED, LAYOUTS["spread"]),
+    Headline("Uncached data, CPU time of a `GET`", UNCACHED, "`GET`", (KVROCKS,), "`rocksdb`"),
+    Headline("Uncached data, relative CPU time of 30 commands", UNCACHED, "Mean", (KVROCKS,), "`rocksdb`"),
+)
+
+
+def summary(tables: dict[str, list[Table]]) -> Table:
+    """Return the README's table, given the tables below each heading."""
+    table = [["Load", DEFAULT, "One Valkey", "Others"]]
+    for each in HEADLINES:
+        headings, *rows = tables[each.heading][-1]
+        (cells,) = (dict(zip(headings, row, strict=True)) for row in rows if row[0].startswith(each.row))
+        others = ", ".join(f"{name}: {cells[name]}" for name in each.others)
+        table.append([each.title, cells[each.ours], cells.get(PEER, ""), others])
     return table

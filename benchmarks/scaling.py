@@ -104,7 +104,7 @@ class Plan:
     clients: int
     seconds: int
     warmup: int | None
-    only: str
+    only: tuple[str, ...]
     queues: bool
     control: bool
     checkout: Path | None
@@ -114,6 +114,9 @@ class Plan:
     @property
     def warmup_s(self) -> int:
         return self.warmup or (10 if self.layout == CHOSEN else 4)
+
+    def includes(self, row: str) -> bool:
+        return not self.only or any(each in row for each in self.only)
 
 
 def _rate_of_load(plan: Plan, load: Load, entrances: Sequence[Route], clients: int) -> float:
@@ -166,7 +169,7 @@ def _cluster(plan: Plan, size: Size) -> Iterator[SlowCluster]:
 def _rates(plan: Plan, size: Size) -> Iterator[tuple[str, float]]:
     """Start the clusters of one size in turn, and yield the name and the rate of each row."""
     clients = plan.clients * size.machines * (size.processes if plan.share else 1)
-    loads = [each for each in LOADS if plan.only in str(each) and not plan.queues]
+    loads = [each for each in LOADS if plan.includes(str(each)) and not plan.queues]
     if plan.layout != SPREAD:  # The cluster mode of valkey-benchmark needs several fixed primaries.
         loads = [each for each in loads if not each.knows_slots]
     if plan.layout == GROWN:
@@ -178,7 +181,7 @@ def _rates(plan: Plan, size: Size) -> Iterator[tuple[str, float]]:
                 cluster.settle()
                 yield str(load), _rate_of_load(plan, load, cluster.entrances, clients)
     for program in PROGRAMS if plan.queues else ():
-        if program.name in QUEUE_PROGRAMS and plan.only in program.name:
+        if program.name in QUEUE_PROGRAMS and plan.includes(program.name):
             with _cluster(plan, size) as cluster:
                 yield f"{QUEUES} queues of {program}", _rate_of_queues(plan, program, cluster)
     if plan.control and size.processes == 1 and (loads := [each for each in loads if each.knows_slots]):
@@ -210,7 +213,7 @@ def _numbers(_context: click.Context, _option: click.Parameter, text: str) -> li
 @click.option("--seconds", default=5, help="The length of each measurement.")
 @click.option("--rounds", default=1, help="Report the medians of this many runs, each on new clusters.")
 @click.option("--warmup", type=int, help="Seconds of each row first.  [default: 4, or 10 for the controller]")
-@click.option("--only", default="", help="Only the rows whose name contains this.")
+@click.option("--only", multiple=True, help="Only the rows whose name contains this; repeatable.")
 @click.option("--queues", is_flag=True, help=f"Run {QUEUES} queues of BullMQ and of Celery instead.")
 @click.option("--control/--no-control", default=True, help="Run cluster clients on Valkey Cluster too.")
 @click.option("--checkout", type=Path, help="Run the server of another checkout, built in place.")
@@ -227,7 +230,7 @@ def main(nodes: list[int], processes: list[int], rounds: int, json_path: Path | 
             rates.setdefault(name, {}).setdefault(size, []).append(rate)
             click.echo(f"{size}, {name}: {short_rate(rate)}", err=True)
     if not rates:
-        raise click.BadParameter(f"no row's name contains {plan.only!r}", param_hint="--only")
+        raise click.BadParameter(f"no row's name contains {' or '.join(plan.only)}", param_hint="--only")
     table = Table("", *map(str, sizes), "Last ÷ first", header_style="bold")
     for name, row in rates.items():
         measured = list(map(median, row.values()))

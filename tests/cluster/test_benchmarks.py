@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 import json
+import shlex
 import shutil
 import subprocess
 import sys
+from collections import defaultdict
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
@@ -17,13 +18,13 @@ import click
 import pytest
 import redis
 
-from benchmarks import commands, drawn, machine, page, page_tables, resize_clients
+from benchmarks import commands, drawn, machine, page, page_tables, resize_clients, uncached
 from benchmarks.command_calls import LEFT_OUT, ROWS, Row, Sample
 from benchmarks.load import WRITTEN_BYTES_MAX, Case, LoadError, Rate, Route, divided_load, redis_requests
 from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
 from benchmarks.results import Results
 from benchmarks.systems import Etcd
-from benchmarks.workloads import EVERYDAY
+from benchmarks.workloads import EVERYDAY, Workload
 from redraft.commands.table.all_commands import COMMANDS
 from tests.support import redis_server
 from tests.support.cluster.harness import ROOT
@@ -165,17 +166,38 @@ def test_benchmarks_footprint_measures_every_engine(directory: Path) -> None:
     assert set(table[0][1:]) == {"Redis", "`hash`", "`btree`", "`rocksdb`"}
 
 
+@pytest.mark.campaign
+def test_benchmarks_latency_keeps_its_rate(directory: Path) -> None:
+    out = directory / "latency.json"
+    page.run("latency", "--rate", "200", "--rounds", "1", "--seconds", "1", "--json", out, "--dir", directory)
+    document = json.loads(out.read_text())
+    rounds = [each for row in document["results"] for each in row["rounds"]]
+    assert [each["requests"] >= 150 and 0 < each["p50_ms"] <= each["p99_ms"] for each in rounds] == [True] * 4
+    (table,) = page_tables.BY_HEADING[page_tables.LATENCY](document)
+    assert table[0] == ["Workload", "Valkey", "redraft"]
+
+
+def tables_below(heading: str, path: Path) -> list[page_tables.Table]:
+    """Return the tables of a section without the rules under their headings."""
+    return [
+        [[cell.strip() for cell in line.split("|")[1:-1]] for line in each.splitlines() if "---" not in line]
+        for each in page.TABLE.findall(page.section(path.read_text(), heading))
+    ]
+
+
 def test_every_table_of_the_performance_page_is_measured() -> None:
-    """Each section has as many commands as its tables need, and the benchmarks accept their options."""
+    """Each section has one command, whose benchmark accepts its options."""
     rest = page.PAGE.read_text()
-    for heading, tables_of in page_tables.BY_HEADING.items():
-        section = page.section(rest, heading)
-        lines = page.COMMAND.findall(section)
-        inspect.signature(tables_of).bind(*lines)
-        for name, *flags in map(str.split, lines):
-            import_module(f"benchmarks.{name}").main.make_context(name, [*flags, "--json", "out"])
-        rest = rest.replace(section, "")
+    for heading in page_tables.BY_HEADING:
+        name, *flags = shlex.split(page.command_of(heading))
+        import_module(f"benchmarks.{name}").main.make_context(name, [*flags, "--json", "out"])
+        rest = rest.replace(page.section(page.page_of(heading).read_text(), heading), "")
     assert not page.TABLE.search(rest.replace(page.section(rest, "Method"), ""))
+
+
+def test_readme_repeats_the_figures_of_the_manual() -> None:
+    tables = {heading: tables_below(heading, page.page_of(heading)) for heading in page_tables.BY_HEADING}
+    assert tables_below("Speed", page.README) == [page_tables.summary(tables)]
 
 
 def test_page_replaces_only_the_tables_of_a_section() -> None:
@@ -198,22 +220,51 @@ def test_page_replaces_only_the_tables_of_a_section() -> None:
         page.with_tables(text, "One", [table, table])
 
 
-def test_summary_has_rates_latencies_and_the_failed_loads() -> None:
-    results = Results(PEER)
-    systems = (PEER, DEFAULT, page_tables.REPLICATED, Etcd.name)
-    for workload in (each for each in EVERYDAY if each.for_etcd):
-        for system, rps in zip(systems, (4000, 2000, 1000, 500), strict=True):
-            results.add(workload, system, Rate(rps, 1, 2, 1000))
+def test_page_writes_one_run_to_the_readme_and_the_manual() -> None:
+    """A load that has failed lowers the mean."""
+
+    def paired(cases: list[Workload], *systems: str) -> page_tables.Document:
+        results = Results(PEER)
+        for case in cases:
+            for number, system in enumerate((PEER, DEFAULT, *systems)):
+                results.add(case, system, Rate(4000 >> number, 1 + number, 5 + number, 1000))
+        return results.document({}, {})
+
     loads = [
-        {"layout": layout, "rps": rps, "valkey_rps": 2000, "ratio": ratio}
-        for layout in drawn.LAYOUTS
-        for rps, ratio in ((200, 0.1), (0, drawn.FAILED_RATIO))
+        {"layout": layout, "valkey_rps": 2000, "ratio": ratio, "error": error, "wait_s": 0.5}
+        for layout in page_tables.LAYOUTS
+        for ratio, error in ((0.1, ""), (drawn.FAILED_RATIO, "TIMEOUT"))
     ]
-    table = page_tables.summary(results.document({}, {}), {"results": loads})
-    assert table[1] == ["`SET`, rate of 50 clients", "2k/s", "4k/s", "1k/s", "500/s"]
-    assert table[4] == ["`GET`, latency of one client", "0.50 ms", "0.25 ms", "1.00 ms", "2.00 ms"]
-    assert table[-1][:3] == ["Drawn loads on a spread cluster", "20/s", "2k/s"]
-    assert page.with_tables(page.README.read_text(), "Speed", [table]).count("| 500/s |") == 2
+    costs = {
+        system: {name: {"cpu_us": us} for name in (*uncached.SMALL_ROWS, *uncached.LARGE_ROWS, uncached.SCAN)}
+        for system, us in (("rocksdb", 40), ("btree", 30), (uncached.KVROCKS, 20))
+    }
+    basic = [each for each in EVERYDAY if each.for_etcd]
+    documents = {
+        page_tables.LATENCY: paired(basic),
+        page_tables.PEERS: paired(basic, page_tables.REPLICATED, Etcd.name),
+        page_tables.QUEUES: paired([Workload("BullMQ", "")]),
+        page_tables.MIXED: {"results": loads},
+        page_tables.WORKLOADS: paired(basic),
+        page_tables.UNCACHED: {"results": costs},
+    }
+    facts = defaultdict(str, redraft="7.7.0 abcdef", cpu="Z80, 2 cores")
+    texts = page.rewritten(
+        {heading: each | {"machine": facts, "stolen_share": 0} for heading, each in documents.items()}
+    )
+    for expected in (
+        "| `SET` at 1,000/s, median / p99 | 2.00 / 6.00 ms | 1.00 / 5.00 ms |  |",
+        "| `SET` by 50 clients | 2k/s | 4k/s | Replicated Valkey: 1k/s, etcd: 500/s |",
+        "| Jobs through BullMQ | 2k/s | 4k/s |  |",
+        "| Mixed loads on a new cluster | 20/s | 2k/s |  |",
+        "of 30 commands | 2.0 |  | Kvrocks: 1.0 |",
+        "Measured with release 7.7.0 (Z80, 2 cores).",
+    ):
+        assert expected in texts[page.README]
+    assert "| GET, mean latency of one client | 0.25 ms | 0.50 ms | 1.00 ms | 2.00 ms |" in texts[page.PAGE]
+    assert "| A new cluster | 2k/s | 20/s | 0.1 | 0.001 | 1 of 2 | 1 of 2 | 0.5 s |" in texts[page.PAGE]
+    assert "| `GET` | 40 µs | 30 µs | 20 µs |" in texts[page.LONG_RUNS]
+    assert texts[page.LONG_RUNS].count("release 7.7.0") == 1
 
 
 def test_page_refuses_a_busy_host_missing_zones_and_mixed_runs() -> None:
