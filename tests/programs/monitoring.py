@@ -259,6 +259,13 @@ def test_page_shows_text_as_text(page, url):
     expect(page.get_by_label("Nodes")).to_contain_text("<i>a</i>")
 
 
+def test_page_shows_commands_as_code(page, url):
+    screen = page.request.get(url + "screen.json").json() | {"notes": ["Run `redraft <status>` now."]}
+    page.route("**/screen.json", lambda route: route.fulfill(json=screen))
+    expect(page.locator(".banner.dim")).to_have_text("Run redraft <status> now.")
+    expect(page.locator(".banner.dim code")).to_have_text("redraft <status>")
+
+
 def test_top_prints_once_into_a_pipe():
     top = (*REDRAFT, "top", "--at", f"{LOCALHOST}:{PORT}")
     assert "nodes up 3/3" in subprocess.check_output(top, env=ENVIRONMENT, encoding="utf-8")

@@ -20,6 +20,11 @@ function element(tag, attributes, ...children) {
   return made;
 }
 
+// The server puts commands between backticks.
+function remark(text) {
+  return element("li", {}, ...text.split("`").map((part, at) => (at % 2 ? element("code", {}, part) : part)));
+}
+
 function total([title, cell]) {
   return element("div", {}, element("dt", {}, title), element("dd", { class: cell.tone ?? "" }, cell.text));
 }
@@ -79,8 +84,8 @@ function show(screen) {
   showHealth(screen.health);
   setText(source, screen.source);
   patch(main, [
-    element("ul", { class: `banner ${screen.health.tone}` }, ...screen.problems.map((each) => element("li", {}, each))),
-    element("ul", { class: "banner dim" }, ...screen.notes.map((each) => element("li", {}, each))),
+    element("ul", { class: `banner ${screen.health.tone}` }, ...screen.problems.map(remark)),
+    element("ul", { class: "banner dim" }, ...screen.notes.map(remark)),
     element("dl", { class: "card" }, ...Object.entries(screen.totals).map(total)),
     ...screen.charts.map(chart),
     ...screen.sections.map(section),
