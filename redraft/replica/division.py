@@ -16,6 +16,7 @@ from redraft.replica.state import change_streams
 from redraft.replica.state.splits import outgoing_of
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace import loading
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import ImportDecision, SlotOwnership, SplitPoint
 
@@ -37,7 +38,7 @@ def divide(parent: Applier, migration: int, child: Applier) -> None:
     else:
         for slot in filter(source.slot_size, slots):
             for chunk in chunks_of_slot(source, slot):
-                child.keyspace.load_chunk(chunk)
+                loading.load_chunk(child.keyspace, chunk)
         target.finish_load()
 
 

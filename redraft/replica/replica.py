@@ -47,6 +47,7 @@ from redraft.replica.request_batch import (
     expired_keys_max,
 )
 from redraft.replica.snapshot_conversion import SnapshotBuilder, encode_checkpoint
+from redraft.replica.state.change_streams import kept_streams
 from redraft.replica.state.eviction import Sampler, Score
 from redraft.replica.state.migration.slot_copy import Progress, SlotCopy
 from redraft.replica.state.migration.write_history import WriteHistory, observe
@@ -506,7 +507,7 @@ class Replica:
     def spared(self) -> dict[bytes, bytes]:
         """The keys that eviction neither counts nor frees, with their records."""
         applier = self.applier
-        return applier.keyspace.change_streams() if applier.semantics >= ENDED_CHANGE_STREAMS else {}
+        return kept_streams(applier.keyspace) if applier.semantics >= ENDED_CHANGE_STREAMS else {}
 
     def choose_evictions(self, sampler: Sampler, excess: int, config: Config, score: Score) -> list[bytes]:
         """Return the keys that the eviction policy would remove to free about `excess` bytes."""

@@ -27,6 +27,7 @@ from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Chunk, Engine, Rows
 from redraft.storage.engine.store_format import CHECKPOINT_KEY, DiskReadView, metadata_in
 from redraft.storage.engine.value_record import collection_id
+from redraft.storage.keyspace import loading
 from redraft.storage.keyspace.keyspace import Keyspace, stored_bytes_of
 from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
@@ -155,7 +156,7 @@ class SnapshotLoader:
         """Load the next item of the snapshot, and return whether it was the footer."""
         applier = self.applier
         if isinstance(item, Chunk):
-            applier.keyspace.load_chunk(item)
+            loading.load_chunk(applier.keyspace, item)
         elif isinstance(item, SessionState):
             applier.sessions.load(item)
         elif isinstance(item, ModifiedIndexes):

@@ -30,6 +30,7 @@ from redraft.simulation.mutations.catalog import FOUND_BY, mutated
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import scaled_down
 from redraft.storage.engine.value_record import collection_id
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.database_counts import DatabaseCounts
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.outbox import ChangeQueue
@@ -128,7 +129,7 @@ SLICED: Patch = partial(scaled_down, ["long reads", "collections"])
 
 BUGS: dict[str, tuple[Any, ...]] = {
     # ---- changed_keys ----
-    "WATCH would miss that": (STATE, without(Keyspace, "_mark_key")),
+    "WATCH would miss that": (STATE, without(Keyspace, "mark_key")),
     "an index does not count it as stale": ("queries-under-writes", AT_ONCE, without(KeyWatch, "on_keys")),
     "which is locked": (STATE, partial(mutated, "locked-keys-expire")),
     "which has not expired": (
@@ -139,7 +140,7 @@ BUGS: dict[str, tuple[Any, ...]] = {
     ),
     # ---- keyspace_invariants ----
     "has left its journal behind": (STATE, without(Keyspace, "free_dropped")),
-    "has keys, but is not the group's": (STATE, instead(Keyspace, "drop_slots", keep_released_keys)),
+    "has keys, but is not the group's": (STATE, instead(slot_deletion, "drop_slots", keep_released_keys)),
     "the keyspace counts": (STATE, without(Keyspace, "_replaced")),
     "database . has . keys in slot": (STATE, without(DatabaseCounts, "add")),
     "two keys share a collection": (STATE, instead(Keyspace, "new_collection", lambda *_: 1)),

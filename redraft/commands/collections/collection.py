@@ -52,6 +52,7 @@ from redraft.storage.engine.value_record import (
     unpack_header,
     with_body_of,
 )
+from redraft.storage.keyspace import renaming
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.keyspace import Keyspace
 
@@ -356,7 +357,7 @@ class Collection:
         assert self._record is None
         assert not self.size
         if other._record is not None and isinstance(self._keyspace.engine, OverlayEngine):
-            self._keyspace.count_copy(other._record)
+            renaming.count_copy(self._keyspace, other._record)
         self.members.copy_from(other.members)
         self.size, self._bytes = other.size, other._bytes
         self._keyspace.filled(self.members, self.size)

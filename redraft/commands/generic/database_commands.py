@@ -21,6 +21,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import DB_OUT_OF_RANGE, SYNTAX
 from redraft.commands.reply import OK
 from redraft.commands.strings.uploads import is_upload
+from redraft.storage.keyspace import renaming, slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import runs_of
 
@@ -98,7 +99,7 @@ def _captured_as_flush(ctx: Context, database: int | None) -> Iterator[None]:
 
 
 def _empty_slots(ctx: Context) -> None:
-    ctx.keyspace.clear(list(ctx.keyspace.engine.occupied(runs_of(ctx.covered_slots))))
+    slot_deletion.clear(ctx.keyspace, list(ctx.keyspace.engine.occupied(runs_of(ctx.covered_slots))))
 
 
 def _empty_database(ctx: Context, database: int) -> None:
@@ -111,7 +112,7 @@ def _empty_database(ctx: Context, database: int) -> None:
         for key in list(keys_of_slot(keyspace, database, slot)):
             keyspace.remove(slot, key)
         keyspace.commit_command()
-    keyspace.clear(unshared)
+    slot_deletion.clear(keyspace, unshared)
 
 
 def swapped_databases(args: list[bytes]) -> dict[int, int]:
@@ -135,7 +136,7 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
 
     keyspace.notify_flush()
     for slot in sorted({slot for database in others for slot, _ in slots_with_keys(ctx, database)}):
-        keyspace.rename_all(slot, renamed(key for key, _ in keyspace.engine.items(slot)))
+        renaming.rename_all(keyspace, slot, renamed(key for key, _ in keyspace.engine.items(slot)))
         keyspace.commit_command(b"swapdb")
     return OK
 

@@ -11,6 +11,7 @@ from redraft.commands.context import Context
 from redraft.commands.errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, SAME_OBJECTS
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.reply import OK, ONE, ZERO, integer, simple
+from redraft.storage.keyspace import renaming
 
 
 def delete(ctx: Context, args: list[bytes]) -> bytes:
@@ -57,7 +58,7 @@ def _rename(ctx: Context, args: list[bytes], *, overwrite: bool) -> bool:
         return overwrite
     if ctx.keyspace.find(new_slot, args[2]) is not None and not overwrite:
         return False
-    ctx.keyspace.rename(old_slot, args[1], new_slot, args[2])
+    renaming.rename(ctx.keyspace, old_slot, args[1], new_slot, args[2])
     return True
 
 
@@ -101,5 +102,5 @@ def copy(ctx: Context, args: list[bytes]) -> bytes:
         return ZERO
     if ctx.keyspace.find(destination_slot, args[2]) is not None and not replace:
         return ZERO
-    ctx.keyspace.copy(slot, args[1], destination_slot, args[2])
+    renaming.copy(ctx.keyspace, slot, args[1], destination_slot, args[2])
     return ONE

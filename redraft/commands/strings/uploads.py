@@ -29,6 +29,7 @@ from redraft.commands.errors import UPLOAD_LOST
 from redraft.commands.reply import OK
 from redraft.commands.strings.long_string import LongString
 from redraft.storage.engine.value_record import LONG_STRING, body_of, collection_id, deadline_of, string_body
+from redraft.storage.keyspace import renaming
 
 Execute = Callable[[Context, list[bytes]], Reply]
 """A function that executes one command, and undoes its writes if it fails."""
@@ -144,6 +145,6 @@ def _end(ctx: Context, name: bytes, key: bytes) -> None:
         return
     value = keyspace.engine.get(slot, key) if key != name else None
     if value is not None and collection_id(value) == collection_id(record):
-        keyspace.release(slot, name)
+        renaming.release(keyspace, slot, name)
     else:
         keyspace.remove(slot, name)

@@ -55,6 +55,7 @@ from redraft.storage.engine.value_record import (
     letters_of,
     shifted,
 )
+from redraft.storage.keyspace import loading
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
 from redraft.storage.snapshot.format import Header
@@ -131,7 +132,7 @@ class FirstState:
     def add(self, chunk: Chunk) -> None:
         """Store keys, whose expiry times must be Unix times, or the members of a collection."""
         keyspace, slot = self.keyspace, chunk.slot
-        keyspace.load_chunk(chunk)
+        loading.load_chunk(keyspace, chunk)
         if chunk.id:
             return
         if max(chunk.keys) < MARK and _SIMPLE.issuperset(letters_of(chunk.records)):

@@ -395,3 +395,15 @@ def _execute_all(ctx: Context, requests: list[bytes], execute: Execute) -> None:
         keyspace.capture, keyspace.budget, ctx.deny_oom, ctx.reply_bytes_left = before
     assert len(replies) == len(requests)
     assert b"\n-" not in b"\n" + b"".join(cast("list[bytes]", replies)), "no reply is an error"
+
+
+def kept_streams(keyspace: Keyspace) -> dict[bytes, bytes]:
+    """Return the keys and records of the rules' streams that count in `Keyspace.kept_bytes`."""
+    outgoing = keyspace.ownership.outgoing.values() if keyspace.ownership is not None else ()
+    splits, found = [each.slots for each in outgoing if each.split is not None], {}
+    for queue in keyspace.outbox.queues.values():
+        slot = key_slot(key := queue.rule.stream)
+        record = keyspace.engine.get(slot, key)
+        if record and type_of(record) == STREAM and not any(slot in slots for slots in splits):
+            found[key] = record
+    return found

@@ -16,6 +16,7 @@ from enum import IntEnum
 import msgspec
 
 from redraft.base.rare_states import reached
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership, SplitPoint
 from redraft.topology.slots import SlotRanges, slots_in
@@ -46,7 +47,7 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
     known = ownership.outgoing.get(step.migration)
     if step.action is Action.END:
         if known is not None and known.split is not None:
-            keyspace.drop_slots(known.slots, step.counts)
+            slot_deletion.drop_slots(keyspace, known.slots, step.counts)
             del ownership.outgoing[step.migration]
             keyspace.outbox.children.pop(step.migration, None)
             ownership.close(step.migration)

@@ -17,45 +17,37 @@ Invariants:
 
 No command sees an expired key or field (`redraft.storage.keyspace.expiry`).  The keyspace reads no clock: its
 caller sets `now_ms`, and `writing` while an entry is applied.
+
+`renaming`, `slot_deletion` and `loading` keep these invariants too.  So do the commands in C, which read and
+write many of the attributes by name (native/engine/context.c).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from operator import itemgetter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
-from redraft.accel.scan import key_slot
 from redraft.base.apply_format import (
     DEADLINE_OVERHEAD_BYTES,
     EXPIRE_FIELDS_PER_COMMAND,
     KEY_OVERHEAD_BYTES,
-    NAMED_KEYS_MAX,
 )
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
 from redraft.base.long_reply import Reply
 from redraft.raft.history import ORIGIN, Timeline
-from redraft.storage.engine.interface import Chunk, Engine, MemberMap
-from redraft.storage.engine.overlay import OverlayEngine
+from redraft.storage.engine.interface import Engine, MemberMap
 from redraft.storage.engine.value_record import (
     BODY_AT,
     EXPIRING,
     EXPIRING_HASHES,
     HASH,
-    SELF_CONTAINED,
-    STREAM,
     STRING,
-    STRINGS,
     collection_id,
-    collection_size,
     has_expired,
-    letters_of,
     memory_bytes,
     next_expiry_of,
-    type_of,
-    with_id,
 )
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.database_counts import COUNTED_PREFIXES, DatabaseCounts, totals
@@ -72,7 +64,7 @@ from redraft.storage.keyspace.observers import (
 from redraft.storage.keyspace.outbox import Outbox
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
-from redraft.storage.keyspace.slot_weights import SlotWeights, Weight
+from redraft.storage.keyspace.slot_weights import SlotWeights
 
 NO_SINGLE_SLOT: Final = (-1, -2)
 """The pseudo slots that the native scan reports for a request with no keys, or keys in several slots."""
@@ -284,17 +276,6 @@ class Keyspace:
         """The estimated size of the keys, the same on every engine."""
         return stored_bytes_of(self.key_count, self.expiring_count, self.data_bytes)
 
-    def change_streams(self) -> dict[bytes, bytes]:
-        """Return the keys and records of the rules' streams that count in `kept_bytes`."""
-        outgoing = self.ownership.outgoing.values() if self.ownership is not None else ()
-        splits, found = [each.slots for each in outgoing if each.split is not None], {}
-        for queue in self.outbox.queues.values():
-            slot = key_slot(key := queue.rule.stream)
-            record = self.engine.get(slot, key)
-            if record and type_of(record) == STREAM and not any(slot in slots for slots in splits):
-                found[key] = record
-        return found
-
     # ---- slots ----
 
     @property
@@ -376,62 +357,6 @@ class Keyspace:
         """Return the number of keys in some slots."""
         return sum(map(self.engine.slot_size, slots))
 
-    def drop_slots(self, slots: Sequence[int], known: Sequence[int] = ()) -> None:
-        """Delete all keys of the given owned slots at once, which cannot be undone.
-
-        `known` may give the slots' (keys, expiring keys, bytes).  It is needed only if the per-slot sizes in
-        `weights` are unknown.  In that case the keys are scanned if `known` is missing or has the wrong key
-        count.
-        """
-        size_of = self.engine.slot_size
-        sizes = {slot: size for slot in slots if (size := size_of(slot))}
-        nonempty, keys = list(sizes), sum(sizes.values())
-        if self.weights.known:
-            known = (keys, *self.weights.of(nonempty))
-        elif not known or known[0] != keys:
-            known = (keys, *self._weighed(slots, keys))
-        if keys <= NAMED_KEYS_MAX:
-            for slot in nonempty:
-                for key, _record in self.engine.items(slot):
-                    self._mark_key(slot, key)
-        else:
-            self.mark_modified(nonempty)
-        if self.tracker is not None:
-            for slot in nonempty:
-                self.tracker.on_slot_emptied(slot)
-        self.notify_emptied(nonempty)
-        self.expiry_queue.drop_slots(slots)
-        self.engine.delete_slots(nonempty)
-        self.emptied += bool(nonempty)
-        self.databases.drop_slots(nonempty)
-        self.key_count -= keys
-        self.expiring_count -= known[1]
-        self.data_bytes -= known[2]
-        self.weights.drop_slots(slots)
-        if not self.weights.known and not self.data_bytes:
-            self.weights = SlotWeights()
-
-    def _weighed(self, slots: Sequence[int], keys: int) -> Weight:
-        """Return how many keys of owned slots have a deadline, and the bytes of all their keys."""
-        if 2 * keys <= self.key_count:  # Scan these slots or the others, whichever have fewer keys.
-            return self._weigh(slots)
-        others = set(self.slots).difference(slots)
-        expiring, size = self._weigh(others)
-        return self.expiring_count - expiring, self.data_bytes - self._staged_bytes - size
-
-    def _weigh(self, slots: Iterable[int]) -> Weight:
-        expiring = size = 0
-        for slot in filter(self.engine.slot_size, slots):
-            for key, record in self.engine.items(slot):
-                expiring += record[0] == EXPIRING
-                size += len(key) + memory_bytes(record)
-        return expiring, size
-
-    @property
-    def _staged_bytes(self) -> int:
-        moves = self.ownership.incoming.values() if self.ownership is not None else ()
-        return sum(size for move in moves for _, size in move.counts.values())
-
     def mark_modified(self, slots: Collection[int]) -> None:
         """Record that the entry being applied may have changed any key of these slots."""
         modified, index = self.open_modified(), self.index
@@ -439,7 +364,7 @@ class Keyspace:
             modified[slot] = index
         self.recent_writes.put_slots(slots, index)
 
-    def _mark_key(self, slot: int, key: bytes) -> None:
+    def mark_key(self, slot: int, key: bytes) -> None:
         """Record that the entry being applied has changed a key."""
         self.open_modified()[slot] = self.index
         self.recent_writes.current.put(key, self.index)
@@ -502,11 +427,23 @@ class Keyspace:
 
     def remove(self, slot: int, key: bytes) -> bool:
         """Delete a key; return whether it was stored, expired or not."""
-        old = self._drop(slot, key)
+        old = self.delete_record(slot, key)
         if old is None:
             return False
         self.journal.append((slot, key, old))
         return True
+
+    def delete_record(self, slot: int, key: bytes) -> bytes | None:
+        """Delete a key and return its record, which the caller must journal or report."""
+        old = self.engine.delete(slot, key)
+        if old is not None:
+            self._count_key(slot, key, old, -1)
+            if old[0] == EXPIRING:
+                self._count_deadline(slot, key, old, -1)
+            number = collection_id(old)
+            if number:
+                self.dropped.append((slot, number))
+        return old
 
     def open_modified(self) -> SlotNumbers:
         """Return `modified` for writing; it is allocated at a group's first write."""
@@ -616,7 +553,7 @@ class Keyspace:
                 else:
                     target.put(name, old)
             elif old is None:
-                self._drop(target, name)
+                self.delete_record(target, name)
             else:
                 self._swap(target, name, old)
         self.journal.clear()
@@ -629,13 +566,6 @@ class Keyspace:
             if self.tracker is not None:
                 self.tracker.on_collection_dropped(slot, number)
         self.dropped.clear()
-
-    def clear(self, slots: Sequence[int] | None = None) -> None:
-        """Delete all keys, or those of some slots; as this cannot be undone, a command does it last."""
-        self.free_dropped()
-        self.notify_flush()
-        self.drop_slots(self.served if slots is None else slots)
-        self.journal.clear()
 
     def new_collection(self) -> int:
         """Return a collection id that the group has never used."""
@@ -651,100 +581,9 @@ class Keyspace:
         if self.tracker is not None:
             self.tracker.on_collection_replaced(members.slot, members.id, size)
 
-    def rename(self, slot: int, key: bytes, to_slot: int, to_key: bytes) -> None:
-        """Move a key and its collection to another name; this cannot be undone."""
-        record = self._drop(slot, key)
-        assert record is not None
-        self.journal.append((slot, key, record))
-        number = collection_id(record)
-        if number:
-            self.dropped.pop()
-            if to_slot != slot:  # The engine stores members by slot and id.
-                new_number = self.new_collection()
-                self.engine.move_members(slot, number, to_slot, new_number, memory_bytes(record))
-                record = with_id(record, new_number)
-                if self.tracker is not None:
-                    self.tracker.on_collection_dropped(slot, number)
-                number = new_number
-            if self.tracker is not None:
-                self.tracker.on_collection_replaced(to_slot, number, collection_size(record)[0])
-        self.put(to_slot, to_key, record)
-
-    def rename_all(self, slot: int, names: Mapping[bytes, bytes]) -> None:
-        """Rename several keys of a slot simultaneously, which cannot be undone.
-
-        Each new name must be unused once all the old names are removed.
-        """
-        records = {key: record for key in names if (record := self.find(slot, key)) is not None}
-        dropped = len(self.dropped)
-        for key in records:
-            self.remove(slot, key)
-        del self.dropped[dropped:]
-        for key, record in records.items():
-            if self.tracker is not None and (number := collection_id(record)):
-                self.tracker.on_collection_replaced(slot, number, collection_size(record)[0])
-            self.put(slot, names[key], record)
-
-    def release(self, slot: int, key: bytes) -> None:
-        """Delete a key but keep its members, which now belong to another key in the same slot."""
-        record = self._drop(slot, key)
-        assert record is not None
-        self.journal.append((slot, key, record))
-        self.dropped.pop()
-
-    def copy(self, slot: int, key: bytes, to_slot: int, to_key: bytes) -> None:
-        """Copy a key and its collection to another name."""
-        record = self.engine.get(slot, key)
-        assert record is not None
-        number = collection_id(record)
-        if number:
-            new_number = self.new_collection()
-            self.count_copy(record)
-            self.engine.copy_members(slot, number, to_slot, new_number, memory_bytes(record))
-            record = with_id(record, new_number)
-            self.filled(self.engine.members(to_slot, new_number), collection_size(record)[0])
-        self.put(to_slot, to_key, record)
-
-    def count_copy(self, record: bytes) -> None:
-        """Charge the request budget for copying a collection.  Only an overlay has to read the members."""
-        self.budget.visit(collection_size(record)[0])
-        if isinstance(self.engine, OverlayEngine):
-            self.budget.build(memory_bytes(record))
-
-    def load_chunk(self, chunk: Chunk) -> None:
-        """Store keys or members from a snapshot."""
-        if chunk.id:
-            self.load_members(chunk.slot, chunk.id, chunk.keys, chunk.records)
-        else:
-            self.load(chunk.slot, chunk.keys, chunk.records)
-
-    def load_members(self, slot: int, number: int, names: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Store members from a snapshot.  Their size is accounted for by their collection's record."""
-        self.engine.load_members(slot, number, names, values)
-
     def lazy_free(self) -> bool:
         """Free some of the memory of deleted data, and return whether more remains."""
         return self.engine.lazy_free()
-
-    def load(self, slot: int, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Store new keys from a snapshot, even if they have expired."""
-        self.engine.load(slot, keys, records)
-        is_owned = slot not in self.importing
-        self.key_count += len(keys) * is_owned
-        if STRINGS.issuperset(map(itemgetter(0), records)):  # Plain strings have no members or expiry.
-            self.count_bytes(slot, sum(map(len, keys)) + sum(map(len, records)))
-            return
-        size_of = len if SELF_CONTAINED.issuperset(letters_of(records)) else memory_bytes
-        self.count_bytes(slot, sum(map(len, keys)) + sum(map(size_of, records)))
-        expiring = [
-            (int.from_bytes(record[1:BODY_AT], "big"), slot, key)
-            for key, record in zip(keys, records, strict=True)
-            if record[0] == EXPIRING
-        ]
-        if expiring:
-            self.expiring_count += len(expiring) * is_owned
-            self.weights.add(slot, len(expiring), 0)
-            self.expiry_queue.load(expiring)
 
     def expire_fields(self, slot: int, key: bytes, record: bytes, limit: int) -> int:
         """Hide all expired fields of a hash, remove about `limit` of them, and return how many.
@@ -769,7 +608,7 @@ class Keyspace:
                 self.tracker.on_fields_expired(slot, key, fields, self.journal)
             if self.changes is not None:
                 self.changes.on_fields_expired(key, is_new=is_new, is_deleted=is_deleted)
-            self._mark_key(slot, key)
+            self.mark_key(slot, key)
             self.free_dropped()
         finally:
             self.journal, self.dropped = of_command
@@ -777,7 +616,7 @@ class Keyspace:
 
     def discard(self, slot: int, key: bytes, event: bytes) -> None:
         """Delete an existing key outside of any command; `free_dropped` must follow."""
-        old = self._drop(slot, key)
+        old = self.delete_record(slot, key)
         for reader in self.readers:
             reader.on_write([(slot, key, old)])
         if self.tracker is not None:
@@ -786,7 +625,7 @@ class Keyspace:
             self.changes.on_removed(event, key)
         if self.capture is not None:
             self.capture.on_change(event, key, old, None)
-        self._mark_key(slot, key)
+        self.mark_key(slot, key)
 
     def next_deadline_ms(self) -> int | None:
         """Return the earliest deadline, None if no key expires."""
@@ -806,17 +645,6 @@ class Keyspace:
             self._replaced(slot, key, old, record)
         if record[0] == EXPIRING:
             self._count_deadline(slot, key, record, 1)
-        return old
-
-    def _drop(self, slot: int, key: bytes) -> bytes | None:
-        old = self.engine.delete(slot, key)
-        if old is not None:
-            self._count_key(slot, key, old, -1)
-            if old[0] == EXPIRING:
-                self._count_deadline(slot, key, old, -1)
-            number = collection_id(old)
-            if number:
-                self.dropped.append((slot, number))
         return old
 
     def _count_key(self, slot: int, key: bytes, record: bytes, sign: int) -> None:

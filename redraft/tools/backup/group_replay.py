@@ -32,6 +32,7 @@ from redraft.storage.engine.value_record import (
     payload,
     shifted,
 )
+from redraft.storage.keyspace import loading
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
 from redraft.storage.snapshot.format import Item
@@ -70,12 +71,12 @@ class GroupReplay:
         passed = set() if footprint.is_total else set(keyspace.served)
         for chunk in chunks({*slots, *footprint.slots}):
             if chunk.slot not in passed or (chunk.slot, chunk.id) in used_ids:
-                keyspace.load_chunk(chunk)
+                loading.load_chunk(keyspace, chunk)
                 continue
             rest = chunk
             if not chunk.id and (named := footprint.used_among(chunk.keys)):
                 used, rest = _divided(chunk, named)
-                keyspace.load_chunk(used)
+                loading.load_chunk(keyspace, used)
                 used_ids.update(_collections(used))
             if not chunk.id and (names := _hidden(rest)):
                 hidden, rest = _divided(rest, names)
@@ -87,13 +88,13 @@ class GroupReplay:
     def encode_small(self, chunk: Chunk, footprint: LogFootprint, unix_ms: int) -> list[EncodedKeys]:
         """Return the small keys of an unused chunk that outlast `unix_ms`, and load the rest of it."""
         if chunk.id:
-            self.keyspace.load_chunk(chunk)
+            loading.load_chunk(self.keyspace, chunk)
             return []
         offset_ms = footprint.clock_offset_ms
         rule = ExpiryRule(max(footprint.clock_ms, unix_ms + offset_ms), shift_ms=-offset_ms)
         encoded, declined = encode_small_keys(chunk.keys, chunk.records, rule)
         if declined:
-            self.keyspace.load(chunk.slot, *zip(*declined, strict=True))
+            loading.load_keys(self.keyspace, chunk.slot, *zip(*declined, strict=True))
         return encoded
 
     def follow(self, entries: Iterator[Entry]) -> None:

@@ -25,6 +25,7 @@ from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.budget import EXCEEDED, UNLIMITED
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.tools.client import Client, Command, TransferError
@@ -160,7 +161,7 @@ class Rehearsal:
             for pipeline in pipelines(keys):
                 if keyspace.stored_bytes > SCRATCH_BYTES_MAX and is_lazy(keys[0]) and _creates_key(pipeline):
                     dropped_bytes += keyspace.data_bytes
-                    keyspace.clear()
+                    slot_deletion.clear(keyspace)
                     while keyspace.lazy_free():
                         pass
                 for at, reply in enumerate(self._execute(ctx, pipeline, semantics)):

@@ -61,6 +61,7 @@ from redraft.storage.engine.value_record import (
     shifted,
     type_of,
 )
+from redraft.storage.keyspace import renaming
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
 from redraft.storage.keyspace.slot_weights import SlotWeights
@@ -559,7 +560,7 @@ class Workspace:
                 names.setdefault(key_slot(key), {})[key] = prefix_of(other) + name_of(key)
         for slot, of_slot in names.items():
             self._use_clock_of(slot)
-            self._keyspace.rename_all(slot, of_slot)
+            renaming.rename_all(self._keyspace, slot, of_slot)
 
     def _fetched_keys(self, database: int) -> Iterator[bytes]:
         for name in self._keys(database, b"*"):

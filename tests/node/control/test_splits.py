@@ -24,6 +24,7 @@ from redraft.replica import snapshot_conversion
 from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.storage.engine import disk_engine
 from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, WITH_HEADS
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
@@ -303,7 +304,7 @@ def test_store_of_an_older_release_is_weighed_while_it_is_written(
         )
         assert cluster.call(1, cluster.rng.choice(commands), write=True)[0][:1] in b"+:"
         cluster.run(20)
-    assert all(keyspace.weights.of([slot]) == keyspace._weigh([slot]) for slot in range(16384))
+    assert all(keyspace.weights.of([slot]) == slot_deletion.weigh(keyspace, [slot]) for slot in range(16384))
     cluster.call(1, *[[b"DEL", key] for key in extra], write=True)
     assert restart().weights.known
     cluster.elect()

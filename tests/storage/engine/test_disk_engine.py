@@ -16,6 +16,7 @@ from redraft.storage.engine.memtable import READ_NAMES_MAX
 from redraft.storage.engine.python_table import PythonTable
 from redraft.storage.engine.store_format import CHECKPOINT_KEY, RECLAIM_KEY, SLOT_BYTES, STATE_KEY, TOMBSTONE
 from redraft.storage.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.expiry import expire_all, expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
@@ -408,7 +409,7 @@ def test_expiry_queue_on_disk_agrees_with_the_one_in_memory(open_store: OpenStor
             elif what < 0.8:
                 done = keyspace.remove(slot, key)
             elif what < 0.81:
-                keyspace.clear()
+                slot_deletion.clear(keyspace)
             elif what < 0.87:
                 expire_all(keyspace)
             if undone:

@@ -14,6 +14,7 @@ from redraft.commands.context import Context
 from redraft.storage.engine import disk_engine, member_loader
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.storage.stores.btree import BTreeStore
@@ -54,7 +55,7 @@ def test_copies_are_independent_at_every_step_of_a_checkpoint(
             assert ask(ours, script) == ask(model, script), script
             if not rng.randrange(50):
                 for ctx in (ours, model):
-                    ctx.keyspace.clear([key_slot(one.encode())])
+                    slot_deletion.clear(ctx.keyspace, [key_slot(one.encode())])
             if rng.random() < steps_rate:
                 continue_checkpoint(engine, step)
                 step += 1

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from redraft.accel.scan import key_slot
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import collection_id, string_body, with_deadline
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
@@ -107,7 +108,7 @@ def test_keyspace_clear_deletes_owned_slots_only() -> None:
     engine.put(9, b"other", BODY)
     space = Keyspace(engine, range(3))
     space.put(1, b"a", with_deadline(BODY, 5))
-    space.clear()
+    slot_deletion.clear(space)
     assert (space.key_count, space.used_bytes, space.next_deadline_ms()) == (0, 0, None)
     assert engine.get(1, b"a") is None
     assert engine.get(9, b"other") == BODY

@@ -31,6 +31,7 @@ from redraft.replica.state.request_slots import keys_of_requests
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.value_record import collection_id, collection_size, with_id
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.group_votes import Branch, Phase, Vote
 from redraft.storage.keyspace.keyspace import Counts, Keyspace
 from redraft.storage.stores import registry
@@ -222,7 +223,7 @@ class OnDisk:
         keyspace.collections_made = self._made
         try:
             yield keyspace
-            keyspace.clear()  # of the slots that `outcome` has found to be in use
+            slot_deletion.clear(keyspace)  # of the slots that `outcome` has found to be in use
             assert Keyspace(self._engine, keyspace.slots).counts == NOTHING
         except BaseException:
             self._engine.close()

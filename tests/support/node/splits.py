@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.replica.digest import DigestBuilder
+from redraft.storage.keyspace import slot_deletion
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.node.engines import Make
 from tests.support.node.groups import KEYS, WITHIN_MS, comes_to, owner, read_all, stands, write_all
@@ -45,7 +46,8 @@ def check(cluster: Cluster, *groups: int) -> None:
         appliers = [cluster.nodes[each].replicas[group].applier for each in stands(cluster, group)]
         assert len({DigestBuilder(each).hexdigest for each in appliers}) == 1
         for keyspace in (each.keyspace for each in appliers):
-            assert keyspace.counts == (keyspace.count(range(16384)), *keyspace._weigh(keyspace.slots))
+            weight = slot_deletion.weigh(keyspace, keyspace.slots)
+            assert keyspace.counts == (keyspace.count(range(16384)), *weight)
             assert keyspace.weights.of(range(16384)) == keyspace.counts[1:]
             assert (keyspace.next_deadline_ms() is not None) == bool(keyspace.expiring_count)
         totals = [total + count for total, count in zip(totals, appliers[0].keyspace.counts, strict=False)]

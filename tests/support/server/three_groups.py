@@ -14,6 +14,7 @@ from redraft.commands.reply import NULL_ARRAY
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.cluster_map import initial_map
@@ -84,7 +85,7 @@ class Ours:
                 )
             assert not any(context.bugs for context in contexts.values())
             for keyspace in keyspaces:
-                keyspace.clear()
+                slot_deletion.clear(keyspace)
         except BaseException:
             self._engine.close()
             self._open()

@@ -12,7 +12,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import STANDBY_KEY
 from redraft.commands.generic.dialects import Dialect, in_dialect
 from redraft.commands.strings.uploads import upload_name
-from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.storage.keyspace import loading
 from redraft.tools.backup import log_footprint, state, stored_keys
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.state import open_backup
@@ -78,8 +78,8 @@ def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed, names
         expected = sorted(opened.records())
     monkeypatch.setattr(state, "MEMORY_BYTES_MAX", 0)
     monkeypatch.setattr(log_footprint, "NAMES_BYTES_MAX", names_bytes_max)
-    unpacked, load = [], Keyspace.load
-    monkeypatch.setattr(Keyspace, "load", lambda *of: (unpacked.extend(of[2]), load(*of)))
+    unpacked, load = [], loading.load_keys
+    monkeypatch.setattr(loading, "load_keys", lambda *of: (unpacked.extend(of[2]), load(*of)))
     with open_backup(site.backup_dir) as opened:
         assert loaded(opened.loadable()) == expected
         assert seed % 2 or NATIVE is None or 20 < len(unpacked) < KEYS // 2

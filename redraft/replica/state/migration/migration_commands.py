@@ -66,6 +66,7 @@ from redraft.replica.state.migration.imported_keys import (
     imported_counts,
     shift_deadlines,
 )
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.group_votes import Phase
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.outbox import Outbox
@@ -182,7 +183,7 @@ def _release(ctx: Context, number: int, args: list[bytes]) -> bytes:
         return OK
     if not known.frozen or len(counts) not in {0, 3}:
         raise CommandError(GAP)
-    keyspace.drop_slots(known.slots, counts)
+    slot_deletion.drop_slots(keyspace, known.slots, counts)
     del ownership.outgoing[number]
     ownership.close(number)
     gone = set(known.slots)
@@ -336,7 +337,7 @@ def _drop(ctx: Context, _number: int, args: list[bytes]) -> bytes:
             keyspace.transactions.remove(transaction_id)
             keyspace.keys_unlocked(vote.slot_set)
     ownership = _ownership(keyspace)
-    keyspace.drop_slots(sorted(slots))
+    slot_deletion.drop_slots(keyspace, sorted(slots))
     ownership.owned = sorted(set(ownership.owned) - slots)
     keyspace.set_ownership(ownership)
     return OK
