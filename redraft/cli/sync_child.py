@@ -28,7 +28,7 @@ from redraft.base.errors import RedraftError
 from redraft.base.resp import error
 from redraft.cli.client.credentials import local_credentials
 from redraft.commands.generic.dialects import Dialect
-from redraft.node.startup.data_directory import EXPORT
+from redraft.node.startup.directory_layout import EXPORT
 from redraft.tools.backup.export import export
 from redraft.tools.backup.recipient import Recipient
 from redraft.tools.backup.replication_stream import ReplicationStream, open_stream, repeating

@@ -26,7 +26,9 @@ from redraft.cli.serve.child_process import NODE_COMMAND
 from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.node.memory.memory_budget import PROCESS_BYTES
-from redraft.node.startup.data_directory import CRASH_MARKER, DataDirectory, set_aside
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.directory_layout import CRASH_MARKER
+from redraft.node.startup.set_aside import set_aside
 from redraft.raft.entry import Entry
 from redraft.replica.apply import Applier
 from redraft.replica.crash_marker import ENTRY, GROUP_BITS, MARKER_BYTES, CrashMarker, Incident

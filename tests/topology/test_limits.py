@@ -12,7 +12,8 @@ from redraft.base.address import Address, AnnouncedAddress
 from redraft.base.apply_format import GROUP_ID_MAX, GROUPS_MAX, NODES_MAX
 from redraft.base.limits import ACL_BYTES_MAX, ADMISSION_BYTES_MAX, HANDSHAKE_BYTES_MAX
 from redraft.node.startup.bootstrap import Bootstrap
-from redraft.node.startup.data_directory import DataDirectory, MemberRecord
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.identity_file import MemberRecord
 from redraft.node.startup.initial_cluster import JoinInfo
 from redraft.node.transport.handshake import NodeDescriptor
 from redraft.server.ports import open_files

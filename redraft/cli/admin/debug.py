@@ -31,7 +31,7 @@ from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import CONCURRENT_QUERIES_MAX, address_of, fetch_report
 from redraft.commands.gates import OWN_STATUS
-from redraft.node.startup.data_directory import IDENTITY, PEERS, SEMANTICS
+from redraft.node.startup.directory_layout import IDENTITY, PEERS, SEMANTICS
 from redraft.node.startup.machine_directory import process_directories
 
 SLOW_COMMANDS_MAX: Final = 1024

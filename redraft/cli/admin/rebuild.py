@@ -21,20 +21,16 @@ from redraft.cli.client.options import at_option, stall_option, timeout_option
 from redraft.cli.client.status_report import fetch_report
 from redraft.cli.client.topology_change import submit, wait_for_change
 from redraft.node.startup.data_directory import (
-    DAMAGED,
-    FORMER,
-    LOCK,
     DataDirectory,
     check_readable,
-    check_room_to_set_aside,
     cluster_of,
     explaining_errors,
-    last_identity,
-    remove_path,
     saved_topology,
-    set_aside,
 )
+from redraft.node.startup.directory_layout import DAMAGED, FORMER, LOCK, remove_path
+from redraft.node.startup.identity_file import last_identity
 from redraft.node.startup.machine_directory import process_directories
+from redraft.node.startup.set_aside import check_room_to_set_aside, set_aside
 
 _SET_ASIDE = re.compile(rf"{DAMAGED}(-[0-9]+)?|{FORMER}[0-9a-f]+")
 _ADVICE = "pass the node's data directory with --dir"

@@ -25,9 +25,11 @@ from redraft.node.hosting.quorum_recovery import (
     recover,
     restore_topology,
 )
-from redraft.node.startup.data_directory import DataDirectory, explaining_errors, last_identity
+from redraft.node.startup.data_directory import DataDirectory, explaining_errors
+from redraft.node.startup.identity_file import last_identity
 from redraft.node.startup.initial_cluster import initial_cluster_of, known_members_of
 from redraft.node.startup.machine_directory import machine_around
+from redraft.node.startup.set_aside import reinstatable
 from redraft.node.startup.shadow import ShadowFiles, shadow
 from redraft.node.transport.handshake import BootstrapStage
 from redraft.storage.snapshot.store import SnapshotStore
@@ -121,7 +123,7 @@ class _Examination(NamedTuple):
         clusters = {each.identity.cluster_id for each in directories if _is_member(each)}
         for directory in directories:
             with explaining_errors(directory.path):
-                for kept in directory.reinstatable():
+                for kept in reinstatable(directory.path, directory.identity):
                     if not clusters or last_identity(kept).cluster_id in clusters:
                         self.warn(f"The node in {directory.path} waits to join: using its files in {kept}.")
                         directory.reinstate(kept)

@@ -10,14 +10,13 @@ from pathlib import Path
 from redraft.base.errors import DirectoryError
 from redraft.base.files import lock_descriptor
 from redraft.node.startup.data_directory import (
-    IDENTITY,
-    LOG_END,
     DataDirectory,
     check_owner,
     check_readable,
     explaining_errors,
     locked,
 )
+from redraft.node.startup.directory_layout import IDENTITY, LOG_END
 from redraft.node.startup.machine_directory import MachineDirectory, process_directories
 from redraft.node.startup.topology_file import TOPOLOGY
 

@@ -28,7 +28,8 @@ from redraft.node.control.acl_file import Users
 from redraft.node.control.cluster_users import is_open
 from redraft.node.hosting.first_states import FirstState, Loaded, begin_load, end_load, read_loaded
 from redraft.node.hosting.replica_storage import ReplicaStorage
-from redraft.node.startup.data_directory import FIRST_STATES, DataDirectory
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.directory_layout import FIRST_STATES
 from redraft.node.startup.stages import Share
 from redraft.raft.configuration import Configuration
 from redraft.storage.archive.encryption import Keys

@@ -21,18 +21,14 @@ from redraft.node.hosting.engine_conversion import engine_with_stores, snapshot_
 from redraft.node.hosting.quorum_recovery import replayed_bytes
 from redraft.node.memory.memory_budget import PROCESS_BYTES
 from redraft.node.startup.data_directory import (
-    DAMAGED,
-    ENGINE,
-    FORMER,
-    LOG,
-    SNAPSHOTS,
     DataDirectory,
     explaining_errors,
     is_formed,
-    last_identity,
     locked,
     may_be_member,
 )
+from redraft.node.startup.directory_layout import DAMAGED, ENGINE, FORMER, LOG, SNAPSHOTS
+from redraft.node.startup.identity_file import last_identity
 from redraft.node.startup.initial_cluster import known_members_of
 from redraft.node.startup.machine_directory import process_directories
 from redraft.node.startup.shadow import ShadowFiles, shadow

@@ -21,9 +21,10 @@ import trio
 
 from redraft.base.configuration.config import Config
 from redraft.base.errors import CorruptionError, RedraftError, RemovedError, reason_of
-from redraft.node.startup.data_directory import DataDirectory, explaining_errors, is_movable
+from redraft.node.startup.data_directory import DataDirectory, explaining_errors
 from redraft.node.startup.initial_cluster import known_members_of
 from redraft.node.startup.joining import change_topology
+from redraft.node.startup.set_aside import is_movable
 from redraft.node.transport.handshake import BootstrapStage, RefusalKind, RemoteRefusalError
 from redraft.raft.configuration import Configuration
 from redraft.topology.machines import processes_of

@@ -48,11 +48,13 @@ from redraft.node.runtime.clock import SystemClock
 from redraft.node.runtime.read_threads import ReadThreads
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.crash_marker_file import CrashMarkerFile
-from redraft.node.startup.data_directory import ENGINE, IDENTITY, SNAPSHOTS, DataDirectory, explaining_errors
+from redraft.node.startup.data_directory import DataDirectory, explaining_errors
+from redraft.node.startup.directory_layout import ENGINE, IDENTITY, SNAPSHOTS
 from redraft.node.startup.discovery import LoadBackup, find_cluster, form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.other_cluster import ClusterCheck
+from redraft.node.startup.set_aside import delete_former_nodes
 from redraft.node.startup.stages import Share
 from redraft.node.startup.startup_state import AccessSettings, StartupState
 from redraft.node.transport.handshake import BootstrapStage
@@ -156,7 +158,9 @@ async def _serve_as_one_node(
                 )
                 if http is not None:
                     http.has_cluster = True
-                directory.delete_former_nodes(bootstrap.known_members.topology)
+                delete_former_nodes(
+                    directory.path, directory.identity.cluster_id, bootstrap.known_members.topology
+                )
                 await _convert_engines(config, directory, stop)
             if cluster is not None and not stop.is_set():
                 with explaining_errors(directory.path):

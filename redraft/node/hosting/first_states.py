@@ -39,7 +39,8 @@ from redraft.commands.strings.uploads import is_stored_upload, is_upload
 from redraft.node.hosting.engine_conversion import write_snapshot
 from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.bootstrap import Bootstrap
-from redraft.node.startup.data_directory import FIRST_STATES, DataDirectory, remove_path
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.directory_layout import FIRST_STATES, remove_path
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.division import take_over

@@ -40,7 +40,8 @@ from redraft.commands.semantics import OLDEST
 from redraft.node.hosting.engine_conversion import find_checkpoints, open_engine_at, write_snapshot
 from redraft.node.hosting.recovered_slots import Holding, SlotRepair, plan_repair
 from redraft.node.hosting.replica_loader import align_log
-from redraft.node.startup.data_directory import CRASH_MARKER, DataDirectory
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.directory_layout import CRASH_MARKER
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.raft.configuration import Configuration
 from redraft.raft.entry import Entry, EntryKind, HardState

@@ -25,13 +25,9 @@ from redraft.base.errors import DirectoryError
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
 from redraft.commands.gates import ADDRESS_CHANGES, GATHERED_FOUNDING, LOCATED_FOUNDING, SIBLING_PROCESSES
-from redraft.node.startup.data_directory import (
-    DUPLICATE,
-    GATHERED_FORMAT,
-    DataDirectory,
-    MemberRecord,
-    PeerStart,
-)
+from redraft.node.startup.data_directory import DataDirectory, PeerStart
+from redraft.node.startup.directory_layout import DUPLICATE
+from redraft.node.startup.identity_file import GATHERED_FORMAT, MemberRecord
 from redraft.node.startup.initial_cluster import (
     InitialCluster,
     JoinInfo,

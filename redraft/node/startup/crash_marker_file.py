@@ -27,7 +27,8 @@ from typing import Final
 
 from redraft.base.cgroups import read_or_empty
 from redraft.base.system_memory import reachable_data_bytes
-from redraft.node.startup.data_directory import BOOT_ID, CRASH_MARKER, DataDirectory, explaining_errors
+from redraft.node.startup.data_directory import BOOT_ID, DataDirectory, explaining_errors
+from redraft.node.startup.directory_layout import CRASH_MARKER
 from redraft.replica.crash_marker import DIED, KILLS_BEFORE_LIMITS, MARKER_BYTES, CrashMarker, Incident
 
 ENTRY_CPU_S_MAX: Final = 90.0

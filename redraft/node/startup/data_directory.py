@@ -1,25 +1,6 @@
 """A node's data directory: its lock, the node's identity, and the last known topology.
 
-    DIR/lock        locked (flock) by the running node; contains its process id
-    DIR/identity    one line of JSON, then its CRC-32 as eight hex digits; always replaced as a whole
-    DIR/revision    the newest version of the identity, in JSON, which reveals an older copy of that file
-    DIR/topology    the newest topology that the node has seen, with DIR/topology-changes (`topology_file`)
-    DIR/peers       the latest known incarnation and IP address of each other node, in JSON
-    DIR/clock       the steady time at a recent moment of this boot, in JSON
-    DIR/semantics   the semantics version that the cluster uses, in JSON; absent for the oldest version
-    DIR/password    the password of the node's local user, regenerated at each start
-    DIR/flags       in a container, the flags and configuration file of the last start, in JSON, for the CLI
-    DIR/duplicate   exists if the node was still connected at another address; only an operator removes it
-    DIR/witness     the log entry that is being applied (`crash_marker_file`)
-    DIR/reserve     space with which a full disk can update these files, delete keys and restart
-    DIR/log/        the write-ahead log (`redraft.storage.wal`)
-    DIR/log-end     how far the log was durable (`redraft.storage.wal.durable_mark`)
-    DIR/snapshots/  the newest snapshot of each group (`redraft.storage.snapshot`)
-    DIR/engine/     the stores of disk engines (`redraft.storage.engine`)
-    DIR/first-states/  exists while a new node loads a backup (`redraft.node.hosting.first_states`)
-    DIR/damaged/    the files of a damaged node, kept for inspection and never read
-    DIR/former-ID/  the files of the previous node here, until the cluster confirms its removal
-    DIR/processes/  the other processes of a machine (`machine_directory`)
+`directory_layout` lists the files, and `set_aside` keeps those of earlier nodes.
 
 Invariants:
 - Only one process at a time uses the directory.
@@ -37,10 +18,8 @@ import os
 import pwd
 import secrets
 import shlex
-import shutil
 import sys
 import threading
-import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, Self
@@ -49,72 +28,36 @@ import msgspec
 
 from redraft.accel.clock import boot_clocks_ms, now_ms
 from redraft.base.address import Address, parse_address
-from redraft.base.configuration.process_config import PROCESSES
 from redraft.base.errors import CorruptionError, DirectoryError
-from redraft.base.files import NO_SPACE, fsync_path, is_volume, lock_descriptor, take_lock
+from redraft.base.files import NO_SPACE, fsync_path, lock_descriptor, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
 from redraft.commands.gates import INCREMENTAL_TOPOLOGY
-from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES, TopologyFile
-from redraft.replica.crash_marker import Incident
+from redraft.node.startup.directory_layout import (
+    CLOCK,
+    DUPLICATE,
+    ENGINE,
+    IDENTITY,
+    LOCK,
+    LOG,
+    LOG_END,
+    NODE_FILES,
+    PEERS,
+    RESERVE,
+    REVISION,
+    SEMANTICS,
+    SNAPSHOTS,
+    remove_path,
+)
+from redraft.node.startup.identity_file import Identity, encode_identity, new_identity, read_identity
+from redraft.node.startup.set_aside import delete_node, former_folder, move_files
+from redraft.node.startup.topology_file import TopologyFile
 from redraft.storage.wal.file_system import OsFileSystem
 from redraft.topology.records import Topology
 from redraft.topology.role import ClusterRole
 
-FORMAT: Final = 1
-GATHERED_FORMAT: Final = 2
-"""The identity file's format version if the cluster started with nearly all slots in one group.
-
-The fields are the same, but releases before 0.4 must reject it: they would derive a different initial
-topology.
-"""
-LOCATED_FORMAT: Final = 3
-LOCATED_GATHERED_FORMAT: Final = 4
-"""The same two formats with the founders' `localities`, which releases before 0.7 must reject likewise."""
-LOCK, IDENTITY, LOG, SNAPSHOTS = "lock", "identity", "log", "snapshots"
-LOG_END: Final = "log-end"
-REVISION: Final = "revision"
-ENGINE: Final = "engine"
-RESERVE: Final = "reserve"
-FIRST_STATES: Final = "first-states"
 RESERVE_BYTES: Final = 1024 * 1024
-PEERS: Final = "peers"
-CLOCK: Final = "clock"
-EXPORT: Final = "export"
-SEMANTICS: Final = "semantics"
-DUPLICATE: Final = "duplicate"
-CRASH_MARKER: Final = "witness"
-REPLACED: Final = (
-    IDENTITY,
-    REVISION,
-    LOG_END,
-    TOPOLOGY,
-    TOPOLOGY_CHANGES,
-    PEERS,
-    CLOCK,
-    SEMANTICS,
-    LOCAL_LOGIN,
-    FLAGS,
-    DUPLICATE,
-)
-"""The files that are updated by writing NAME.new and renaming it."""
-OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, CRASH_MARKER, *REPLACED)) | {
-    f"{name}.new" for name in REPLACED
-}
-DAMAGED: Final = "damaged"
-"""The folder to which `redraft rebuild` moves a damaged node's files.  Later folders are numbered."""
-FORMER: Final = "former-"
-"""The prefix of the folder to which `retire` moves a node's files.  The start of its hex id follows."""
-STATE_FILES: Final = (
-    *(LOG_END, REVISION, PEERS, CLOCK, SEMANTICS),
-    *(TOPOLOGY, TOPOLOGY_CHANGES, DUPLICATE, CRASH_MARKER),
-)
-NODE_FILES: Final = (LOG, SNAPSHOTS, ENGINE, EXPORT, FIRST_STATES, *STATE_FILES)
-"""The files and folders that are moved away together with a node's identity."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-MOUNT_POINT: Final = "lost+found"
-"""The folder in the root of a new file system, which is ignored when checking for an empty directory."""
-IDENTITY_BYTES_MAX: Final = 1024 * 1024
 ROOT_UID: Final = 0
 DRIFT_MAX: Final = 0.001
 """The largest fraction by which a machine's clock runs fast or slow if nothing corrects it."""
@@ -158,94 +101,6 @@ def check_readable(path: Path, top: Path) -> None:
                 f"run `sudo chown -R {os.geteuid()} {shlex.quote(str(top.resolve()))}`. Otherwise choose "
                 "another directory with --dir."
             )
-
-
-class MemberRecord(msgspec.Struct, frozen=True):
-    """A member of the initial cluster, with its current ports."""
-
-    node_id: int
-    hex_id: str
-    host: str
-    client_port: int
-    primary_port: int
-    replica_port: int
-    peer_port: int
-
-
-class Identity(msgspec.Struct, frozen=True):
-    """The contents of a node's identity file.
-
-    - `stage` is its `BootstrapStage`.  `cluster_id` is empty while the stage is NEW.
-    - `members` are the cluster's founders.  `node_id` is set only for a node that joined later.
-    - `localities` are the founders' labels, if the first replicas were placed by them.
-    - `dropped` lists the groups whose local replica was dropped and not recreated.  Its remains must not
-      vote.
-    - `discarded` lists the groups whose replica may have deleted its state to make room for a snapshot.
-      Releases before 0.8 forget it, and treat such a replica as damaged.
-    - `is_older_copy` means that the node once had a later state, so the directory may lack votes and entries.
-    - `saves` counts the versions of this file.  Releases before 0.7 reset it.
-    - `groups_given` means that `groups` was set explicitly.
-    - `protected` means that the cluster was founded by a release with protected mode.
-    - `founded_with_users` means that no client may log in until the founders' users are in the topology.
-    - `founding_semantics` is the newest semantics version that all founders supported (0 before release 0.3).
-    - `incidents` are the log entries during which the node has died, with the requests that it must skip.
-    - `role` is the cluster's role, and is set only if the cluster has ever been a standby.
-    - `promise_ms` is how long a leader's lease may rely on this node not voting after it has stopped.
-    - `restored` is the label of the backup from which the cluster was founded, if any.
-    - `has_first_states` means that the node has begun to load a backup, and has never opened a replica.
-    - `settings` are those of the last start that affect stored data.  Releases before 0.8 forget them.
-    - `stored_bytes` is the size of the node's keys if it has stopped cleanly.  Those releases forget it too.
-
-    The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):
-
-    - `has_waited` means that the node was once configured to wait for other nodes.
-    - `awaited` lists the configured addresses that have not yet proved to be new nodes.
-    - `must_join` means that the node knows of an existing cluster.
-    - `withdrawn` means that the node no longer counts other founders' promises.
-    - `abandoned` is the id of a promised cluster that will never be formed.
-    """
-
-    format: int
-    hex_id: str
-    incarnation: int
-    stage: str = "new"
-    cluster_id: str = ""
-    groups: int = 0
-    replication_factor: int = 0
-    address: str = ""
-    members: tuple[MemberRecord, ...] = ()
-    localities: tuple[str, ...] = ()
-    node_id: int = 0
-    dropped: frozenset[int] = frozenset()
-    discarded: frozenset[int] = frozenset()
-    is_older_copy: bool = False
-    groups_given: bool = False
-    protected: bool = False
-    founded_with_users: bool = False
-    founding_semantics: int = 0
-    has_waited: bool = False
-    awaited: tuple[str, ...] = ()
-    must_join: bool = False
-    withdrawn: bool = False
-    abandoned: str = ""
-    incidents: tuple[Incident, ...] = ()
-    role: ClusterRole | msgspec.UnsetType = msgspec.UNSET
-    promise_ms: int | msgspec.UnsetType = msgspec.UNSET
-    restored: str = ""
-    has_first_states: bool = False
-    saves: int = 0
-    settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
-    stored_bytes: int | msgspec.UnsetType = msgspec.UNSET
-
-    @property
-    def member_id(self) -> int:
-        """The node's numeric id, whether it founded or joined the cluster, or 0 if it has none yet."""
-        return next((each.node_id for each in self.members if each.hex_id == self.hex_id), self.node_id)
-
-
-def new_identity(incarnation: int = 0) -> Identity:
-    """Return an identity with a fresh random id and no cluster."""
-    return Identity(FORMAT, secrets.token_hex(20), incarnation)
 
 
 class PeerStart(msgspec.Struct, frozen=True):
@@ -315,9 +170,9 @@ class DataDirectory:
             with _naming_holder(path):
                 lock = take_lock(path / LOCK, 0o600)
             on_failure.callback(os.close, lock)
-            directory = cls(path, lock, _read(path))
+            directory = cls(path, lock, read_identity(path))
             _release(path, sys.maxsize)  # The start may need all of it.  The node takes it back.
-            if _former(path, directory.identity).exists():
+            if former_folder(path, directory.identity).exists():
                 directory.retire()
             directory._begin_incarnation()
             on_failure.pop_all()
@@ -347,7 +202,7 @@ class DataDirectory:
     def save(self, identity: Identity) -> None:
         """Replace the identity file atomically and durably."""
         identity = msgspec.structs.replace(identity, saves=self.identity.saves + 1)
-        _replace(self.path, IDENTITY, _encode(identity))
+        _replace(self.path, IDENTITY, encode_identity(identity))
         self.identity = identity
         self._save_hint(REVISION, Revision.of(identity))
 
@@ -480,16 +335,16 @@ class DataDirectory:
         last, so `open` can finish the job after a crash.  The old id thus never runs without its log, and the
         new id never bootstraps a cluster.
         """
-        kept = _former(self.path, self.identity)
+        kept = former_folder(self.path, self.identity)
         kept.mkdir(mode=0o700, exist_ok=True)
         fsync_path(self.path)
-        _write(kept / IDENTITY, _encode(self.identity))
-        _move(self.path, kept, NODE_FILES)
+        _write(kept / IDENTITY, encode_identity(self.identity))
+        move_files(self.path, kept, NODE_FILES)
         self.save(msgspec.structs.replace(new_identity(), must_join=True))
         return kept
 
     def reinstate(self, kept: Path) -> None:
-        """Undo `retire` for one of `reinstatable`, and drop the node that waits to join.  Raises OSError.
+        """Undo `retire` for a `reinstatable` folder, and drop the node that waits to join.  Raises OSError.
 
         The old identity returns first and its folder goes last, so after a crash `open` retires it again.
         """
@@ -498,44 +353,11 @@ class DataDirectory:
                 remove_path(self.path / name)
         fsync_path(self.path)
         _replace(self.path, IDENTITY, (kept / IDENTITY).read_bytes())
-        _move(kept, self.path, NODE_FILES)
-        _delete_node(kept)
+        move_files(kept, self.path, NODE_FILES)
+        delete_node(kept)
         fsync_path(self.path)
-        self.identity = _read(self.path)
+        self.identity = read_identity(self.path)
         self._begin_incarnation()
-
-    def reinstatable(self) -> list[Path]:
-        """Return the folders of the retired members here, newest first, if this node still waits to join."""
-        if not (self.identity.must_join and self.identity.stage == "new" and is_movable(self.path)):
-            return []
-        found = [
-            each
-            for each in self.path.glob(f"{FORMER}*")
-            if last_identity(each).stage == "formed" and (each / LOG).is_dir() and is_movable(each)
-        ]
-        return sorted(found, key=lambda each: (each / IDENTITY).stat().st_mtime_ns, reverse=True)
-
-    def delete_former_nodes(self, topology: Topology) -> None:
-        """Delete the files of retired nodes that never were members, or that this cluster has removed.
-
-        This loses nothing, because a cluster forgets a node only after all its replicas have moved elsewhere.
-        """
-        for kept in sorted(self.path.glob(f"{FORMER}*")):
-            try:
-                if not any(kept.iterdir()) or self._is_dispensable(kept, topology):
-                    _delete_node(kept)
-                    log.info("deleted %s: the cluster no longer needs that node's files", kept)
-                else:
-                    log.warning("%s has the files of a former node: see `redraft purge`", kept)
-            except (OSError, CorruptionError, DirectoryError) as error:
-                log.warning("%s could not be deleted: %s", kept, error)
-
-    def _is_dispensable(self, kept: Path, topology: Topology) -> bool:
-        if kept.is_symlink() or not (kept / IDENTITY).exists():
-            return False
-        former = _read(kept)
-        is_ours = former.cluster_id == self.identity.cluster_id
-        return not former.cluster_id or (is_ours and topology.was_removed(former.member_id))
 
     def close(self) -> None:
         """Release the lock on the data directory."""
@@ -544,60 +366,14 @@ class DataDirectory:
             self._lock = -1
 
 
-def set_aside(path: Path, *, deletes_data: bool = False) -> Path:
-    """Move all files of a locked node into a new `damaged` folder, and return that folder.
-
-    The identity is moved last.  A crash therefore leaves a node without a log, which refuses to start, and a
-    second call moves the rest.  Raises OSError.
-    """
-    for name in (LOG, SNAPSHOTS, ENGINE, EXPORT, FIRST_STATES) if deletes_data else ():
-        for each in _contents(path / name) if (path / name).is_dir() else ():
-            remove_path(each)
-    numbers = [each.name.partition("-")[2] or "1" for each in path.glob(f"{DAMAGED}*")]
-    last = max((int(each) for each in numbers if each.isdecimal()), default=0)
-    (kept := path / (f"{DAMAGED}-{last + 1}" if last else DAMAGED)).mkdir(mode=0o700)
-    _move(path, kept, (*NODE_FILES, IDENTITY))
-    return kept
-
-
-def check_room_to_set_aside(path: Path) -> None:
-    """Raise DirectoryError if a node's files on other volumes don't fit in its directory."""
-    volumes = [path / name for name in NODE_FILES if _is_elsewhere(path / name)]
-    needed = sum(each.lstat().st_size for volume in volumes for each in volume.rglob("*"))
-    if needed > (free := shutil.disk_usage(path).free):
-        raise DirectoryError(
-            f"The files in {' and '.join(map(str, volumes))} need {needed} bytes, but {path} has {free} "
-            "free: make room, or add --delete if you don't need them."
-        )
-
-
-def is_movable(path: Path) -> bool:
-    """Return whether all of a node's files can be renamed, because no folder is a volume or a link to one."""
-    return not any((path / name).is_symlink() or is_volume(path / name) for name in NODE_FILES)
-
-
-def _is_elsewhere(path: Path) -> bool:
-    """Return whether a folder is a volume or a link, and so must stay in place for the next node."""
-    return is_volume(path) or (path.is_symlink() and path.is_dir())
-
-
-def _move(source: Path, target: Path, names: tuple[str, ...]) -> None:
-    for name in names:
-        if _is_elsewhere(source / name):
-            (target / name).mkdir(exist_ok=True)
-            for each in _contents(source / name):
-                shutil.move(each, target / name / each.name)
-            fsync_path(source / name)
-        elif (source / name).exists():
-            (source / name).rename(target / name)
-    fsync_path(target)
-    fsync_path(source)
-
-
 def may_be_member(path: Path) -> bool:
     """Return whether a directory's node has agreed to form or has joined a cluster, or is unreadable."""
     try:
-        return path.exists() and (own := _read(path)).stage != "new" and not _former(path, own).exists()
+        return (
+            path.exists()
+            and (own := read_identity(path)).stage != "new"
+            and not former_folder(path, own).exists()
+        )
     except (OSError, CorruptionError, DirectoryError):
         return True
 
@@ -605,7 +381,7 @@ def may_be_member(path: Path) -> bool:
 def is_formed(path: Path) -> bool:
     """Return whether a directory's node is a member of a formed cluster, or is too damaged to tell."""
     try:
-        return may_be_member(path) and _read(path).stage == "formed"
+        return may_be_member(path) and read_identity(path).stage == "formed"
     except (OSError, CorruptionError, DirectoryError):
         return True
 
@@ -621,7 +397,7 @@ def saved_topology(path: Path) -> Topology | None:
 def cluster_of(path: Path) -> str:
     """Return the cluster id in a data directory, or "" if it is missing or unreadable."""
     try:
-        return _read(path).cluster_id if may_be_member(path) else ""
+        return read_identity(path).cluster_id if may_be_member(path) else ""
     except (OSError, CorruptionError, DirectoryError):
         return ""
 
@@ -629,18 +405,10 @@ def cluster_of(path: Path) -> str:
 def address_of(path: Path) -> Address | None:
     """Return the node's address in a data directory, or None if it is missing or unreadable."""
     try:
-        address = _read(path).address
+        address = read_identity(path).address
     except (OSError, CorruptionError, DirectoryError):
         return None
     return parse_address(address) if address else None
-
-
-def last_identity(path: Path) -> Identity:
-    """Return the identity in a data directory, or a new one if it can't be read."""
-    try:
-        return _read(path)
-    except (OSError, CorruptionError, DirectoryError):
-        return new_identity()
 
 
 @contextlib.contextmanager
@@ -669,87 +437,6 @@ def _naming_holder(path: Path) -> Iterator[None]:
             f"Data directory {path} is in use by a running node{process}: "
             "stop that node, or choose another directory with --dir."
         ) from None
-
-
-def _former(path: Path, identity: Identity) -> Path:
-    return path / f"{FORMER}{identity.hex_id[:12]}"
-
-
-def _delete_node(path: Path) -> None:
-    """Delete a retired node's folder.  The identity goes last, so an interrupted call can be repeated."""
-    for each in sorted(path.iterdir(), key=lambda each: each.name == IDENTITY):
-        remove_path(each)
-    path.rmdir()
-
-
-def remove_path(path: Path) -> None:
-    """Delete a file or a folder, without following a symbolic link, which may lead to another disk."""
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink()
-
-
-def _encode(identity: Identity) -> bytes:
-    line = msgspec.json.encode(identity) + b"\n"
-    return line + b"%08x\n" % zlib.crc32(line)
-
-
-def _read(path: Path) -> Identity:
-    try:
-        with (path / IDENTITY).open("rb") as file:
-            content = file.read(IDENTITY_BYTES_MAX)
-    except FileNotFoundError:
-        if (path / LOG).exists() and any(_has_data(path / name) for name in NODE_FILES):
-            raise CorruptionError(
-                f"Data directory {path} has a log but no file {IDENTITY}: restore that file, "
-                "or run `redraft rebuild --offline` on the directory and join it as a new node."
-            ) from None
-        _check_empty(path)
-        return new_identity()
-    line, newline, checksum = content.partition(b"\n")
-    if checksum != b"%08x\n" % zlib.crc32(line + newline):
-        raise CorruptionError(
-            f"{path / IDENTITY} is damaged (its checksum is wrong at offset {len(line) + 1}): restore "
-            "that file, or run `redraft rebuild --offline` on the directory and join it as a new node."
-        )
-    try:
-        identity = msgspec.json.decode(line, type=Identity)
-    except msgspec.MsgspecError as error:
-        raise DirectoryError(
-            f"{path / IDENTITY} was written by another version of redraft: {error}."
-        ) from None
-    if identity.format not in (FORMAT, GATHERED_FORMAT, LOCATED_FORMAT, LOCATED_GATHERED_FORMAT):
-        raise DirectoryError(
-            f"{path / IDENTITY} has format {identity.format}, but this version reads up to "
-            f"{LOCATED_GATHERED_FORMAT}: use the release that wrote it, or a newer one."
-        )
-    return identity
-
-
-def _contents(folder: Path) -> list[Path]:
-    return [each for each in folder.iterdir() if each.name != MOUNT_POINT]
-
-
-def _has_data(path: Path) -> bool:
-    """Return whether a path exists, and is more than an empty folder or a new volume."""
-    return bool(_contents(path)) if path.is_dir() else path.exists()
-
-
-def _check_empty(path: Path) -> None:
-    """Refuse to create a node in a directory that contains other files, unless it has had a node before."""
-    if any((each / name).exists() for each in path.glob(f"{DAMAGED}*") for name in (IDENTITY, LOG_END)):
-        return
-    foreign = sorted(
-        each.name
-        for each in _contents(path)
-        if each.name not in OWN and not each.name.startswith((DAMAGED, FORMER))
-    )
-    if foreign:
-        raise DirectoryError(
-            f"Data directory {path} holds other files ({foreign[0]}) but no redraft data: choose an empty "
-            "directory with --dir."
-        )
 
 
 def _replace(path: Path, name: str, content: bytes) -> None:

@@ -15,12 +15,12 @@ import msgspec
 from msgspec.structs import replace
 
 from redraft.base.address import Address
-from redraft.node.startup.data_directory import (
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.identity_file import (
     FORMAT,
     GATHERED_FORMAT,
     LOCATED_FORMAT,
     LOCATED_GATHERED_FORMAT,
-    DataDirectory,
     Identity,
     MemberRecord,
 )

@@ -20,13 +20,8 @@ from typing import Final
 from redraft.base.configuration.process_config import PROCESSES, process_directory
 from redraft.base.errors import DirectoryError
 from redraft.base.files import fsync_path, lock_descriptor
-from redraft.node.startup.data_directory import (
-    LOCK,
-    cluster_of,
-    explaining_errors,
-    may_be_member,
-    remove_path,
-)
+from redraft.node.startup.data_directory import cluster_of, explaining_errors, may_be_member
+from redraft.node.startup.directory_layout import LOCK, remove_path
 
 LEAVING: Final = ".leaving"
 REMOVED: Final = ".removed"

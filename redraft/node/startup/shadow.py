@@ -17,7 +17,7 @@ from typing import Final
 from redraft.base.errors import DirectoryError, RedraftError
 from redraft.base.files import default_work_directory
 from redraft.base.limits import MIB
-from redraft.node.startup.data_directory import (
+from redraft.node.startup.directory_layout import (
     ENGINE,
     FORMER,
     IDENTITY,
@@ -25,9 +25,9 @@ from redraft.node.startup.data_directory import (
     MOUNT_POINT,
     SNAPSHOTS,
     STATE_FILES,
-    is_movable,
 )
 from redraft.node.startup.machine_directory import process_directories
+from redraft.node.startup.set_aside import is_movable
 from redraft.storage.stores.disk_store import IMMUTABLE_SUFFIXES
 from redraft.storage.wal.file_system import OsFileSystem
 

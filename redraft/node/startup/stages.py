@@ -57,12 +57,8 @@ from redraft.base.apply_format import NODES_MAX_0_2, TOPOLOGY_VOTERS_FEW
 from redraft.base.errors import DirectoryError
 from redraft.base.limits import HANDSHAKE_BYTES_MAX
 from redraft.commands.gates import PROTECTED_MODE
-from redraft.node.startup.data_directory import (
-    DataDirectory,
-    Identity,
-    MemberRecord,
-    new_identity,
-)
+from redraft.node.startup.data_directory import DataDirectory
+from redraft.node.startup.identity_file import Identity, MemberRecord, new_identity
 from redraft.node.startup.initial_cluster import address_of, cluster_id_of, format_of, gathered_slots
 from redraft.node.transport.handshake import (
     SETTINGS_CHARACTERS_MAX,

@@ -19,7 +19,7 @@ from redraft.base.wiring import unwired
 from redraft.node.node_api import NodeApi
 from redraft.node.peers.peer_questions import Results
 from redraft.node.runtime.scheduler import Event
-from redraft.node.startup.data_directory import last_identity
+from redraft.node.startup.identity_file import last_identity
 from redraft.node.transport.client_messages import Readiness, Result, Subject
 from redraft.node.transport.reactor import Reactor
 from redraft.topology.records import NodeRecord

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from redraft.node.startup.data_directory import RESERVE
+from redraft.node.startup.directory_layout import RESERVE
 from tests.rules import checks, storage_rules
 from tests.support.cluster.digests import check_digests
 from tests.support.cluster.harness import ROOT, Cluster

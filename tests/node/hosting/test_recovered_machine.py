@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from redraft.node.hosting.quorum_recovery import Survivor, check_topology, examine, missing_groups, recover
-from redraft.node.startup.data_directory import Identity
+from redraft.node.startup.identity_file import Identity
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
 from redraft.topology.state import Drain

@@ -27,8 +27,9 @@ from redraft.base.address import Address
 from redraft.base.errors import PeerRefusedError
 from redraft.commands.semantics import NEWEST
 from redraft.node.startup.bootstrap import Bootstrap
-from redraft.node.startup.data_directory import DataDirectory, Identity, PeerStart, new_identity
+from redraft.node.startup.data_directory import DataDirectory, PeerStart
 from redraft.node.startup.discovery import find_cluster
+from redraft.node.startup.identity_file import Identity, new_identity
 from redraft.node.startup.initial_cluster import initial_cluster_of
 from redraft.node.startup.joining import JoinHandler
 from redraft.node.startup.stages import Share

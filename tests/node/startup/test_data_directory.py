@@ -17,8 +17,10 @@ import pytest
 from redraft.accel.clock import UnslewedClock
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.commands.semantics import NEWEST, OLDEST
-from redraft.node.startup import data_directory
-from redraft.node.startup.data_directory import IDENTITY, RESERVE_BYTES, DataDirectory
+from redraft.node.startup import data_directory, set_aside
+from redraft.node.startup.data_directory import RESERVE_BYTES, DataDirectory
+from redraft.node.startup.directory_layout import IDENTITY
+from redraft.node.startup.identity_file import encode_identity, new_identity
 from tests.support.cluster.small_disk import BLOCKS, small_disk
 from tests.support.node.scripted_clocks import Kernel
 from tests.support.topologies import new_topology
@@ -77,14 +79,14 @@ def test_log_volume_is_emptied_for_a_rebuild(tmp_path: Path) -> None:
         (path / "log").mkdir(parents=True)
         disk.bind("volume", "node/log")
         with closing(DataDirectory.open(path)):
-            assert not data_directory.is_movable(path)
+            assert not set_aside.is_movable(path)
             (path / "log/segment").write_bytes(bytes(1 << 20))
             disk.fill(BLOCKS, room=8)
             with pytest.raises(DirectoryError, match="add --delete"):
-                data_directory.check_room_to_set_aside(path)
+                set_aside.check_room_to_set_aside(path)
             disk.make_room()
-            data_directory.check_room_to_set_aside(path)
-            assert os.listdir(data_directory.set_aside(path) / "log") == ["segment"]
+            set_aside.check_room_to_set_aside(path)
+            assert os.listdir(set_aside.set_aside(path) / "log") == ["segment"]
         assert os.listdir(path / "log") == ["lost+found"]
         DataDirectory.open(path).close()
 
@@ -297,7 +299,7 @@ def test_a_directory_that_was_set_aside_takes_a_new_node(tmp_path: Path) -> None
     """Also after an export that was killed."""
     with closing(DataDirectory.open(tmp_path)) as directory:
         (tmp_path / "export").mkdir()
-        assert (data_directory.set_aside(directory.path) / "export").exists()
+        assert (set_aside.set_aside(directory.path) / "export").exists()
     DataDirectory.open(tmp_path).close()
 
 
@@ -324,7 +326,8 @@ def test_retirement_that_is_interrupted_is_finished_by_the_next_start(
 
     with closing(member_in(tmp_path)) as directory, monkeypatch.context() as patch:
         old, rename = directory.identity, Path.rename
-        patch.setattr(data_directory, "fsync_path", fail_at_last)
+        for module in (data_directory, set_aside):
+            patch.setattr(module, "fsync_path", fail_at_last)
         patch.setattr(Path, "rename", lambda source, target: (rename(source, target), fail_at_last()))
         with pytest.raises(OSError, match="crash"):
             directory.retire()
@@ -361,7 +364,7 @@ def test_reinstatement_can_be_repeated_after_a_crash_at_any_step(
             with suppress(KeyboardInterrupt):
                 directory.reinstate(kept)
         with closing(DataDirectory.open(path)) as directory:
-            for each in directory.reinstatable():
+            for each in set_aside.reinstatable(path, directory.identity):
                 directory.reinstate(each)
             assert (directory.identity.hex_id, directory.identity.is_older_copy) == (old.hex_id, False)
         assert ([each.read_text() for each in path.glob("*/file")], kept.exists()) == (["data"] * 2, False)
@@ -380,8 +383,7 @@ def test_former_node_is_deleted_only_if_its_own_cluster_has_removed_it(
     nodes = tuple(each for each in topology.nodes if each.node_id != 2 or not is_removed)
     with closing(member_in(tmp_path)) as directory:
         kept = directory.retire()
-        directory.save(msgspec.structs.replace(directory.identity, cluster_id=cluster_id))
-        directory.delete_former_nodes(msgspec.structs.replace(topology, nodes=nodes))
+        set_aside.delete_former_nodes(tmp_path, cluster_id, msgspec.structs.replace(topology, nodes=nodes))
     assert kept.exists() == (kept / "log" / "file").exists() == is_kept
 
 
@@ -392,9 +394,9 @@ def test_mark_outlasts_an_older_release_unless_that_replaced_the_node(
     """Releases before 0.7 don't move the mark away with the log that it describes."""
     with closing(DataDirectory.open(tmp_path)) as directory:
         directory.log_end_path.touch()
-    identity = data_directory.new_identity() if is_replaced else directory.identity
+    identity = new_identity() if is_replaced else directory.identity
     (tmp_path / IDENTITY).write_bytes(
-        data_directory._encode(msgspec.structs.replace(identity, incarnation=2, saves=0))
+        encode_identity(msgspec.structs.replace(identity, incarnation=2, saves=0))
     )
     with closing(DataDirectory.open(tmp_path)) as directory:
         assert not directory.identity.is_older_copy

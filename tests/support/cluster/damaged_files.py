@@ -6,7 +6,7 @@ import os
 import shutil
 from pathlib import Path
 
-from redraft.node.startup.data_directory import remove_path
+from redraft.node.startup.directory_layout import remove_path
 from redraft.storage.wal.segment_format import DATA_START
 
 OLDEST_SEGMENT, NEWEST_SEGMENT = "oldest segment", "newest segment"

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from redraft.node.startup.data_directory import RESERVE
+from redraft.node.startup.directory_layout import RESERVE
 
 UNITS = BLOCKS, INODES = "blocks", "inodes"
 BYTES_MAX, INODES_MAX = 512 << 20, 10_000
