@@ -19,6 +19,7 @@ from redraft.node.control.leader_balance import LeaderBalance
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Scenario, Stage
 from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.world.disk_threads import DiskThreads
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced, unwrapped
 
@@ -211,7 +212,7 @@ def on_stage(load: Load, script: Callable[[Stage, Load], Result], seed: int = 1)
     with (
         unwrapped(),  # The checkers of requests call the server, which would add to its counts.
         replaced(LeaderBalance, balance=lambda _self: None),
-        replaced(Process, _schedule_disk=lambda process: disk_of(process).request()),
+        replaced(DiskThreads, schedule=lambda threads: disk_of(threads._host).request()),
     ):
         stage.execute()
     return found[0]

@@ -21,7 +21,8 @@ from redraft.replica.replica import Replica
 from redraft.simulation.checkers.states import States, migration_phase
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.disk_tree import SimulatedFileTree
-from redraft.simulation.world.machine import LOG, LOG_END, LOG_OPTIONS, SNAPSHOTS, Process
+from redraft.simulation.world.machine import Process
+from redraft.simulation.world.node_files import LOG, LOG_END, LOG_OPTIONS, SNAPSHOTS
 from redraft.simulation.world.patching import unobserved
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
@@ -47,7 +48,7 @@ class PowerCuts:
         process.machine.files.on_name_change = partial(self._name_changed, process)
 
     def _name_changed(self, process: Process, call: str, _directory: str) -> None:
-        if process.runs_job:
+        if process.disk.runs_job:
             replicas = process.node.replicas.values() if call == "sync of a directory" else ()
             phases = frozenset(
                 (migration_phase(each.applier), each.applier.keyspace.emptied) for each in replicas

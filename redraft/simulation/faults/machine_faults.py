@@ -22,7 +22,8 @@ from redraft.simulation.faults.damage import damage
 from redraft.simulation.world.clock import EPOCH_MS
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls, SimulatedFileSystem
 from redraft.simulation.world.event_queue import MS
-from redraft.simulation.world.machine import LOG_END, LOG_OPTIONS, SNAPSHOTS, Machine, Process, segments_on
+from redraft.simulation.world.machine import Machine, Process
+from redraft.simulation.world.node_files import LOG_END, LOG_OPTIONS, SNAPSHOTS, segments_on
 from redraft.simulation.world.offline import change_engine
 from redraft.storage.wal.durable_mark import read_mark
 from redraft.storage.wal.file_system import EXHAUSTED

@@ -31,7 +31,8 @@ from redraft.simulation.faults.damage import damage
 from redraft.simulation.runs.run import Summary
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls, SimulatedFileSystem
 from redraft.simulation.world.log_capture import capture_logs
-from redraft.simulation.world.machine import LOG, LOG_END, LOG_OPTIONS, KilledError, segments_on
+from redraft.simulation.world.machine import KilledError
+from redraft.simulation.world.node_files import LOG, LOG_END, LOG_OPTIONS, segments_on
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker, ViolationError
 from redraft.storage.wal import (

@@ -29,7 +29,8 @@ from redraft.simulation.world import offline
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.disk_tree import ENGINES
 from redraft.simulation.world.event_queue import MS
-from redraft.simulation.world.machine import LOG, LOG_END, LOG_OPTIONS, Machine
+from redraft.simulation.world.machine import Machine
+from redraft.simulation.world.node_files import LOG, LOG_END, LOG_OPTIONS
 from redraft.simulation.world.patching import unwrapped
 from redraft.simulation.world.violations import Checker
 from redraft.storage.wal import WriteAheadLog

@@ -120,7 +120,7 @@ def campaign_after_broken_link(stage: Stage) -> None:
 
     def break_link() -> None:
         stage.network.break_link(1, 2, UNNOTICED_US)
-        stage.process(2).link_down(stage.network.links[2, 1])
+        stage.process(2).peers.link_down(stage.network.links[2, 1])
 
     _campaign_during_lease(stage, break_link)
 
@@ -171,7 +171,7 @@ def only_leader_has_leases(stage: Stage) -> None:
     stage.isolate(1)
     for follower in (2, 3):
         stage.network.break_link(1, follower, UNNOTICED_US)
-        stage.process(follower).link_down(stage.network.links[follower, 1])
+        stage.process(follower).peers.link_down(stage.network.links[follower, 1])
     _replace_unheard(stage)
 
 

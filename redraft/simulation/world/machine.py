@@ -2,7 +2,7 @@
 
 A `Machine` outlives its processes, and holds the disk, the clocks and the number of starts.  A `Process` runs
 one incarnation of a node.  Like the reactor, it works in turns: it handles inputs, and then calls `flush`
-once.
+once.  Its inputs come from clients, timers, `peer_inputs` and `disk_threads`, and wait in its `inbox`.
 
 An *effect* is an externally visible action of a process: changing a file, sending bytes on a link, or
 replying to a client.  A crash may happen just before any effect (`effects_until_crash`), even during startup.
@@ -17,7 +17,6 @@ import errno
 import math
 import os
 import random
-from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
@@ -38,61 +37,52 @@ from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
-from redraft.node.transport.node_messages import NO_GROUP, Published
+from redraft.node.transport.node_messages import Published
 from redraft.node.transport.reactor import LONG_CYCLE_S
 from redraft.raft.log_view import LogView
-from redraft.raft.messages import Busy
 from redraft.replica.apply import Applier
 from redraft.replica.crash_marker import CrashMarker
 from redraft.replica.request import Request
 from redraft.server.execution.redirects import Redirects
 from redraft.simulation.world.clock import SimulatedClock
 from redraft.simulation.world.cold_reads import COLD_SHARE, ColdReads
-from redraft.simulation.world.disk import FailingCalls, SimulatedFileSystem
-from redraft.simulation.world.disk_tree import ENGINES, SimulatedFileTree
+from redraft.simulation.world.disk import FailingCalls
+from redraft.simulation.world.disk_threads import DiskThreads, SteppedWorker
+from redraft.simulation.world.disk_tree import SimulatedFileTree
 from redraft.simulation.world.event_queue import MS, EventQueue
 from redraft.simulation.world.file_store import FileStore
+from redraft.simulation.world.inbox import CLIENTS, TIMER, Inbox
 from redraft.simulation.world.invariants import Invariants
 from redraft.simulation.world.main_thread import MainThread
 from redraft.simulation.world.metadata import SimulatedMetadata
-from redraft.simulation.world.network import Link, Message, Network
+from redraft.simulation.world.network import Network
+from redraft.simulation.world.node_files import (
+    LOG,
+    LOG_END,
+    LOG_OPTIONS,
+    RESERVE,
+    SNAPSHOTS,
+    STORES,
+    segments_on,
+)
 from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.peer_inputs import PeerInputs
 from redraft.simulation.world.server import Server
 from redraft.simulation.world.small_chunk_engine import SmallChunkEngine
 from redraft.simulation.world.stand_ins import bare_coordinator, wire_bare_node
 from redraft.simulation.world.timed_applier import TimedApplier
-from redraft.simulation.world.trace import Trace, format_message
+from redraft.simulation.world.trace import Trace
 from redraft.simulation.world.violations import Checker
 from redraft.simulation.world.watched_log import ALWAYS_CHECKED_MAX, Promises, WatchedLog
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.store import SUFFIX_DAMAGED, SnapshotStore
-from redraft.storage.snapshot.worker import Done, Job, Lane, Worker
+from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores.disk_store import StoreCorruptionError
-from redraft.storage.wal import WalOptions, WriteAheadLog
-from redraft.storage.wal.segment_format import SUFFIX
+from redraft.storage.wal import WriteAheadLog
 from redraft.topology.cluster_map import ClusterMap, Group, Member
 from redraft.topology.records import NodeRecord, Topology
 
-LOG = Path("/node/log")
-LOG_END = Path("/node/log-end")
-SNAPSHOTS = Path("/node/snapshots")
-RESERVE = Path("/node/reserve")
-STORES = ENGINES / "tables"
-LOG_OPTIONS = WalOptions(
-    segment_bytes=64 << 10,
-    first_segment_bytes=32 << 10,
-    reserve_bytes=8 << 10,
-    bulk_sync_bytes=512,
-    cache_bytes=16 << 10,
-    read_bytes=64 << 10,
-    threads=False,
-)
-CLIENTS, DISK, TIMER, KEEPALIVES = 0, -1, -2, 1_000_000
-"""The ids of a process's input sources.  Inputs from one source stay in order.
-
-A peer's link uses the peer's number, and its keepalive connection uses KEEPALIVES plus that number.
-"""
 METADATA_BYTES = 2 << 10
 """The free disk space that saving a node's metadata requires."""
 BATCH_DELAY_US = 300
@@ -102,24 +92,6 @@ CHECK_ALL_US = 250 * MS
 
 FULL_BUFFERS_PROBABILITY = 0.7
 """The probability that a busy node's peers fill its socket receive buffers."""
-
-
-class _Worker(Worker):
-    """A background worker that notifies the simulator of new jobs instead of running them in a thread."""
-
-    __slots__ = ("_files",)
-
-    def __init__(self, files: SimulatedFileSystem) -> None:
-        super().__init__(threaded=False)
-        self._files = files
-        files.event_fds.append(self.fileno())
-
-    def submit(self, job: Job, done: Done, lane: Lane = Lane.MAIN) -> None:
-        self._files.hand_over(partial(self._take, job, done, lane))
-
-    def _take(self, job: Job, done: Done, lane: Lane) -> None:
-        super().submit(job, done, lane)
-        self._files.on_work()
 
 
 class _Clients(Redirects):
@@ -241,21 +213,18 @@ class Process:
     __slots__ = (
         "_check_all_us",
         "_cluster",
-        "_disk_scheduled",
         "_events",
-        "_heard_busy",
         "_inbox",
-        "_job_scheduled",
         "_members",
         "_scheduled",
         "_server",
-        "_slow_turns",
         "_tick_clients",
         "_tick_delayed",
         "_tick_waits",
         "_timer_ms",
         "alive",
         "cold_reads",
+        "disk",
         "effects_until_crash",
         "found_corruption",
         "is_stopping",
@@ -267,7 +236,7 @@ class Process:
         "node",
         "number",
         "paused",
-        "runs_job",
+        "peers",
         "semantics",
         "worker",
     )
@@ -285,8 +254,6 @@ class Process:
         self.alive = True
         self.paused = False
         self.is_stopping = False
-        self.runs_job = False
-        """Whether the worker is in the middle of a job."""
         self.found_corruption = False
         """Whether the process exited because it detected disk corruption."""
         self.effects_until_crash = 0
@@ -301,9 +268,9 @@ class Process:
         self._cluster = cluster
         self._server: Server | None = None
         self._events = cluster.events
-        self._inbox: deque[tuple[int, Callable[[], object]]] = deque()
-        self._heard_busy: dict[int, int] = {}
-        """Maps each peer to the claims version in its latest unread keepalive."""
+        self._inbox = Inbox(machine.rng)
+        self.peers = PeerInputs(self, cluster.network, cluster.trace, cluster.schedule_dial)
+        self.disk = DiskThreads(self, machine, cluster.events, self._log_written)
         self._members: tuple[NodeRecord, ...] = ()
         self._tick_waits = self._tick_delayed = False
         self.main_thread = MainThread(
@@ -316,9 +283,6 @@ class Process:
         self._scheduled = False
         self._timer_ms = math.inf
         self._check_all_us = 0
-        self._disk_scheduled = self._job_scheduled = False
-        self._slow_turns = 0
-        """The remaining turns in which the process handles only part of its backlog after a pause."""
 
     @property
     def incarnation(self) -> int:
@@ -330,14 +294,14 @@ class Process:
 
     def start(self) -> bool:
         """Recover from disk and run; return False if the process died meanwhile."""
-        return self._run_guarded(self._start)
+        return self.run_guarded(self._start)
 
     def _start(self) -> None:
         cluster, machine = self._cluster, self.machine
         machine.incarnation += 1
         files, rng = machine.files, machine.rng
         files.effect = self.effect
-        files.on_work = self._schedule_disk
+        files.on_work = self.disk.schedule
         files.hand_over = self.at_own_time
         if machine.corrupted and not segments_on(files):  # This mirrors `redraft.cli.serve.wiring`.
             raise CorruptionError(f"{LOG} is missing.")
@@ -345,14 +309,13 @@ class Process:
             files.overwrite(str(RESERVE), None)
         self.log = WriteAheadLog.open(LOG, machine.log_options, files, mark=LOG_END)
         cluster.invariants.recovered(self.number, self._views())
-        self.worker = _Worker(files)
+        self.worker = SteppedWorker(files)
         self.cold_reads = ColdReads(self._events, rng, self.run_in_turn)
         snapshots = self._open_snapshots()
         failing = (
             FailingCalls(frozenset({"open"}), errno.EMFILE, 1.0) if machine.load_fails else files.failing
         )
         machine.load_fails = False
-        had_entries = {group for group, view in self._views() if view.last_index >= view.first_index}
         committed = cluster.invariants.committed
         promised = {group: Promises(view, committed.get(group, ())) for group, view in self._views()}
         with replaced(files, failing=failing):
@@ -376,19 +339,18 @@ class Process:
             f"node {self.number} has given up a snapshot, but the disk was not corrupted",
         )
         for group, replica in self.node.replicas.items():
-            has_discarded = machine.metadata.has_discarded(group)
-            Checker.RECOVERY.require(
-                machine.corrupted
-                or has_discarded
-                or replica.raft.votes_uninitialized
-                or group not in had_entries
-                or not replica.raft.is_uninitialized,
-                f"node {self.number} has lost the state of group {group}, but the disk was not corrupted",
-            )
             if group in promised:
-                promised[group].check(group, replica.raft, has_discarded=has_discarded)
+                has_discarded = machine.metadata.has_discarded(group)
+                promised[group].check(
+                    group, replica.raft, has_discarded=has_discarded, is_corrupted=machine.corrupted
+                )
+        self._wire_node()
+
+    def _wire_node(self) -> None:
+        """Connect a node that has recovered to its front end, and start its timers."""
+        cluster, machine, rng = self._cluster, self.machine, self.machine.rng
         self.node.semantics_upgrade.newest = self.semantics
-        self.node.semantics_upgrade.founding_semantics = self._cluster.founding_semantics
+        self.node.semantics_upgrade.founding_semantics = cluster.founding_semantics
         if machine.has_disk_engine and rng.random() < COLD_SHARE:
             self.run_in_turn(partial(self.cold_reads.keep_cold, self.node))
         if cluster.has_front_ends:
@@ -403,7 +365,7 @@ class Process:
             self._tick_clients = clients.retry
         self.node.heartbeat.on_claims = self.main_thread.tick
         self.node.topology.changed = self._topology_changed
-        self._schedule_disk()
+        self.disk.schedule()
         self._events.after(rng.randrange(TICK_MS * MS), self._tick)
 
     def stop(self) -> None:
@@ -423,7 +385,7 @@ class Process:
     def _exit(self) -> None:
         is_busy = self.main_thread.busy_until_us >= self._events.now_us
         if self.alive and (
-            is_busy or self.paused or self.machine.disk_hangs or self._run_guarded(self._close)
+            is_busy or self.paused or self.machine.disk_hangs or self.run_guarded(self._close)
         ):
             self._cluster.process_died(self, "stopped by SIGTERM")
 
@@ -523,6 +485,10 @@ class Process:
             self._members = members
             self._events.after(0, partial(self._cluster.members_changed, self))
 
+    def _log_written(self) -> None:
+        for observe in self._cluster.on_log_write:
+            observe(self)
+
     def _views(self) -> Iterable[tuple[int, LogView]]:
         return self.log._groups.items()
 
@@ -530,7 +496,7 @@ class Process:
 
     def effect(self) -> None:
         """Count an externally visible action, and raise KilledError if the process must crash before it."""
-        if self.runs_job and self.job_effects_until_crash:
+        if self.disk.runs_job and self.job_effects_until_crash:
             self.job_effects_until_crash -= 1
             if not self.job_effects_until_crash:
                 raise KilledError
@@ -550,7 +516,7 @@ class Process:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.effect()
 
-    def _run_guarded(self, action: Callable[[], None]) -> bool:
+    def run_guarded(self, action: Callable[[], None]) -> bool:
         """Run `action` as this process, turning fatal errors into its death.  Return whether it survived."""
         try:
             self._cluster.running = self
@@ -575,46 +541,23 @@ class Process:
 
     # ---- inputs ----
 
-    def receive(self, link: Link, messages: list[Message]) -> None:
-        """Handle messages that the peer sent on its end of a link."""
-        self._put(link.here.number, partial(self._take, link, messages))
-
-    def receive_outside_link(self, sender: int, message: Message) -> None:
-        """Handle a Raft message that arrived outside the order of a link."""
-        self._put(sender, partial(self._take_stray, sender, message))
-
-    def receive_keepalive(self, link: Link, claims_version: int) -> None:
-        """Queue a busy peer's keepalive.  Only the latest of several unread keepalives is delivered."""
-        sender = link.here.number
-        if sender not in self._heard_busy:
-            self._put(KEEPALIVES + sender, partial(self._take_keepalive, link))
-        self._heard_busy[sender] = claims_version
-
-    def link_up(self, link: Link) -> None:
-        """Handle a new link; `link` is this end of it."""
-        self._put(link.there.number, partial(self._take_up, link))
-
-    def link_down(self, link: Link) -> None:
-        self._put(link.there.number, partial(self._take_down, link))
-
     def submit(self, request: Request) -> None:
-        self._put(CLIENTS, partial(self.node.requests.submit, request))
+        self.put(CLIENTS, partial(self.node.requests.submit, request))
 
     def run_in_turn(self, action: Callable[[], object]) -> None:
         """Run code in the node's next turn."""
-        self._put(CLIENTS, action)
+        self.put(CLIENTS, action)
 
     def resume(self) -> None:
         self.paused = False
         self.main_thread.resume()
-        self._slow_turns = self.machine.rng.choice((1, 2, 4))
+        self._inbox.resume()
         self._schedule(self.machine.turn_duration_us)
-        if self._disk_scheduled:
-            self._disk_scheduled = False
-            self._schedule_disk()
+        self.disk.resume()
 
-    def _put(self, source: int, action: Callable[[], object]) -> None:
-        self._inbox.append((source, action))
+    def put(self, source: int, action: Callable[[], object]) -> None:
+        """Queue an input for the next turn (`redraft.simulation.world.inbox`)."""
+        self._inbox.inputs.append((source, action))
         if not self._scheduled:
             self._schedule(self.machine.turn_duration_us)
 
@@ -628,11 +571,10 @@ class Process:
         if self.main_thread.is_busy:
             self._schedule(0)  # After a pause, a second turn may be scheduled while the first is busy.
         elif self.alive and not self.paused:
-            self._run_guarded(self._take_turn)
+            self.run_guarded(self._take_turn)
 
     def _take_turn(self) -> None:
-        inbox = self._inbox
-        for _source, action in self._take_inputs():
+        for _source, action in self._inbox.take(reads_all=self._cluster.reads_all):
             action()
         groups, replicas = self._groups_to_check(), self.node.replicas
         following = self.node.flush() if self._server is None else self._server.cycle()
@@ -647,7 +589,7 @@ class Process:
                 self._cluster.trace_event(self.number, f"is busy for {busy_us // MS} ms")
             self._schedule(busy_us)
             self._watch_links(busy_us)
-        elif inbox or following is NextFlush.NOW:
+        elif self._inbox.inputs or following is NextFlush.NOW:
             self._schedule(self.machine.turn_duration_us)
         elif following is NextFlush.SOON:
             self._schedule(BATCH_DELAY_US)
@@ -681,142 +623,28 @@ class Process:
         if self.alive and self.main_thread.is_busy and self.main_thread.busy_since_us == since_us:
             self._cluster.network.time_out(self, timeout_ms)
 
-    def _take_inputs(self) -> list[tuple[int, Callable[[], object]]]:
-        """Return this turn's inputs, at times shuffling their sources or leaving some for the next turn."""
-        taken, rng = list(self._inbox), self.machine.rng
-        self._inbox.clear()
-        if len(taken) < 2:
-            return taken
-        if self._cluster.reads_all:
-            return sorted(taken, key=lambda item: item[0] == TIMER)
-        if rng.random() < 0.5:
-            order: dict[int, float] = {}
-            for source, _action in taken:
-                order.setdefault(source, rng.random())
-            taken.sort(key=lambda item: order[item[0]])
-        slow, self._slow_turns = self._slow_turns > 0, max(self._slow_turns - 1, 0)
-        if rng.random() < (0.8 if slow else 0.4):
-            count = rng.randrange(1, len(taken))
-            if slow or rng.random() < 0.5:
-                first = taken[0][0]
-                of_first = next((at for at, item in enumerate(taken) if item[0] != first), len(taken))
-                count = rng.randint(1, of_first)
-            self._inbox.extend(taken[count:])
-            del taken[count:]
-        return taken
-
-    def _take(self, link: Link, messages: list[Message]) -> None:
-        node, trace, sender = self.node, self._cluster.trace, link.here.number
-        self._cluster.network.links[self.number, sender].peer_is_busy = False
-        for group, message in messages:
-            if node.links.link_id(sender) != link.link_id:
-                return
-            if trace is not None:
-                self._trace_message(trace, sender, group, message, "")
-            node.on_frame(sender, group, message)
-
-    def _take_keepalive(self, link: Link) -> None:
-        sender = link.here.number
-        claims_version = self._heard_busy.pop(sender)
-        here = self._cluster.network.links[self.number, sender]
-        if self.node.links.link_id(sender) == link.link_id == here.link_id:
-            here.peer_is_busy = True
-            if self._cluster.trace is not None:
-                self._cluster.trace.line(f"n{sender} -> n{self.number}", f"Busy {claims_version}")
-            self.node.on_frame(sender, NO_GROUP, Busy(claims_version))
-
-    def _take_stray(self, sender: int, message: Message) -> None:
-        if self._cluster.trace is not None:
-            self._trace_message(self._cluster.trace, sender, *message, " (out of order)")
-        self.node.on_frame(sender, *message)
-
-    def _trace_message(self, trace: Trace, sender: int, group: int, message: Any, note: str) -> None:
-        of_group = f" g{group}" if group != NO_GROUP else ""
-        trace.line(f"n{sender} -> n{self.number}", f"{format_message(message)}{of_group}{note}")
-
-    def _take_up(self, link: Link) -> None:
-        if not link.closed:
-            link.is_up = True
-            self.node.on_link_up(link.there.number, link)
-
-    def _take_down(self, link: Link) -> None:
-        peer = link.there.number
-        if self.node.links.link_id(peer) == link.link_id:
-            self.node.on_link_down(peer)
-        self._cluster.schedule_dial(self.number, peer)
-
     def _tick(self) -> None:
         if not self.alive:
             return
         if not (self.paused or self._tick_waits):
             self._tick_waits = True
-            self._put(TIMER, self._tick_node)
+            self.put(TIMER, self._tick_node)
         interval_ms = IDLE_TICK_MS if self.node.idle else TICK_MS
         self._events.after(interval_ms * MS, self._tick)
 
     def _tick_node(self) -> None:
         if self.machine.clock.ahead_us > LONG_CYCLE_S * 1000 * MS and not self._tick_delayed:
             self._tick_delayed = True  # Defer the tick by a turn, as `redraft.node.transport.reactor` does.
-            self._put(TIMER, self._tick_node)
+            self.put(TIMER, self._tick_node)
             return
         self._tick_waits = self._tick_delayed = False
         self.node.tick()
         self.node.doze_if_possible()  # Here, a dozing node still ticks as often as an idle one.
         if self.log.awaits_segment:  # The tick may have asked the log's thread for a new segment.
-            self._schedule_disk()
+            self.disk.schedule()
         self._cluster.ticked(self)
         self._tick_clients()
         self.main_thread.tick(self.node.liveness.claims_version)
-
-    # ---- the disk ----
-
-    def _schedule_disk(self) -> None:
-        if not self._disk_scheduled:
-            self._disk_scheduled = True
-            low, high = self.machine.sync_latency_us
-            self._events.after(self.machine.rng.randrange(low, high), self._disk)
-
-    def _disk(self) -> None:
-        if self.alive and self.machine.disk_hangs:
-            self._events.after(TICK_MS * MS, self._disk)
-        elif self.alive and not self.paused:
-            self._disk_scheduled = False
-            self._run_guarded(self._step_disk)
-
-    def _step_disk(self) -> None:
-        self.log.step()
-        self._put(DISK, self.node.on_durable)
-        for observe in self._cluster.on_log_write:
-            observe(self)
-        if not self.machine.job_delay_us:
-            self._step_worker()
-        elif self.worker.busy and not self._job_scheduled:
-            self._job_scheduled = True
-            self._events.after(
-                int(self.machine.job_delay_us * self.machine.rng.random() ** 3), self._late_job
-            )
-        if self.log.disk_full:
-            self._schedule_disk()
-
-    def _late_job(self) -> None:
-        self._job_scheduled = False
-        if self.paused or self.machine.disk_hangs:
-            self._schedule_disk()
-        elif self.alive:
-            self._run_guarded(self._step_worker)
-
-    def _step_worker(self) -> None:
-        self.runs_job = True
-        if self.worker.step():
-            self._put(DISK, self.worker.take_done)
-        self.runs_job = False
-        if self.worker.busy:
-            self._schedule_disk()
-
-
-def segments_on(files: SimulatedFileSystem) -> list[str]:
-    """Return the paths of the log's segments, oldest first."""
-    return [path for path in files.paths() if path.startswith(f"{LOG}/") and path.endswith(SUFFIX)]
 
 
 def _make_applier(process: Process, group: Group, view: LogView) -> Applier:

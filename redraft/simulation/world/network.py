@@ -90,6 +90,16 @@ class NetworkConditions:
         return self.loss_probability > 0.0 or self.reorder_probability > 0.0
 
 
+class Receiver(Protocol):
+    """Takes what the network delivers to a process."""
+
+    def receive(self, link: Link, messages: list[Message]) -> None: ...
+    def receive_outside_link(self, sender: int, message: Message) -> None: ...
+    def receive_keepalive(self, link: Link, claims_version: int) -> None: ...
+    def link_up(self, link: Link) -> None: ...
+    def link_down(self, link: Link) -> None: ...
+
+
 class Endpoint(Protocol):
     """The process at one end of a link."""
 
@@ -101,13 +111,10 @@ class Endpoint(Protocol):
     def incarnation(self) -> int: ...
     @property
     def timing(self) -> Timing: ...
-    def receive(self, link: Link, messages: list[Message]) -> None: ...
-    def receive_outside_link(self, sender: int, message: Message) -> None: ...
-    def link_up(self, link: Link) -> None: ...
-    def link_down(self, link: Link) -> None: ...
+    @property
+    def peers(self) -> Receiver: ...
     def effect(self) -> None: ...
     def at_own_time(self, effect: Callable[[], None]) -> None: ...
-    def receive_keepalive(self, link: Link, claims_version: int) -> None: ...
 
 
 class Link:
@@ -214,7 +221,7 @@ class Network:
 
     def _up(self, link: Link) -> None:
         if link.here.alive and not link.closed:
-            link.here.link_up(link)
+            link.here.peers.link_up(link)
 
     def break_link(self, one: int, other: int, notice_us: tuple[int, int]) -> bool:
         """Break a link: each end may still receive messages in flight, and later notices the break."""
@@ -240,7 +247,7 @@ class Network:
 
     def _down(self, link: Link) -> None:
         if link.here.alive:
-            link.here.link_down(link)
+            link.here.peers.link_down(link)
 
     def is_linked(self, one: int, other: int) -> bool:
         link = self.links.get((one, other))
@@ -316,7 +323,7 @@ class Network:
 
     def _keepalive_arrives(self, link: Link, claims_version: int) -> None:
         if link.there.alive and not link.closed:
-            link.there.receive_keepalive(link, claims_version)
+            link.there.peers.receive_keepalive(link, claims_version)
 
     def time_out(self, process: Endpoint, timeout_ms: int) -> None:
         """Break the links whose TCP_USER_TIMEOUT expires after `process` reads nothing for `timeout_ms`."""
@@ -353,7 +360,7 @@ class Network:
 
     def _arrive(self, link: Link, messages: list[Message]) -> None:
         if link.there.alive and not (link.closed and self._events.now_us > link.cut_us):
-            link.there.receive(link, messages)
+            link.there.peers.receive(link, messages)
 
     def _arrive_outside_link(self, link: Link, message: Message) -> None:
         if (link.here.number, link.there.number) not in self.blocked:
@@ -363,4 +370,4 @@ class Network:
         """Deliver a message out of order, even if its receiver has restarted, which Raft must tolerate."""
         there = self.links[link.here.number, link.there.number].there
         if there.alive:
-            there.receive_outside_link(link.here.number, message)
+            there.peers.receive_outside_link(link.here.number, message)

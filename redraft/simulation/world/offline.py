@@ -11,7 +11,8 @@ from redraft.node.hosting import engine_conversion
 from redraft.node.hosting.replica_storage import generations, remove_directory
 from redraft.simulation.world.disk_tree import ENGINES
 from redraft.simulation.world.file_store import FileStore
-from redraft.simulation.world.machine import SNAPSHOTS, STORES, Machine
+from redraft.simulation.world.machine import Machine
+from redraft.simulation.world.node_files import SNAPSHOTS, STORES
 from redraft.simulation.world.patching import replaced
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker

@@ -102,10 +102,18 @@ class Promises:
         while index >= view.first_index and view.term(index) != committed_terms[index - 1]:
             index -= 1
         self._hard_state, self._index, self._first_index = view.hard_state, index, view.first_index
+        self._had_entries = view.last_index >= view.first_index
 
-    def check(self, group: int, raft: Raft, *, has_discarded: bool) -> None:
+    def check(self, group: int, raft: Raft, *, has_discarded: bool, is_corrupted: bool) -> None:
         """Check that opening the replica, even a damaged one, has kept them."""
         hard_state, index, who = self._hard_state, self._index, f"node {raft.node_id} in group {group}"
+        Checker.RECOVERY.require(
+            is_corrupted
+            or has_discarded
+            or raft.votes_uninitialized
+            or not (self._had_entries and raft.is_uninitialized),
+            f"node {raft.node_id} has lost the state of group {group}, but the disk was not corrupted",
+        )
         Checker.RECOVERY.require(
             raft.log.hard_state.term > hard_state.term or raft.log.hard_state == hard_state,
             f"{who} has forgotten {hard_state}",

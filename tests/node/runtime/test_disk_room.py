@@ -18,7 +18,7 @@ from redraft.node.startup.data_directory import DataDirectory
 from redraft.replica.request_batch import decode_header, encode_payload
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Scenario, Stage
-from redraft.simulation.world.machine import RESERVE
+from redraft.simulation.world.node_files import RESERVE
 from redraft.storage.engine.shrinkage import Shrinkage
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.wal.options import WalOptions
