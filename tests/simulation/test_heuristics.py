@@ -45,7 +45,7 @@ from redraft.transactions.commit.lock_waits import LockWaits
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.divided import ways, writes
-from redraft.transactions.jobs import batch, job_queues
+from redraft.transactions.jobs import batch, contention, job_queues
 from redraft.transactions.reads import lookups
 from redraft.transactions.reads.lookups import Lookups
 from redraft.transactions.requests import delegation
@@ -220,7 +220,7 @@ HEURISTICS = {
     "delegation": Heuristic(NO_DELEGATION, Load((MULTI,) * 3, (1, 1, 1)), "rounds", 3),
     "contended-keys": Heuristic(returning(ContendedKeys, "add"), SCRIPTS_AND_WRITES, "rounds", 2),
     "undeclared-contended-keys": Heuristic(
-        setting(batch, UNDECLARED_MAX=0), Load((UNDECLARED_WRITE, INCR), (1,)), "rounds", 3
+        setting(contention, UNDECLARED_MAX=0), Load((UNDECLARED_WRITE, INCR), (1,)), "rounds", 3
     ),
     "reading-scripts-stay": Heuristic(
         returning(ScriptCosts, "favor_leader", True),
@@ -297,7 +297,7 @@ HEURISTICS = {
         returning(Quorums, "review"), at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2
     ),
     "locks-from-the-start": Heuristic(
-        setting(batch, LOCKING_COMMITS_MAX=0),
+        setting(contention, LOCKING_COMMITS_MAX=0),
         MULTIS_AND_WRITES._replace(warm_up_rounds=100),
         "slowest_rounds",
         1.1,

@@ -277,7 +277,7 @@ def vary_keys(monkeypatch, *runs):
     begin, later = Batch._begin_attempt, iter(runs)
 
     def begin_with_other_keys(batch, tries, **options):
-        batch._jobs[0].words[4:] = next(later).encode().split()
+        batch._pending.jobs[0].words[4:] = next(later).encode().split()
         return begin(batch, tries, **options)
 
     monkeypatch.setattr(Batch, "_begin_attempt", begin_with_other_keys)

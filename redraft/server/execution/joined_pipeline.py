@@ -51,7 +51,7 @@ from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
 from redraft.transactions.batching.quorums import SharedCommit
-from redraft.transactions.jobs.shared_batch import may_split_pipelines
+from redraft.transactions.jobs.commit_choice import may_split_pipelines
 from redraft.transactions.requests.outcomes import Outcome
 from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
 

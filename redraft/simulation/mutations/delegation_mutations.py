@@ -102,9 +102,9 @@ def returned_jobs_overtaken() -> Iterator[None]:
     delegate = Batch._delegate
 
     def delegate_and_requeue(self: Batch[Any], group: int, payload: Payload) -> None:
-        sent = self._jobs[: len(payload.jobs)]
+        sent = self._pending.jobs[: len(payload.jobs)]
         delegate(self, group, payload)
-        self._jobs.sort(key=sent.__contains__)
+        self._pending.jobs.sort(key=sent.__contains__)
 
     with replaced(Batch, _delegate=delegate_and_requeue):
         yield
@@ -145,7 +145,7 @@ def returned_jobs_sent_again() -> Iterator[None]:
     conflict = Batch._conflict
 
     def conflict_and_forget(self: Batch[Any], *arguments: Any) -> None:
-        for job in self._jobs:
+        for job in self._pending.jobs:
             job.sharing = Sharing.ANYWHERE
         conflict(self, *arguments)
 

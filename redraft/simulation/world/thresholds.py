@@ -159,7 +159,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     "delegations": {
         "base.limits": {"DELEGATED_BYTES_MAX": 1800},
         "transactions.batching.contended_keys": {"KEYS_MAX": 8},
-        "transactions.jobs.batch": {"UNDECLARED_MAX": 1},
+        "transactions.jobs.contention": {"UNDECLARED_MAX": 1},
     },
     "fetches": {
         "transactions.workspace.guesses": {"FETCHED_BYTES_MAX": 200},

@@ -17,14 +17,9 @@ from redraft.commands.gates import MIXED_WRITES
 from redraft.transactions.batching.batches import Batches, RunningBatch
 from redraft.transactions.batching.quorums import groups_of
 from redraft.transactions.jobs.batch import Batch, JobContext
+from redraft.transactions.jobs.commit_choice import may_split_pipelines
 from redraft.transactions.jobs.job import JobKind, JobT, keys_of
-from redraft.transactions.jobs.shared_batch import (
-    LockingBatch,
-    OptimisticBatch,
-    SequencedBatch,
-    SharedBatch,
-    may_split_pipelines,
-)
+from redraft.transactions.jobs.shared_batch import LockingBatch, OptimisticBatch, SequencedBatch, SharedBatch
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import TOO_LATE
 from redraft.transactions.requests.transaction import WRITE_TRIES, Sharing

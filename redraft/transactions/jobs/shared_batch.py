@@ -13,17 +13,17 @@ from functools import cache
 from operator import itemgetter
 from typing import Final
 
-from redraft.commands.gates import SEQUENCER
-from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Stamp
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import await_wave
 from redraft.transactions.batching.quorums import groups_of
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.jobs.attempt import Attempt
-from redraft.transactions.jobs.batch import Batch, BatchPhase, Tries, spare
-from redraft.transactions.jobs.job import UNWANTED, JobT, by_sender, delegations_of, keys_of, sender_of
+from redraft.transactions.jobs.batch import Batch, spare
+from redraft.transactions.jobs.job import UNWANTED, JobT, by_sender, keys_of, sender_of
 from redraft.transactions.jobs.mixed_jobs import NO_WRITE, MixedJobs
+from redraft.transactions.jobs.pending_jobs import BatchPhase
+from redraft.transactions.jobs.tries import Tries
 from redraft.transactions.requests.outcomes import AbortError, Outcome, outcome_of_error
 from redraft.transactions.requests.transaction import WRITE_TRIES, LockedError, Sharing, may_be_retried
 from redraft.transactions.workspace.guesses import GuessingReads
@@ -38,39 +38,41 @@ _Failure = LockedError | AbortError | None
 
 
 class SharedBatch(Batch[JobT]):
+    """The jobs of one group while some keys may stay locked, and the base of the other shared batches."""
+
     is_shared = True
 
     # ---- before the commit ----
 
     def _split_for_delegate(self) -> bool:
         """Delegated jobs share their outcome, so those that need other quorums go in batches of their own."""
-        senders = by_sender(self._jobs)
+        senders = by_sender(self._pending.jobs)
         parts = self._context.quorums.partition(list(map(keys_of, senders)))
-        self._jobs, *others = ([job for at in part for job in senders[at]] for part in parts)
+        self._pending.jobs, *others = ([job for at in part for job in senders[at]] for part in parts)
         for jobs in others:
-            batch = type(self)(self._context, self._kind, jobs, self._running, self._requeue)
+            batch = type(self)(self._context, self._kind, jobs, self._running, self._pending.requeue)
             self._node.scheduler.spawn(Batch.run, batch, may_write=True)
         return bool(others)
 
     def _begin_attempt(self, tries: Tries, *, has_barrier: bool, takes_locks: bool) -> Attempt:
         attempt = super()._begin_attempt(tries, has_barrier=has_barrier, takes_locks=takes_locks)
         if takes_locks and (self._steps.overdue or self._steps.has_lost_group):
-            self._leave(
-                [job for job in self._jobs if self._steps.first_silent(groups_of(self._node, job.keys))]
-            )
+            jobs = self._pending.jobs
+            self._leave([job for job in jobs if self._steps.first_silent(groups_of(self._node, job.keys))])
         return attempt
 
     def _fetch_declared(self, reads: GuessingReads, count: int) -> None:
+        pending = self._pending
         super()._fetch_declared(reads, count)
         if lost := reads.silent | self._failures.keys():
-            self._leave([job for job in self._jobs if not lost.isdisjoint(groups_of(self._node, job.keys))])
-        has_others = len(self._jobs) > 1  # A single job learns of a lock when it reads.
+            self._leave([job for job in pending.jobs if not lost.isdisjoint(groups_of(self._node, job.keys))])
+        has_others = len(pending.jobs) > 1  # A single job learns of a lock when it reads.
         if (
             has_others
             and self._drops_blocked_jobs
-            and (blocked := reads.blocked(reads.unlocked(keys_of(self._jobs))))
+            and (blocked := reads.blocked(reads.unlocked(keys_of(pending.jobs))))
         ):
-            self._leave([job for job in self._jobs if not blocked.isdisjoint(job.keys)], is_conflict=True)
+            self._leave([job for job in pending.jobs if not blocked.isdisjoint(job.keys)], is_conflict=True)
 
     @property
     def _drops_blocked_jobs(self) -> bool:
@@ -85,23 +87,18 @@ class SharedBatch(Batch[JobT]):
 
     def _stop_waiting(self) -> None:
         self._running(0)
-        self._leave(self._jobs)
+        self._leave(self._pending.jobs)
 
     def _abort(self, _tries: Tries, _failure: AbortError) -> None:
-        self._leave(self._jobs)  # Not all jobs may need the group that has failed.
-
-    def _tracks(self, jobs: list[JobT]) -> bool:
-        return len(jobs) > 1 and (
-            self._context.quorums.are_spanned_by(keys_of(jobs)) or super()._tracks(jobs)
-        )
+        self._leave(self._pending.jobs)  # Not all jobs may need the group that has failed.
 
     # ---- jobs that have had no effect ----
 
     def _leave(self, jobs: list[JobT], *, is_conflict: bool = False) -> None:
         """Take jobs out of the batch, together with the others of their pipelines."""
         senders = set(map(sender_of, jobs))
-        leaving = [job for job in self._jobs if sender_of(job) in senders]
-        self._jobs = [job for job in self._jobs if sender_of(job) not in senders]
+        leaving = [job for job in self._pending.jobs if sender_of(job) in senders]
+        self._pending.jobs = [job for job in self._pending.jobs if sender_of(job) not in senders]
         for own in by_sender(leaving):
             self._retry(own, is_conflict=is_conflict)
 
@@ -113,7 +110,7 @@ class SharedBatch(Batch[JobT]):
         if is_conflict and self._expects_writes:
             self._context.contended.add(keys_of(jobs))
         if is_conflict and first.conflicts < SHARED_TRIES:
-            self._requeue(jobs)
+            self._pending.requeue(jobs)
         elif first.delegation is not None:
             first.delegation.decline()
         elif first.has_fallback and len(jobs) == 1:
@@ -121,37 +118,27 @@ class SharedBatch(Batch[JobT]):
         else:
             for job in jobs:
                 job.sharing = Sharing.SAME_QUORUMS
-            self._requeue(jobs)
+            self._pending.requeue(jobs)
 
     def _give_way(self) -> None:
         """Let the next batch begin, because this one waits for a late group."""
         self._running(0)
-        self._pass_on()
+        self._pending.pass_on()
 
     # ---- the commit ----
 
-    def _may_mix(self, workspace: Workspace) -> bool:
-        reads, delegations = workspace.reads, delegations_of(self._jobs)
-        if workspace.footprints is None or reads.locked is None or reads.leased:
-            return False
-        if (reads.locked or delegations) and self._node.semantics < SEQUENCER:
-            return False
-        if any(each.payload.is_listening or not each.payload.spans_groups for each in delegations):
-            return False
-        return sum(bool(view.records) for view in reads.views.values()) > 1
-
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
-        if not self._may_mix(workspace):
+        if not self._choice.may_mix(workspace):
             return super()._commit(tries, attempt, workspace, outcomes)
-        reads = workspace.reads
-        mixed = MixedJobs(workspace, self._jobs, splits_pipelines=self._splits_pipelines(reads))
+        reads, pending = workspace.reads, self._pending
+        mixed = MixedJobs(workspace, pending.jobs, splits_pipelines=self._choice.splits_pipelines(reads))
         try:
             stored = workspace.write_sets() if mixed.count > 1 else None
         except AbortError:
             stored = None
         keys = mixed.keys_by_write() if attempt.is_stamped else {}
         if stored and workspace.has_written:
-            by_write = sorted(zip(mixed.writes, self._jobs, strict=False), key=itemgetter(0))
+            by_write = sorted(zip(mixed.writes, pending.jobs, strict=False), key=itemgetter(0))
             sent = {job.delegation: write for write, job in by_write}
             for each, write in sent.items() if keys else ():
                 if each is not None:  # A recalled job must have the same stamp as the others of its write.
@@ -164,7 +151,7 @@ class SharedBatch(Batch[JobT]):
         else:
             return super()._commit(tries, attempt, workspace, outcomes)
         workspace.close()
-        self._enter(BatchPhase.COMMITTING)
+        pending.enter(BatchPhase.COMMITTING)
         self._context.count(workspace)
         stamp_of = (
             cache(lambda write: attempt.stamp(reads, keys[write], write)) if keys else lambda _write: None
@@ -175,7 +162,7 @@ class SharedBatch(Batch[JobT]):
         return True
 
     def _done(self, answered: int) -> None:
-        if not self._jobs:
+        if not self._pending.jobs:
             self._running(answered)
 
     def _take_verdicts(
@@ -190,11 +177,11 @@ class SharedBatch(Batch[JobT]):
         """End each pipeline once all its writes have verdicts.  Return whether any has met a conflict."""
         waiting, end, footprints = [], 0, workspace.footprints
         assert footprints is not None
-        for own in by_sender(self._jobs):
+        for own in by_sender(self._pending.jobs):
             if end < len(outcomes):
                 waiting.append((end, own))
                 end += len(own)
-        del self._jobs[:end]
+        del self._pending.jobs[:end]
         failures: dict[int, _Failure] = {NO_WRITE: None}
         for decided, outcome in verdicts:
             failures |= dict.fromkeys(decided, outcome if isinstance(outcome, Exception) else None)
@@ -223,7 +210,7 @@ class SharedBatch(Batch[JobT]):
             self._kind.deliver(answered, results)
             for jobs, failure in unanswered:
                 if failure is None:
-                    self._requeue(jobs)
+                    self._pending.requeue(jobs)
                 else:
                     self._retry(jobs, is_conflict=isinstance(failure, LockedError))
         return any(isinstance(each, LockedError) for each in failures.values())
@@ -244,12 +231,12 @@ def _count_final(writes: list[int], failures: list[_Failure]) -> int:
 class OptimisticBatch(SharedBatch[JobT]):
     """Uncontended jobs, which get one attempt without locks."""
 
-    _drops_blocked_jobs = True
+    always_tracks = _drops_blocked_jobs = True
 
     def run(self) -> None:
         if self._node.overload.wave_ms:
             await_wave(self._node)
-            self._jobs += self._running.take_waiting()
+            self._pending.jobs += self._running.take_waiting()
         super().run()
 
     def _contended_among(self, _keys: list[bytes]) -> list[bytes]:
@@ -259,11 +246,8 @@ class OptimisticBatch(SharedBatch[JobT]):
         reads.waits_for_late_groups = False
         super()._fetch_declared(reads, count)
 
-    def _tracks(self, jobs: list[JobT]) -> bool:
-        return len(jobs) > 1
-
     def _conflict(self, _tries: Tries, _conflict: ConflictError, _reads: GuessingReads) -> bool:
-        self._leave(self._jobs, is_conflict=True)
+        self._leave(self._pending.jobs, is_conflict=True)
         return True
 
 
@@ -277,27 +261,10 @@ class SequencedBatch(SharedBatch[JobT]):
 class LockingBatch(SharedBatch[JobT]):
     """Pipelines whose jobs need different quorums.  They stay at their origin, and lock their keys first."""
 
-    def _may_go(self, _job: JobT) -> bool:
-        return False
-
-    @property
-    def _begins_with_locks(self) -> bool:
-        return True
+    locks_first = True
 
     def _lock(self, attempt: Attempt, keys: Collection[bytes] | None) -> None:
         history = self._running.history
         history.has_rivals = attempt.lock(keys, has_rivals=history.has_rivals)
         if history.has_rivals:
             self._context.contended.add(keys or ())
-
-    def _splits_pipelines(self, reads: GuessingReads | None) -> bool:
-        has_all_locks = reads is None or not any(
-            reads.unlocked(view.records) for view in reads.views.values()
-        )
-        return has_all_locks and may_split_pipelines(self._node)
-
-
-def may_split_pipelines(node: NodeApi) -> bool:
-    """Events must keep their order, and a group that lacks memory refuses even the writes that delete."""
-    has_events = node.config.entry_settings.event_classes or node.change_rules.in_force.rules
-    return node.semantics >= SEQUENCER and not (has_events or node.denial)

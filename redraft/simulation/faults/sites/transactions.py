@@ -29,14 +29,7 @@ from redraft.server.execution.planner import Planner
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
-from redraft.simulation.faults.sites.site import (
-    OFTEN,
-    SELDOM,
-    Method,
-    Site,
-    raises,
-    returns,
-)
+from redraft.simulation.faults.sites.site import OFTEN, SELDOM, Method, Site, raises, returns
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.transactions import versioned_hash
@@ -45,9 +38,10 @@ from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
-from redraft.transactions.jobs import batch
+from redraft.transactions.jobs import pending_jobs
 from redraft.transactions.jobs.job import Host
 from redraft.transactions.jobs.job_runs import Run
+from redraft.transactions.jobs.pending_jobs import PendingJobs
 from redraft.transactions.pauses import TransactionPauses
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Delegation
@@ -129,15 +123,15 @@ def _miss_confirmation(rng: random.Random, unconfirmed_keys: Method, reads: Gues
 
 
 def _exceed_receipt(_rng: random.Random, fill_receipts: Method, *arguments: object) -> Any:
-    with replaced(batch, DELEGATED_BYTES_MAX=0):
+    with replaced(pending_jobs, DELEGATED_BYTES_MAX=0):
         return fill_receipts(*arguments)
 
 
 def _exceed_joint_receipt(
-    rng: random.Random, fill_receipts: Method, of: batch.Batch[Any], *arguments: Any
+    rng: random.Random, fill_receipts: Method, of: PendingJobs[Any], *arguments: Any
 ) -> Any:
     """Do the same only if a delegation has several results, which few have."""
-    senders = [job.delegation for job in of._jobs[: len(arguments[-1])] if job.delegation is not None]
+    senders = [job.delegation for job in of.jobs[: len(arguments[-1])] if job.delegation is not None]
     if len(set(senders)) < len(senders):
         return _exceed_receipt(rng, fill_receipts, of, *arguments)
     return fill_receipts(of, *arguments)
@@ -228,7 +222,7 @@ SITES = {
     "locks are not awaited": Site(Steps, "lock_patience_ms", returns(0.0)),
     "locks are refused": Site(Commit, "lock", raises(LockedError), SELDOM),
     "run yields": Site(Run, "execute", _end_slice),
-    "receipts are large": Site(batch.Batch, "_fill_receipts", _exceed_receipt, (0.05, 0.5)),
+    "receipts are large": Site(PendingJobs, "fill_receipts", _exceed_receipt, (0.05, 0.5)),
     "copies lack memory": Site(queued_commands, "has_room_for_copies", returns(False), (0.01, 0.05)),
     "script lacks memory": Site(interpreter.Interpreter, "_enter", _exhaust_lua, (0.01, 0.05)),
 }  # fmt: skip
@@ -244,7 +238,7 @@ REMOTE_SITES = {
     "script is busy": Site(command_checks, "_check_not_busy", _run_long_script, (0.01, 0.05)),
     "group is set aside": Site(NodeApi, "refusal_of", returns(CLUSTERDOWN), SELDOM),
     "delegate is unknown": Site(delegation, "destination_of", returns(None), (0.01, 0.05)),
-    "joint receipts are large": Site(batch.Batch, "_fill_receipts", _exceed_joint_receipt, SELDOM),
+    "joint receipts are large": Site(PendingJobs, "fill_receipts", _exceed_joint_receipt, SELDOM),
     "run ends early": Site(Run, "execute", _end_run, OFTEN),
     "script is slow": Site(ScriptHost, "_call", _slow_down_script, SELDOM),
     "view is outdated": Site(ReadSet, "latest_clock_ms", _outdate_view, SELDOM),
