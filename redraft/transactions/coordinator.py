@@ -4,6 +4,8 @@
     writes that the command table can divide by group    `redraft.transactions.divided.writes`
     anything else, and scripts                           `redraft.transactions.jobs.batch`
 
+docs/internals/transactions.md has a table of all ways, with their reasons.
+
 There is one rule for conflicts.  A request that has lost its optimistic attempts runs as a job at the
 sequencer (`redraft.transactions.requests.delegation`).  If it is too large for that, or is declined, it waits
 in the groups' lock queues.  A conflict also makes a write's keys *contended*, and new writes on them skip the
