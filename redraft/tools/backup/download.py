@@ -9,7 +9,6 @@ A backup of files differs only in what it copies of each data group (`redraft.to
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import time
 from collections import Counter
@@ -22,8 +21,7 @@ from typing import Final, NoReturn
 import msgspec
 from msgspec import UNSET
 
-from redraft.base.files import fsync_path
-from redraft.base.limits import KIB, MIB
+from redraft.base.limits import KIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.gates import FILE_BACKUPS
@@ -32,33 +30,17 @@ from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.raft.history import Position
 from redraft.storage.archive.buckets import TransientStoreError
 from redraft.storage.archive.encryption import NO_KEYS, Keys, show_encryption
-from redraft.storage.archive.frame_file import SYNC_BYTES
-from redraft.storage.archive.frames import Frame, Kind, open_to_append
-from redraft.storage.archive.locations import (
-    Location,
-    ObjectPath,
-    delete_files,
-    in_background,
-)
+from redraft.storage.archive.frames import Frame, Kind
+from redraft.storage.archive.locations import Location, ObjectPath
 from redraft.storage.engine.count_check import MISCOUNTED
 from redraft.storage.snapshot.format import SnapshotCorruptionError
 from redraft.tools.backup.chain import Chain, parent_of
+from redraft.tools.backup.copied_logs import BucketLogs, DirectoryLogs
 from redraft.tools.backup.file_pool import REUSE_MS, FilePool, is_whole
 from redraft.tools.backup.files_copy import FilesCopy, Target
 from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
 from redraft.tools.backup.group_file import GroupWriter, PlainWriter
-from redraft.tools.backup.manifest import (
-    BUCKET_FORMAT,
-    FILES_FORMAT,
-    FORMAT,
-    UNFINISHED,
-    BackupError,
-    Manifest,
-    log_path,
-    sha256_of,
-    snapshot_path,
-    write_json,
-)
+from redraft.tools.backup.manifest import FILES_FORMAT, UNFINISHED, BackupError, Manifest, write_json
 from redraft.tools.backup.snapshot_copy import SnapshotCopy
 from redraft.tools.backup.sources import Sources
 from redraft.tools.backup.unfinished import (
@@ -90,8 +72,6 @@ LOG_S_MAX: Final = 10.0
 """The time limit for catching up on logs before a backup's cut, and for waiting on a lagging node."""
 FOLLOWED_BYTES_MIN: Final = 64 * KIB
 """A BACKUP-LOG reply smaller than this means that the backup has nearly caught up with the log."""
-UNSENT_BYTES_MAX: Final = 16 * MIB
-"""The total bytes of log to buffer before uploading to a bucket, whose objects can't be appended to."""
 SIZE_MARGIN: Final = 2
 """A group's upload may be this many times as large as its stored data, since fingerprints are added."""
 RESTARTS_MAX: Final = 3
@@ -235,10 +215,13 @@ class _Download:
             self._target = Target(pool.path, keys, checks, known, self._state.sent)
         self._unfit: set[tuple[int, int]] = set()
         """The pairs (node, group) of the replicas that have refused to supply their files."""
-        self._unsent: dict[int, bytearray] = {}
-        """Maps each group to its encoded log frames that have not been uploaded to the bucket yet."""
         self._indexes = dict(resumed_indexes(directory, self._state.snapshots))
         """Maps each group with a complete snapshot to the last log index copied."""
+        self._logs = (
+            BucketLogs(directory, self._state, self._indexes, self._save)
+            if isinstance(directory, ObjectPath)
+            else DirectoryLogs(directory, self._state)
+        )
         sources.holders = {group: self._state.snapshots[group].node for group in self._indexes}
         self._copies: dict[int, SnapshotCopy | FilesCopy] = {}
         """The snapshot copies in progress, keyed by source node."""
@@ -286,7 +269,7 @@ class _Download:
             raise UnavailableError("The groups keep changing.")
         for group, index in indexes.items():
             self._copy_log_through(group, index, history.anchor(group))
-        files, version = self._finish_files()
+        files, version = self._logs.finish(sorted(self._indexes))
         parent = parent_of(self._directory, self._since) if self._since else UNSET
         manifest = Manifest(
             version,
@@ -317,23 +300,6 @@ class _Download:
         return msgspec.structs.replace(
             manifest, format=FILES_FORMAT, stores=stores, checked=self._target.checks
         )
-
-    def _finish_files(self) -> tuple[dict[str, str], int]:
-        """Make all backup files durable.  Return their checksums by name, and the backup's format version."""
-        snapshots = {group: self._state.snapshots[group] for group in sorted(self._indexes)}
-        if isinstance(self._directory, ObjectPath):
-            self._send_logs()
-            return dict(pair for each in snapshots.values() for pair in each.objects.items()), BUCKET_FORMAT
-        files = {}
-        for group, snapshot in snapshots.items():
-            open_to_append(path := log_path(self._directory, group)).close()
-            fsync_path(path)
-            if snapshot.store is None:
-                files[snapshot_path(self._directory, group).name] = snapshot.sha256
-            files[path.name] = sha256_of(path)
-        fsync_path(self._directory)
-        fsync_path(self._directory.absolute().parent)
-        return files, FORMAT if self._state.salt else 1
 
     # ---- snapshots ----
 
@@ -446,8 +412,8 @@ class _Download:
                 snapshot.sha256 = snapshot.objects[copy.writer.path.name] = copy.writer.finish()
         self._copies.pop(copy.node).close()
         self._state.snapshots[group] = snapshot
-        if isinstance(self._directory, ObjectPath) and isinstance(copy, SnapshotCopy):
-            self._send(group, "headers", bytes(copy.writer.headers), copy.index)
+        if isinstance(copy, SnapshotCopy):
+            self._logs.follow(copy)
         self._save()
         self._indexes[group], self._sources.holders[group] = copy.index, copy.node
 
@@ -514,34 +480,8 @@ class _Download:
             self._save()
         self._bytes += len(body)
         self._indexes[group] = index
-        data = Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys)
-        if isinstance(self._directory, ObjectPath):
-            self._unsent.setdefault(group, bytearray()).extend(data)
-            if sum(map(len, self._unsent.values())) >= UNSENT_BYTES_MAX:
-                self._send_logs()
-        else:
-            with open_to_append(path := log_path(self._directory, group)) as file:
-                file.write(data)
-            if path.stat().st_size % SYNC_BYTES < len(data):
-                fsync_path(path)
+        self._logs.append(group, Frame(Kind.ENTRIES, body, group, after + 1, index).encode(self._keys))
         return len(body)
-
-    def _send_logs(self) -> None:
-        while groups := list(self._unsent)[:COPIES_MAX]:
-            for sent in [
-                in_background(
-                    partial(self._send, group, "log", bytes(self._unsent.pop(group)), self._indexes[group])
-                )
-                for group in groups
-            ]:
-                sent.result()
-        self._save()
-
-    def _send(self, group: int, kind: str, data: bytes, index: int) -> None:
-        """Upload one of a group's objects, and record that the bucket has the group's log through `index`."""
-        (path := new_file(self._directory, f"group-{group}.{kind}")).write_bytes(data)
-        self._state.snapshots[group].objects[path.name] = hashlib.sha256(data).hexdigest()
-        self._state.snapshots[group].index = index
 
     # ---- starting over ----
 
@@ -579,6 +519,4 @@ class _Download:
             # Forget the snapshot durably before a new file reuses its name.
             self._save()
         self._indexes.pop(group, None)
-        self._unsent.pop(group, None)
-        if isinstance(self._directory, Path):
-            delete_files([log_path(self._directory, group), snapshot_path(self._directory, group)])
+        self._logs.discard(group)

@@ -17,7 +17,7 @@ from redraft.storage.archive import locations, upload
 from redraft.storage.archive.frames import Frame, Kind, frames_of
 from redraft.storage.archive.locations import delete_files, in_background, location_of, read_ahead
 from redraft.storage.archive.upload import Upload
-from redraft.tools.backup import download, unfinished
+from redraft.tools.backup import copied_logs, download, unfinished
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.manifest import MANIFEST, BackupError
 from redraft.tools.client import encode_command
@@ -223,7 +223,7 @@ def test_the_store_starts_while_another_test_process_has_its_port_number(s3_url,
 @pytest.mark.slow
 @pytest.mark.parametrize("unsent_bytes_max", [1, MIB])
 def test_a_backup_resumes_with_its_logs(source, monkeypatch, unsent_bytes_max):
-    monkeypatch.setattr(download, "UNSENT_BYTES_MAX", unsent_bytes_max)
+    monkeypatch.setattr(copied_logs, "UNSENT_BYTES_MAX", unsent_bytes_max)
     changed = {}
 
     def write_and_stop(_node, words):
