@@ -22,6 +22,7 @@ from redraft.tools.transfer.records import EncodedKeys
 from redraft.tools.transfer.target import POSITION_KEY
 from redraft.topology.slots import SLOTS
 from tests.support import campaign
+from tests.support.storage.engines import nonempty_slots
 from tests.support.transfer.loaded import empty_group, loaded
 
 pytestmark = pytest.mark.skipif(NATIVE is None, reason="without C, every key is declined")
@@ -102,9 +103,7 @@ def test_small_records_are_encoded_unless_they_are_cut_off(seed):
     assert {type(each) for each in keys} == {EncodedKeys}
     assert loaded(keys) == sorted(group.records(range(SLOTS), 0))
     records = [
-        record
-        for slot, _ in group.keyspace.nonempty_slots()
-        for _, record in group.keyspace.engine.items(slot)
+        record for slot in nonempty_slots(group.keyspace) for _, record in group.keyspace.engine.items(slot)
     ]
     cut = [record[:end] for record in records for end in range(len(record))]
     assert not any(encode_records([b"k"] * len(cut), cut, ExpiryRule()))

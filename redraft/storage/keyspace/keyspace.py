@@ -24,15 +24,11 @@ write many of the attributes by name (native/engine/context.c).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import ClassVar, Final
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
-from redraft.base.apply_format import (
-    DEADLINE_OVERHEAD_BYTES,
-    EXPIRE_FIELDS_PER_COMMAND,
-    KEY_OVERHEAD_BYTES,
-)
+from redraft.base.apply_format import DEADLINE_OVERHEAD_BYTES, EXPIRE_FIELDS_PER_COMMAND, KEY_OVERHEAD_BYTES
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS
 from redraft.base.databases import MARK
 from redraft.base.long_reply import Reply
@@ -631,11 +627,6 @@ class Keyspace:
         """Return the earliest deadline, None if no key expires."""
         first = self.expiry_queue.first()
         return first[0] if first is not None else None
-
-    def nonempty_slots(self) -> Iterator[tuple[int, int]]:
-        """Return the owned slots that have keys, ascending, with their number of keys."""
-        size = self.engine.slot_size
-        return ((slot, count) for slot in self.slots if (count := size(slot)))
 
     def _swap(self, slot: int, key: bytes, record: bytes) -> bytes | None:
         old = self.engine.put(slot, key, record)

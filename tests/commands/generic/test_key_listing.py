@@ -21,6 +21,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, raft_rules
 from tests.support.campaign import seeds
+from tests.support.storage.engines import nonempty_slots
 
 KEYS = [b"{%d}%d" % (number % 7, number) for number in range(400)]
 
@@ -48,7 +49,7 @@ def test_listing_shows_the_keys_of_its_start(ctx: Context, seed: int) -> None:
     for key in rng.sample(KEYS, 250):
         write(ctx, b"SET", key, b"v", *rng.choice([(), (b"PX", b"%d" % rng.randrange(1, 900))]))
     expected = split_request(write(ctx, b"KEYS", b"*[0-7]"))
-    slices = list_keys(keyspace, [slot for slot, _ in keyspace.nonempty_slots()], 0, b"*[0-7]")
+    slices = list_keys(keyspace, nonempty_slots(keyspace), 0, b"*[0-7]")
     count = 0
     try:
         while True:
@@ -68,7 +69,7 @@ def test_listing_starts_again_after_flushall(ctx: Context) -> None:
     """It has not seen which keys were deleted."""
     for key in KEYS:
         write(ctx, b"SET", key, b"v")
-    slices = list_keys(ctx.keyspace, [slot for slot, _ in ctx.keyspace.nonempty_slots()], 0, b"*")
+    slices = list_keys(ctx.keyspace, nonempty_slots(ctx.keyspace), 0, b"*")
     next(slices)
     write(ctx, b"FLUSHALL")
     with pytest.raises(MembersGoneError):

@@ -30,6 +30,7 @@ from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
 from redraft.storage.stores import registry
 from tests.support.commands.executors import check_counts
+from tests.support.storage.engines import nonempty_slots
 
 Requests = Sequence[Sequence[bytes]]
 Contents = dict[tuple[int, bytes], tuple[bytes, list[tuple[bytes, bytes]]]]
@@ -216,7 +217,7 @@ def contents(keyspace: Keyspace) -> Contents:
     """Return the records and members in the owned slots, without collection ids."""
     engine = keyspace.engine
     found: Contents = {}
-    for slot, _ in keyspace.nonempty_slots():
+    for slot in nonempty_slots(keyspace):
         for key, record in engine.items(slot):
             number = collection_id(record)
             members = engine.members(slot, number).range() if number else []

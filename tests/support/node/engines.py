@@ -20,6 +20,7 @@ from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores import registry
 from redraft.storage.stores.disk_store import DiskStore
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.storage.engines import nonempty_slots
 
 SETTINGS = {
     "snapshot_log_bytes": 64 * 1024,
@@ -125,7 +126,7 @@ def contents(replica: Replica) -> dict[object, object]:
     """All keys of a replica with their records and members, without the ids of collections."""
     engine = replica.applier.keyspace.engine
     found: dict[object, object] = {}
-    for slot, _count in replica.applier.keyspace.nonempty_slots():
+    for slot in nonempty_slots(replica.applier.keyspace):
         for key, record in engine.items(slot):
             number = collection_id(record)
             found[slot, key] = record, engine.members(slot, number).range() if number else None

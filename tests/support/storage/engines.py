@@ -9,6 +9,7 @@ from redraft.commands.context import Context
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import Engine
+from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from tests.support.commands.executors import executed
 from tests.support.commands.oracle import requests_of
@@ -48,3 +49,8 @@ def continue_checkpoint(engine: DiskEngine, step: int) -> None:
 def ask(ctx: Context, script: str, times: int = 1) -> list[bytes]:
     """Execute a script several times, with the number of the time for each #."""
     return executed(ctx, requests_of("|".join(script.replace("#", str(time)) for time in range(times))), 2)
+
+
+def nonempty_slots(keyspace: Keyspace) -> list[int]:
+    """Return the owned slots that have keys, ascending."""
+    return list(filter(keyspace.engine.slot_size, keyspace.slots))
