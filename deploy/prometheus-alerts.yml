@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A {{ $labels.operation }} on {{ $labels.instance }} keeps starting over; its log says why."
-          runbook_url: docs/internals/snapshots.md#restarts
+          runbook_url: docs/operating/runbooks.md#snapshot-starts-over
 
       - alert: RedraftDiskStalled
         expr: redraft_log_stall_seconds > 10
@@ -231,7 +231,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A slot migration of {{ $labels.job }} is making no progress."
-          runbook_url: docs/internals/slot-migration.md
+          runbook_url: docs/operating/runbooks.md#migration-stuck
 
       - alert: RedraftArchiveBehind
         expr: redraft_archive_lag_seconds > 300 or redraft_archive_last_status == 0 or increase(redraft_archive_holes_total[1h]) > 0
