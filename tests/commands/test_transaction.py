@@ -18,7 +18,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.replica.state import execute
 from redraft.replica.state.execute import execute_batch
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.keyspace import keyspace
+from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.expiry import expire_due
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.topology.slots import SLOTS
@@ -186,7 +186,7 @@ def test_watch_is_by_slot_before_all_nodes_know_better(group: Group) -> None:
 @pytest.mark.parametrize("most", [1000, 0])
 def test_watch_detects_flushall(group: Group, monkeypatch: pytest.MonkeyPatch, most: int) -> None:
     """As a change of the keys that it deletes; if these are many, as one of all keys in their slots."""
-    monkeypatch.setattr(keyspace, "NAMED_KEYS_MAX", most)
+    monkeypatch.setattr(slot_deletion, "NAMED_KEYS_MAX", most)
     group.apply("SET {t}a 1", "SET {t}b 1", "DEL {t}b")
     deleted, missing = group.watch(b"{t}a"), group.watch(b"{t}b")
     group.apply("FLUSHALL")

@@ -17,7 +17,7 @@ from redraft.replica.digest import DigestBuilder
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import SnapshotBuilder, SnapshotLoader
 from redraft.storage.engine.hash_engine import HashEngine
-from redraft.storage.keyspace import keyspace, recent_writes
+from redraft.storage.keyspace import recent_writes, slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Decoder
 from redraft.topology.slots import SLOTS
@@ -124,7 +124,7 @@ def test_digest_covers_the_recent_writes() -> None:
 
 def test_change_of_whole_slots_leaves_other_slots_exact(monkeypatch: pytest.MonkeyPatch) -> None:
     """As when slots are imported, or a large FLUSHALL empties them; also from the previous generation."""
-    monkeypatch.setattr(keyspace, "NAMED_KEYS_MAX", 0)
+    monkeypatch.setattr(slot_deletion, "NAMED_KEYS_MAX", 0)
     monkeypatch.setattr(recent_writes, "RECENT_KEYS", 3)
     replica = Replica()
     since = replica.write(b"{t}a")
