@@ -61,12 +61,11 @@ class NodeRoles:
         """
         for group, leader, acting_leader, voters in groups:
             self.slot_counts[leader] += sum([last - first + 1 for first, last in group.slots])
-            if acting_leader:
-                self.slots[acting_leader] += [_range(*pair) for pair in group.slots]
-                for voter in voters:
-                    if voter != acting_leader:
-                        self.followers[acting_leader].add(voter)
-                        self.followed[voter].add(acting_leader)
+            self.slots[acting_leader] += [_range(*pair) for pair in group.slots]
+            for voter in voters:
+                if voter != acting_leader:
+                    self.followers[acting_leader].add(voter)
+                    self.followed[voter].add(acting_leader)
 
 
 def _range(first: int, last: int) -> str:

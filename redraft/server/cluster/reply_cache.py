@@ -242,7 +242,8 @@ class ReplyCache:
                 wait(cached.next_turn)
             leader = self._leaders.last_leader_id(group.group_id)
             voters = self._leaders.listed_voters(group)
-            yield GroupLeader(group, leader, choose_acting_leader(leader, group.voters, answers), voters)
+            shown = leader or self._leaders.presumed_leader_id(group)
+            yield GroupLeader(group, leader, choose_acting_leader(shown, group.voters, answers), voters)
 
     @property
     def waiting(self) -> bool:

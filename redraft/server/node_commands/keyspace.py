@@ -20,7 +20,7 @@ from redraft.accel.words import split_request
 from redraft.base.databases import split_database
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
-from redraft.commands.errors import READ_ONLY, SLOT_UNSERVED, SYNTAX
+from redraft.commands.errors import NO_LEADER, READ_ONLY, SLOT_UNSERVED, SYNTAX
 from redraft.commands.gates import SEARCH_INDEXES
 from redraft.commands.generic.keyspace_commands import (
     format_cursor,
@@ -31,12 +31,21 @@ from redraft.commands.generic.keyspace_commands import (
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.node.runtime.questions import send_all
+from redraft.node.runtime.scheduler import wait_until
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.node_commands.slot_stats import parse_slot
 from redraft.server.ports.moved_slots import ALL_SLOTS, Scan, bits_of, ranges_in
 from redraft.server.protocol.resp_encoder import Encoded, Value
 from redraft.server.protocol.selected_database import stored_words
-from redraft.server.sessions.handler import Handler, ask_groups, call_groups, in_task, run, wait_for
+from redraft.server.sessions.handler import (
+    Handler,
+    ask_groups,
+    begin_wait,
+    call_groups,
+    in_task,
+    run,
+    wait_for,
+)
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.requests.outcomes import Outcome
@@ -74,6 +83,10 @@ def _slots(connection: Session, *, is_summed: bool = False, write: bool = False)
         return ALL_SLOTS
     if seen is None:
         return _own_slots(connection)
+    if leaders.is_presumed_master():  # The client may ask no other node about those slots.
+        begin_wait(connection)
+        if not wait_until(lambda: not leaders.is_presumed_master(), node.config.capped_leader_wait_ms):
+            raise CommandError(NO_LEADER)
     reloads_map = connection.lib_name.startswith(b"go-redis")
     if not reloads_map:
         front.idle_clients.check(connection.host_and_library, seen, leaders.masters, node.now_ms())

@@ -7,7 +7,8 @@ record or leader may have changed.
 A group without a leader keeps its last known leader here, so that a cluster client's slot map has no holes.
 If that leader is unresponsive and a majority of voters is up, clients are sent to one of those voters, the
 *acting leader*.  Commands then wait for the election at whichever primary port they reached, so clients see a
-delay rather than a refused connection.
+delay rather than a refused connection.  Until this node has heard of a group's first leader, as after a
+restart, the slot map names the *presumed leader*.  That is only a guess, so it never counts as healthy.
 
 While groups share a leader, clients are sent to each group's *primary* instead, which forwards their
 commands.  Clients thus see the same masters in every layout.  This applies only while the leader is up and
@@ -61,6 +62,7 @@ class KnownLeaders:
         self._sharing: set[int] = set()  # The voters of all groups that have ever had a separate primary.
         self._answering: set[int] = set()  # The nodes in `_sharing` that were up at the last refresh.
         self._orphans: set[int] = set()  # The groups that have lost their leader, and may get a stand-in.
+        self._unheard: set[int] = set()  # The groups of which no leader was ever known.
         self._groups: Sequence[Group] = ()
         self.group_of_slot: Sequence[int] = ()
         self._slot_table = array("H")
@@ -133,6 +135,7 @@ class KnownLeaders:
         before = self._last_leaders.get(group, 0), group in self._led
         leader = self._reachability.leader_of(group)
         self._last_leaders[group] = leader or before[0]
+        (self._unheard.discard if leader or before[0] else self._unheard.add)(group)
         if before[0] and not (leader and self._answers(leader)):
             self._orphans.add(group)
         if self.leads(group):
@@ -154,6 +157,7 @@ class KnownLeaders:
         for number in edit.gone(before, GROUP_ID):
             del self.groups[number]
             self._last_leaders.pop(number, None)
+            self._unheard.discard(number)
             self._led.discard(number)
             self._voted.discard(number)
         for group in edit.written:
@@ -183,6 +187,21 @@ class KnownLeaders:
         primary = self.groups[group].primary if leader and group in self.groups else 0
         stands_in = primary and self._answers(leader) and self._reachability.can_serve(primary, group)
         return primary if stands_in else leader
+
+    def presumed_leader_id(self, group: Group) -> int:
+        """Return the node that normally serves a group, or another if its TLS ports are not known yet."""
+        own, secure = self._node.node_id, self.tls_ports
+        usual = (each for each in (group.primary, *group.voters) if each)
+        return next((each for each in usual if each in secure or own not in secure), own)
+
+    def is_presumed_master(self) -> bool:
+        """Return whether the slot map sends clients here for slots whose leader was never known."""
+        return any(
+            choose_acting_leader(self.presumed_leader_id(group), group.voters, self._answers)
+            == self._node.node_id
+            for group in map(self.groups.__getitem__, self._unheard)
+            if group.slots
+        )
 
     def forwards(self, group: int) -> bool:
         """Return whether this node is a group's primary and hears from its leader.

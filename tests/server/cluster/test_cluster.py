@@ -15,8 +15,9 @@ import redis
 from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 
 from redraft.accel.scan import key_slot
-from redraft.base.address import AnnouncedAddress
+from redraft.base.address import AnnouncedAddress, TlsPorts
 from redraft.base.limits import MASTERS_ROUND_MS
+from redraft.commands.errors import NO_LEADER
 from redraft.node.transport.reactor import Reactor
 from redraft.server.cluster.cluster_addresses import id_of_port, replica_id
 from redraft.simulation.world.stand_ins import bare_front_end
@@ -24,6 +25,7 @@ from redraft.topology.cluster_map import Member, initial_map
 from tests.rules import checks, request_rules
 from tests.support.server.fake_node import THREE, FakeNode, keyspaces
 from tests.support.server.harness import Client, Site
+from tests.support.server.served_cluster import ServedCluster
 
 EITHER = LoadBalancingStrategy.ROUND_ROBIN
 
@@ -111,6 +113,57 @@ def test_dead_nodes_are_flagged(shared: Site) -> None:
     assert [line.split()[2] for line in nodes_of(client) if line.startswith(two.hex_id)] == ["master,fail"]
     assert b"cluster_state:fail\r\n" in client.ask("CLUSTER", "INFO")
     assert client.ask("CLUSTER", "SHARDS").count(b"$4\r\nfail\r\n") == 2
+
+
+def restart_alone(served: ServedCluster) -> None:
+    """Restart node 1, which then hears of no leader until the partition is healed."""
+    served.crash(1)
+    for other in 2, 3:
+        served.cluster.partition(1, other)
+    served.run(5000)
+    served.start(1)
+
+
+def test_restarted_node_shows_all_slots_but_no_health_until_it_knows_the_leaders() -> None:
+    with ServedCluster() as served:
+        client = served.client(1, port="primary_port")
+        usual = [(first, last, master) for first, last, master, *_ in client.call("CLUSTER", "SLOTS")]
+        restart_alone(served)
+        client = served.client(1, port="primary_port")
+        assert [tuple(each[:3]) for each in client.call("CLUSTER", "SLOTS")] == usual
+        assert re.findall(r"connected (\S+)", client.call("CLUSTER", "NODES")) == [
+            f"{first}-{last}" for first, last, _ in usual
+        ]
+        assert [each[3][0][1] for each in client.call("CLUSTER", "SHARDS")] == [each[2][2] for each in usual]
+        assert "cluster_state:fail\r\n" in (info := client.call("CLUSTER", "INFO"))
+        assert "cluster_slots_ok:0\r\n" in info
+        client.post("GET", "b")
+        served.cluster.heal()
+        assert client.next() is None
+        assert "cluster_state:ok\r\n" in client.call("CLUSTER", "INFO")
+
+
+@pytest.mark.parametrize("words", ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY"])
+def test_presumed_master_does_not_report_its_slots_as_empty(words: str) -> None:
+    with ServedCluster() as served:
+        served.client().call("SET", "b", "1")
+        restart_alone(served)
+        client = served.client(1, port="primary_port")
+        assert str(client.call(*words.split())) == NO_LEADER.decode()
+        client.post("SCAN", 0)
+        served.cluster.heal()
+        assert client.next() == ["0", ["b"]]
+
+
+def test_presumed_leader_is_a_node_whose_tls_ports_are_known(site: Site) -> None:
+    """A node learns them only from its links, and can name no other node to a TLS client."""
+    leaders, ports = site.front.leaders, TlsPorts(1, AnnouncedAddress("host", 1, 2, 3), exclusive=False)
+    group = replace(leaders.groups[2], voters=(2, 3))
+    presumed = [leaders.presumed_leader_id(group)]
+    for node in 1, 3, 2:
+        leaders.set_tls_ports(node, ports)
+        presumed.append(leaders.presumed_leader_id(group))
+    assert presumed == [2, 1, 3, 2]
 
 
 def test_replicas_are_those_of_a_masters_groups(shared: Site) -> None:
