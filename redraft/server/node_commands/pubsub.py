@@ -27,8 +27,8 @@ from redraft.server.sessions.session import Session
 
 def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
     def subscribe(connection: Session, args: list[bytes]) -> Reply:
-        """(P|S)SUBSCRIBE name [name ...].  A shard channel needs a port that serves its slot."""
-        group = _groups_serving(connection, args[1:])[0] if kind is ChannelKind.SHARD else 0
+        """(P|S)SUBSCRIBE name [name ...].  A shard channel needs a node that has its slot."""
+        group = _groups_serving(connection, args[1:], subscribes=True)[0] if kind is ChannelKind.SHARD else 0
         user, slot_map = connection.user, connection.port.slot_map
 
         def add(names: Sequence[bytes]) -> None:
@@ -116,8 +116,8 @@ def _names(connection: Session, kind: ChannelKind) -> list[bytes]:
     return [*here, *connection.front.peer_subscriptions.names(kind).difference(here)]
 
 
-def _groups_serving(connection: Session, channels: list[bytes]) -> list[int]:
-    groups = subscriptions.groups_serving(connection, channels)
+def _groups_serving(connection: Session, channels: list[bytes], *, subscribes: bool = False) -> list[int]:
+    groups = subscriptions.groups_serving(connection, channels, subscribes=subscribes)
     if isinstance(groups, bytes):
         raise CommandError.of(groups)
     return groups

@@ -6,9 +6,9 @@ Their memory is counted in `ClientMemory`.  If there are no subscriptions, `subs
 A RESP2 connection with subscriptions is in *subscriber mode*.  Messages look like replies in RESP2, so Redis
 allows only a few commands in this mode.
 
-A client subscribes to a shard channel on a node that serves its slot.  On the cluster ports, `end_migrated`
-ends the subscription and notifies the client when the slot moves elsewhere.  A leader change ends nothing,
-because messages reach subscribers on any node.
+A client subscribes to a shard channel on a node that has a replica of its slot.  On the cluster ports,
+`end_migrated` ends the subscription and notifies the client when the slot moves elsewhere.  A leader change
+ends nothing, because messages reach subscribers on any node.
 """
 
 from __future__ import annotations
@@ -159,8 +159,14 @@ def subscriber_mode_error(request: list[bytes], number: int) -> bytes | None:
 # ---- shard channels ----
 
 
-def groups_serving(connection: Session, channels: Sequence[bytes]) -> list[int] | bytes:
-    """Return each shard channel's group, or an error reply.  The client port serves all, and uses group 0."""
+def groups_serving(
+    connection: Session, channels: Sequence[bytes], *, subscribes: bool = False
+) -> list[int] | bytes:
+    """Return each shard channel's group, or an error reply.  The client port serves all, and uses group 0.
+
+    A client that `subscribes` may use either port of a voter.  Libraries renew their subscriptions at the
+    same address after a failover, where Redis would still serve them, and many follow no MOVED then.
+    """
     port = connection.port
     if not port.cluster_enabled:
         return [0] * len(channels)
@@ -169,6 +175,8 @@ def groups_serving(connection: Session, channels: Sequence[bytes]) -> list[int] 
         return error(CROSSSLOT)
     (slot,) = slots
     group = port.slot_map[slot]
+    if subscribes and (group in port.leaders.led or group in port.leaders.followed):
+        return [group] * len(channels)
     # A replica serves its master's shard channels even without READONLY.
     where = port.route(RouteQuery(slot, group, write=False, readonly=True, audience=connection.audience))
     return where if isinstance(where, bytes) else [where] * len(channels)

@@ -160,8 +160,8 @@ def subscribed(cluster: Cluster, name: str) -> bool:
     return False
 
 
-def test_redis_cli_follows_shard_channels(cluster: Cluster) -> None:
-    """redis-cli -c goes where the slot is led, and hears there what is published at a third node."""
+def test_redis_cli_hears_shard_channels_at_a_follower(cluster: Cluster) -> None:
+    """It gets what is published at any node."""
     name = "followed"
     cluster.wait_until_leaders_stay()
     leader = cluster.leader_of(name)
@@ -178,7 +178,7 @@ def test_redis_cli_follows_shard_channels(cluster: Cluster) -> None:
     ]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
-            wait_until(lambda: listens(leader, name), timeout_s=PATIENCE_S, what="redis-cli has moved")
+            wait_until(lambda: listens(other, name), timeout_s=PATIENCE_S, what="redis-cli listens")
             for at in (leader.port, other.port):
                 with connect(at) as client:
                     client.spublish(name, f"at {at}")

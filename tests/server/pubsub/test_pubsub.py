@@ -394,9 +394,8 @@ def second() -> Iterator[Site]:
 
 
 def test_shard_channels_are_served_with_their_slots(second: Site) -> None:
-    """The primary port serves those of slots led here, else MOVED; channels of one command share a slot."""
+    """The primary port publishes to slots led here, else MOVED; channels of one command share a slot."""
     client = second.client(second.front.primary_port)
-    assert client.ask("SSUBSCRIBE", "x") == b"-MOVED 16287 127.0.0.1:7381\r\n"
     assert client.ask("SPUBLISH", "x", "1") == b"-MOVED 16287 127.0.0.1:7381\r\n"
     assert client.ask("SSUBSCRIBE", "x", "foo").startswith(b"-CROSSSLOT")
     assert client.ask("SPUBLISH", LED, "1") == b":0\r\n"
@@ -409,7 +408,7 @@ def test_shard_channels_on_replicas_need_no_readonly(second: Site) -> None:
     client, publisher = (second.client(second.front.replica_port) for _ in range(2))
     assert client.ask("SSUBSCRIBE", "x") == CONFIRMED % (b"10", b"ssubscribe", b"1", b"x", 1)
     assert publisher.ask("SPUBLISH", "x", "1") == b":1\r\n"
-    assert publisher.ask("SSUBSCRIBE", LED).startswith(b"-MOVED")
+    assert publisher.ask("SPUBLISH", LED, "1").startswith(b"-MOVED")
 
 
 def test_client_port_serves_all_shard_channels(second: Site) -> None:
@@ -452,7 +451,26 @@ def test_subscriptions_survive_a_change_of_leader(second: Site) -> None:
     second.node.clients.published(Published(True, LED.encode(), b"1"))
     client.expect(message("smessage", LED, "1"))
     assert client.ask("SUNSUBSCRIBE", LED).endswith(b":0\r\n")
-    assert client.ask("SSUBSCRIBE", LED).startswith(b"-MOVED")
+
+
+@pytest.mark.parametrize(("port", "before", "after"), [("primary_port", 2, 3), ("replica_port", 3, 2)])
+def test_subscription_is_renewed_at_its_address_after_a_change_of_leader(
+    second: Site, port: str, before: int, after: int
+) -> None:
+    """In Redis Cluster, a master and its replica both serve it, and so keep doing so after a failover."""
+    for leader in before, after:
+        second.node.led_by[2] = leader
+        second.tick()
+        client = second.client(getattr(second.front, port))
+        assert client.ask("SSUBSCRIBE", LED).endswith(b":1\r\n")
+        second.node.clients.published(Published(True, LED.encode(), b"1"))
+        client.expect(message("smessage", LED, "1"))
+
+
+def test_node_without_a_replica_redirects_subscribers() -> None:
+    with ServedCluster(size=4, replication_factor=3) as served:
+        assert 4 not in served.fronts[4].leaders.groups[1].voters
+        assert str(served.client(4, port="primary_port").call("SSUBSCRIBE", "b")).startswith("MOVED")
 
 
 def move(site: Site, channel: str, group: int) -> None:
