@@ -395,3 +395,5 @@ MANUAL_LAYOUTS: Final[Peers] = RELEASE_0_9
 DISK_DENIAL: Final[Peers] = RELEASE_0_9
 """An entry can name the disks as the reason that it denies the writes that add data, and a node holds its
 whole reserve in a file."""
+REPLICA_ROOM_REPORTS: Final[Peers] = RELEASE_0_9
+"""A load report says how large a new replica the node would accept."""

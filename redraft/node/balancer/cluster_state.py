@@ -276,8 +276,10 @@ class ClusterState:
         """Return how many more bytes a node's disk can accept.
 
         Afterward, `disk_reserve` of the machine's data must be free, and `SPARE_BYTES` or the added size.
+        The node must also accept the snapshot, for which its own reserve has to grow.
         """
-        free, reserve = self.facts.nodes[node].free_bytes, self.thresholds.disk_reserve
+        known, reserve = self.facts.nodes[node], self.thresholds.disk_reserve
+        free, accepted = known.free_bytes, known.replica_room
         if free is None:
             return math.inf
         coming = sum([self.incoming_bytes[each] for each in self.domains.processes[node]])
@@ -285,7 +287,16 @@ class ClusterState:
         return min(
             max(free / 2, free - SPARE_BYTES),
             (free - (self.on_machine[node] + coming) * reserve) / (1 + reserve),
+            math.inf if accepted is None else accepted * self._size_per_file_byte - coming,
         )
+
+    @cached_property
+    def _size_per_file_byte(self) -> float:
+        """How many times as large the groups' sizes are as their files, which have less overhead per key."""
+        known = [
+            (each.stored_bytes, each.file_bytes) for each in self.facts.nodes.values() if each.file_bytes
+        ]
+        return max(1.0, sum(size for size, _ in known) / max(1.0, sum(files for _, files in known)))
 
     def _sender(self, present: Sequence[int], voters: Sequence[int]) -> int:
         """Return the node that will lead and send the snapshots: the first live voter with a replica."""

@@ -46,6 +46,10 @@ class NodeFacts(msgspec.Struct, frozen=True):
     """The slot that the node has just used most, its key accesses, and all key accesses."""
     latest: Traffic | None = None
     """The mean command rates of the last two reports."""
+    replica_room: float | None = None
+    """The size of the largest snapshot that the node would accept for a new replica, or None if unknown."""
+    file_bytes: float | None = None
+    """The size of the node's replicas as snapshots or stores, or None if unknown."""
 
 
 class GroupFacts(msgspec.Struct, frozen=True):

@@ -1,7 +1,7 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
     report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes,
-                       free_memory, evicts_after, hot_slot, splits_by_copying]
+                       free_memory, evicts_after, hot_slot, splits_by_copying, replica_room, file_bytes]
     group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled,
                [[slot, upper_share], ...]]
     traffic = [commands, compound, cluster, scripts, sampled, cross_writes, cross_reads, waited_ms]
@@ -9,7 +9,8 @@
 Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
 `median_slot`.  From `free_memory` on, new in release 0.4, trailing fields are omitted if None.  Since
 that release, a message without a report is a request for one.  Releases before 0.6 omit and ignore `scripts`,
-those before 0.7 the rest of `traffic`, and those before 0.8 `splits_by_copying` and a group's cuts.
+those before 0.7 the rest of `traffic`, those before 0.8 `splits_by_copying` and a group's cuts, and those
+before 0.9 the last two fields.
 
 Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
 other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
@@ -94,6 +95,10 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The slot that was used most since the previous report, its key accesses, and all key accesses."""
     splits_by_copying: bool | None = None
     """True if the node's engine can't split a group in place."""
+    replica_room: int | None = None
+    """The size of the largest snapshot that the node would accept for a new replica."""
+    file_bytes: int | None = None
+    """The size of the node's replicas as snapshots or stores.  `stored_bytes` is their size in memory."""
 
 
 _GROUP_FIELDS_OF_0_2: Final = 7

@@ -201,6 +201,8 @@ class ClusterStats:
             evicts_after=report.evicts_after,
             hot_slot=report.hot_slot,
             latest=Traffic(*(fmean(each[-2:]) for each in columns)) if columns else None,
+            replica_room=report.replica_room,
+            file_bytes=report.file_bytes,
         )
 
     def _groups(

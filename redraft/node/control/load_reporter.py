@@ -19,6 +19,7 @@ from redraft.commands.gates import (
     FREE_SPACE_REPORTS,
     GROUPS_FOLLOW_MACHINES,
     LAYOUT_TRIALS,
+    REPLICA_ROOM_REPORTS,
 )
 from redraft.node.balancer.load_reports import Cut, GroupReport, NodeReport, Traffic
 from redraft.node.balancer.slot_choice import cuts_of, nearest_cut
@@ -108,6 +109,7 @@ class LoadReporter:
         recent = round(min(1.0, (self._busy_ms - before_ms) / passed_ms), 4)
         evicts = limit and self._context.evicts and self._context.semantics >= EVICTION_ROOM_REPORTS
         hot_slot = self._context.measurements.slot_uses.take_hottest()
+        room = self._health.room if self._context.semantics >= REPLICA_ROOM_REPORTS else None
         return NodeReport(
             *head,
             Traffic(*rates),
@@ -119,6 +121,8 @@ class LoadReporter:
             max(0, limit - self._health.counted_bytes()) if evicts else None,
             hot_slot if self._context.semantics >= LAYOUT_TRIALS else None,
             (self.splits_by_copying and self._context.semantics >= GROUPS_FOLLOW_MACHINES) or None,
+            room.largest_replica() if room else None,
+            room.all_file_bytes if room else None,
         )
 
     @property

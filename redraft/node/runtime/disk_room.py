@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -104,6 +105,8 @@ class DiskRoom:
         """The room and `is_short`, as heartbeat flags."""
         self.written_bytes = 0
         """The size of the unfinished snapshot file, which the reserve has paid for."""
+        self.all_file_bytes = 0
+        """The size of the keys in all stores, or in the next snapshots."""
         self.snapshot_fails = False
         self.unstored_until_ms: dict[int, float] = {}
         """Maps each voter that had no space for a snapshot to the time until which the node is short."""
@@ -170,6 +173,13 @@ class DiskRoom:
         working = min(size, STORE_WORKING_BYTES) if on_disk else size
         return room_for_copy(min(size, COPY_MARGIN_BYTES), remaining) + max(working - self._working_bytes, 0)
 
+    def largest_replica(self) -> int | None:
+        """Return the size of the largest snapshot for which there is `room_for_replica`, if that is known."""
+        if self.bytes is None:
+            return None
+        needed = partial(self.room_for_replica, on_disk=self._context.config.engine != "hash")
+        return bisect_right(range(1, self.bytes), self.bytes, key=lambda size: needed(size, size))
+
     # ---- the reserve ----
 
     def measure(self) -> None:
@@ -233,6 +243,7 @@ class DiskRoom:
         for_engine += start // METADATA_SHARE * engines.has_stores
         space, need = held + free, start + for_log + for_engine
         self._engine_bytes, self._working_bytes = for_engine, engines.working_bytes
+        self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
 
         room = space - need + engines.credit(need)
         self._set_room(room, segment // MARGIN_SHARE)
@@ -291,13 +302,14 @@ class _Engines:
     def __init__(
         self, room: DiskRoom, replicas: Mapping[int, Replica], snapshot_bytes: Callable[[Replica], int]
     ) -> None:
-        self.live_bytes = self._reusable_bytes = self._gap_bytes = 0
+        self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
         self.has_stores = self.are_compacting = False
         growth = working = 0
         for replica in replicas.values():
             if (engine := replica.disk) is None:
                 old, new = snapshot_bytes(replica), room.file_bytes(replica)
                 growth, working = growth + max(new - old, 0), max(working, min(old, new))
+                self.snapshot_bytes += new
                 continue
             usage = engine.store.usage(engine.unstored_bytes)
             growth, working = growth + 2 * engine.unstored_bytes, max(working, usage.working_bytes)

@@ -22,7 +22,7 @@ from redraft.simulation.world.node_files import RESERVE
 from redraft.storage.engine.shrinkage import Shrinkage
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.wal.options import WalOptions
-from redraft.topology.state import Place
+from redraft.topology.state import Drain, Place
 from tests.rules import checks, storage_rules
 from tests.support.node import cluster_in_memory
 from tests.support.node.cluster_in_memory import Cluster, elected_cluster, leave_room
@@ -32,6 +32,7 @@ from tests.support.server.watched_cluster import with_a_machine
 
 OK, DENIED = b"+OK\r\n", error(DISKS_WITHOUT_ROOM)
 SET, DEL = [b"SET", b"k", b"v"], [b"DEL", b"k"]
+OFF = ("split", "gather", "spread", "replicas")
 
 
 def short_cluster(*short: int) -> Cluster:
@@ -178,6 +179,29 @@ def test_new_replica_must_leave_room_unless_writes_are_denied_anyway(
     )
 
 
+@pytest.mark.parametrize(
+    ("value_bytes", "snapshots", "moves"), [(10_000, 2.6, False), (10_000, 3.3, True), (100, 5.5, True)]
+)
+def test_controller_starts_only_a_move_that_the_receiver_accepts(
+    monkeypatch: pytest.MonkeyPatch, value_bytes: int, snapshots: float, moves: bool
+) -> None:
+    """The receiver wants room for three such snapshots.  Short values take far less there than in memory."""
+    cluster = Cluster(size=4, settings={"replication_factor": 3, "controller": True, "controller_off": OFF})
+    cluster.elect()
+    for first in range(0, 100_000 // value_bytes, 10):
+        keys = range(first, first + 10)
+        cluster.call(1, *[[b"SET", b"%d" % each, os.urandom(value_bytes)] for each in keys], write=True)
+    monkeypatch.setattr(cluster_in_memory.Disk, "free_bytes", lambda _disk: 1 << 40)
+    leader = cluster.nodes[1]
+    leader.room.all_file_bytes = leader.room.file_bytes(leader.replicas[1])
+    leave_room(cluster.nodes[4], int(snapshots * leader.room.all_file_bytes))
+    cluster.run(2000)
+    cluster.change(1, Drain(3, True))
+    cluster.run(10_000)
+    assert (4 in leader.topology.records[1].voters) == moves
+    assert (4 in leader.replicas[1].raft.configuration.voters) == moves
+
+
 @pytest.mark.parametrize(("version", "denial"), [(DISK_DENIAL, NO_DISK_ROOM), (DISK_DENIAL - 1, True)])
 def test_entry_names_the_disks_only_to_releases_that_know_of_them(version: int, denial: object) -> None:
     assert decode_header(encode_payload(1, 2, NO_DISK_ROOM, [], version)).deny_oom == denial
@@ -234,6 +258,7 @@ def test_large_reserve_is_held_on_an_ample_disk_and_released_if_writes_fail_ther
         cluster.run(PLENTY_MS)
         room.measure()
     assert disk.held > snapshot_bytes * 15 // 16
+    assert room.all_file_bytes == snapshot_bytes
     room.snapshot_fails = True
     node.context.scheduler.spawn(room.lend, 1)
     cluster.run(100)
