@@ -141,12 +141,15 @@ def _except_for(stalled: object) -> Callable[[object], bool]:
     return lambda worker: worker is not stalled and step(worker)
 
 
+@pytest.mark.parametrize(("setting", "remedy"), [(1 << 20, "log_bytes_max"), (1 << 30, "free disk space")])
 def test_log_is_not_held_beyond_its_limit(
-    filled: Make, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    filled: Make, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, setting: int, remedy: str
 ) -> None:
     """The snapshot starts over, says so, and arrives once the link allows."""
     monkeypatch.setattr("redraft.node.snapshots.log_compactor.PINNED_FACTOR", 0.25)
-    cluster = filled("btree", log_bytes_max=1 << 20)
+    cluster = filled("btree", log_bytes_max=setting)
+    for node in cluster.nodes.values():
+        node.room._log_bytes_max = 1 << 20
     is_lost, sizes = True, []
     lose_chunks(cluster, 1, lambda _message: is_lost)
     new = add_replica(cluster)
@@ -155,6 +158,7 @@ def test_log_is_not_held_beyond_its_limit(
     assert 0.9 * limit < max(sizes) < 1.2 * limit
     assert log_bytes(cluster) < limit / 2
     assert f"group 1, node {new}: the snapshot starts over: the logs have outgrown" in caplog.text
+    assert f"raise snapshot_bytes_per_s or {remedy}" in caplog.text
     is_lost = False
     assert write(cluster, 10_000, lambda: votes(cluster, new))
 

@@ -134,7 +134,9 @@ class LogCompactor:
                 index = min(needed)
                 self._delayed.add(group)
             else:
-                why = f"the logs have outgrown {bytes_max} bytes; raise snapshot_bytes_per_s or log_bytes_max"
+                is_tight = self._room.log_bytes_max < self._context.config.log_bytes_max
+                remedy = "free disk space" if is_tight else "log_bytes_max"
+                why = f"the logs have outgrown {bytes_max} bytes; raise snapshot_bytes_per_s or {remedy}"
                 self._give_up(group, index, why)
         # Keep the entries deferred for spare replicas, which receive them within a tick.
         if replica.raft.spare and index >= replica.raft.deferred_index:

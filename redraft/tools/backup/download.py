@@ -492,8 +492,8 @@ class _Download:
         except RefusedError as error:
             if not error.reply.startswith("GONE"):
                 raise
-            hint = " A larger log_bytes_max lets it keep more." if "compacted" in error.reply else ""
-            self._restart(group, f"{error}{hint}")
+            hint = " A larger log_bytes_max lets it keep more, as far as its disk has room."
+            self._restart(group, f"{error}{hint if 'compacted' in error.reply else ''}")
 
     @contextmanager
     def _restarting_if_diverged(self) -> Iterator[None]:
