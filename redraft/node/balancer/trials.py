@@ -30,14 +30,19 @@ DOUBTFUL_PART: Final = 1 / 16
 def begin_trial(cluster: ClusterState, *, spreads: bool) -> Trial | UnsetType:
     """Record the load before a change.  Only the latest rates count, since it may have just begun."""
     demand = demand_of(cluster, lasting=True)
-    sent = [each.latest for each in cluster.facts.nodes.values() if each.latest]
-    commands, waiting = sum(each.commands for each in sent), sum(each.waited_ms for each in sent) / 1000
+    commands, waiting = _latest_load(cluster)
     if demand is None or not commands or cluster.facts.has_older_nodes or not cluster.facts.may_follow:
         return UNSET
     last = cluster.layout.trial
     failures = last.failures if last and last.spreads == spreads and _is_alike(cluster, last, demand) else 0
     now_ms, nodes = round(cluster.facts.wall_ms), len(cluster.alive)
     return Trial(spreads, now_ms, nodes, demand.mix, commands, waiting, failures)
+
+
+def _latest_load(cluster: ClusterState) -> tuple[float, float]:
+    """Return the commands per second and the number of waiting commands in the last two reports."""
+    sent = [each.latest for each in cluster.facts.nodes.values() if each.latest]
+    return sum(each.commands for each in sent), sum(each.waited_ms for each in sent) / 1000
 
 
 def open_trial(cluster: ClusterState) -> Trial | None:
@@ -61,7 +66,9 @@ def verdict(cluster: ClusterState, trial: Trial) -> tuple[bool, Demand] | None:
     if min(rates) >= limits.slower_rate:
         return False, mean
     takes_longer = mean.waiting * limits.slower_rate > trial.waiting * rates[0]
-    is_slower = max(rates) < limits.slower_rate and takes_longer and mean.waiting > trial.waiting / 2
+    # The mean still includes the clients that have only just left.
+    have_stayed = min(mean.waiting, _latest_load(cluster)[1]) > trial.waiting / 2
+    is_slower = max(rates) < limits.slower_rate and takes_longer and have_stayed
     return (True, mean) if is_slower else None
 
 

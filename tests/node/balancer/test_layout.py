@@ -636,6 +636,18 @@ def test_trial_waits_for_clients_that_have_left(fewer: Traffic) -> None:
     assert "gather the slots" in serve(model, 4, at_speed(TAGGED, 0.0001))
 
 
+@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
+@pytest.mark.parametrize(("latest", "is_undone"), [(at_speed(TAGGED, 0.3), True), (Traffic(50), False)])
+def test_trial_is_not_judged_by_clients_that_have_only_just_left(latest: Traffic, is_undone: bool) -> None:
+    """The mean of the last five reports still has them."""
+    model = six_nodes()
+    serve(model, 40, TAGGED, scaled(TAGGED, 0.7))
+    model.clients = dict.fromkeys(model.clients, at_speed(TAGGED, 0.3))
+    facts = model.facts()
+    nodes = {node: replace(each, lasting=latest, latest=latest) for node, each in facts.nodes.items()}
+    assert bool(make_plan(replace(facts, nodes=nodes), model.thresholds).decisions) == is_undone
+
+
 def test_spreading_by_an_operator_is_not_undone() -> None:
     model = six_nodes()
     serve(model, 8, TAGGED)
