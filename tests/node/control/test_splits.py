@@ -35,12 +35,13 @@ from redraft.topology.state import Place
 from tests.rules import checks, cluster_rules
 from tests.support.campaign import first_then_slow, seeds
 from tests.support.node.cluster_in_memory import Cluster
-from tests.support.node.engines import Make, made
+from tests.support.node.engines import Make, compactions_keep_up, made
 from tests.support.node.groups import KEYS, WITHIN_MS, comes_to, put, stands
 from tests.support.node.scenarios import others
 from tests.support.node.splits import HIGH, LOW, MEMBERS, check, filled
 
-__all__ = ["made"]
+__all__ = ["compactions_keep_up", "made"]
+pytestmark = pytest.mark.usefixtures("compactions_keep_up")
 
 IN_PLACE = [("hash", "rocksdb", "rocksdb"), ("hash",), ("rocksdb",)]
 

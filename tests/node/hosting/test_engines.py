@@ -31,11 +31,13 @@ from tests.support.node.engines import (
     Make,
     Mixed,
     check_equal,
+    compactions_keep_up,
     in_step,
     made,
 )
 
-__all__ = ["made"]
+__all__ = ["compactions_keep_up", "made"]
+pytestmark = pytest.mark.usefixtures("compactions_keep_up")
 
 VALUE = 400
 

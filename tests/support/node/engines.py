@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,7 +18,7 @@ from redraft.replica.replica import Replica
 from redraft.storage.engine.value_record import collection_id
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Worker
-from redraft.storage.stores import registry
+from redraft.storage.stores import registry, rocksdb_compaction
 from redraft.storage.stores.disk_store import DiskStore
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.storage.engines import nonempty_slots
@@ -120,6 +121,21 @@ def made(tmp_path: Path) -> Iterator[Make]:
             return cluster
 
         yield make
+
+
+@pytest.fixture
+def compactions_keep_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs RocksDB's manual compactions between ticks.  The cluster's clock could outrun their thread."""
+    queued: list[rocksdb_compaction.Compactions] = []
+
+    def settle(cluster: Mixed, *until: Callable[[], bool]) -> None:
+        while queued:
+            if not queued[0].step():
+                del queued[0]
+        Cluster.settle(cluster, *until)
+
+    monkeypatch.setattr(rocksdb_compaction, "_THREAD", SimpleNamespace(add=queued.append))
+    monkeypatch.setattr(Mixed, "settle", settle)
 
 
 def contents(replica: Replica) -> dict[object, object]:
