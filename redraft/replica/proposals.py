@@ -78,6 +78,8 @@ class InflightBatch(msgspec.Struct):
     """Whether the batch stands for delegated jobs, and so is sent only to recall them."""
     is_undecided: bool = False
     """Whether the recall is due at the next tick."""
+    is_refused: bool = False
+    """Whether a leader has refused the batch while its outcome is unknown, so that it is due again."""
 
 
 class Proposals:
@@ -234,10 +236,13 @@ class Proposals:
         """Fail a batch that the leader refused to log, if it was sent only once.  Return whether it failed.
 
         A batch that was sent more than once may be in another leader's log, so its outcome is still unknown.
+        It is offered again at each tick, since only an entry can settle that.
         """
-        batch = self.inflight.get(sequence)
-        if batch is None or batch.sends > 1:
+        if (batch := self.inflight.get(sequence)) is None:
+            return False
+        if batch.sends > 1:
             reached("a leader refuses a batch whose outcome is unknown")
+            batch.is_refused = True
             return False
         del self.inflight[sequence]
         reached("a leader refuses a batch")

@@ -147,16 +147,19 @@ class WritePath:
 
     def resend(self, route: Route) -> None:
         """Resend all unanswered batches after the route to the leader has changed."""
-        leads = route.leader == self._node.context.node_id
         for batch in list(self.proposals.inflight.values()):
             reached("a batch is in flight when its route changes")
-            if self._node.context.drains_writes and not uses_reserve(batch.data):
-                # Time the batch out, because resending it would count as a write under the new cluster role.
-                batch.since_ms = -inf
-            elif leads and not self._node.health.has_room_for(batch.data):
-                self.proposals.refuse_attempt(batch, self._node.health.write_refusal)
-            else:
-                self._send(batch, route.leader)
+            self._send_again(batch, route.leader)
+
+    def _send_again(self, batch: InflightBatch, leader: int) -> None:
+        batch.is_refused = False
+        if self._node.context.drains_writes and not uses_reserve(batch.data):
+            # Time the batch out, because resending it would count as a write under the new cluster role.
+            batch.since_ms = -inf
+        elif leader == self._node.context.node_id and not self._node.health.has_room_for(batch.data):
+            self.proposals.refuse_attempt(batch, self._node.health.write_refusal)
+        else:
+            self._send(batch, leader)
 
     def time_out(self, now_ms: float, unserved: bytes, route: Route | None) -> None:
         """Fail the writes that have waited too long, and acknowledge replies so the group can drop them."""
@@ -164,7 +167,9 @@ class WritePath:
         self._retry_postponed()
         proposals.time_out(now_ms, config.capped_leader_wait_ms, config.capped_request_timeout_ms, unserved)
         for batch in proposals.inflight.values():
-            if batch.is_undecided and route is not None:
+            if batch.is_refused and route is not None:
+                self._send_again(batch, route.leader)
+            elif batch.is_undecided and route is not None:
                 batch.is_undecided = False
                 self._send(batch, route.leader)
         if proposals.owes_acknowledgement and route is not None and not self._node.context.drains_writes:

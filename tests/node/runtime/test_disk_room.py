@@ -75,6 +75,28 @@ def test_follower_with_a_full_log_takes_no_entries_but_applies_those_that_it_has
     assert cluster.run(3000, until=lambda: follower.applier.applied_index == leader.raft.last_index)
 
 
+@pytest.mark.parametrize("at", [1, 2, 3])
+@pytest.mark.parametrize("short", [(), (1, 2, 3)])
+def test_write_that_full_leaders_have_passed_on_is_answered_once_their_logs_have_space(
+    at: int, short: tuple[int, ...]
+) -> None:
+    """The logs fill up together, so each leader expects the next one to have room."""
+    cluster = short_cluster()
+    for disk in cluster.disks.values():
+        disk.room = 1000
+    request = cluster.ask(at, [b"APPEND", b"k", bytes(2000)], write=True)
+    cluster.run(1000)
+    assert request.replies is None
+    for number in short:
+        leave_room(cluster.nodes[number], 0)
+    cluster.run(200)
+    for disk in cluster.disks.values():
+        disk.room = UNLIMITED
+    cluster.run(200)
+    assert request.replies == [DENIED if short else b":2001\r\n"]
+    assert cluster.call(at, [b"STRLEN", b"k"], write=False) == [b":1\r\n" if short else b":2001\r\n"]
+
+
 def test_denied_writes_are_not_logged() -> None:
     """Clients that retry would otherwise fill the reserve."""
     cluster = short_cluster(2, 3)
