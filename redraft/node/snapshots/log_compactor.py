@@ -3,6 +3,7 @@
 A replica itself needs only the entries after its last snapshot or checkpoint.  A tail is also kept for
 followers that were briefly offline.  So are unarchived entries, and those after a snapshot that a follower or
 a backup is reading, unless the logs would exceed `bytes_max`.  Entries that no quorum has are always kept.
+A tight disk shortens the tail, and then keeps what connected followers lack, within `log_bytes_max`.
 """
 
 from __future__ import annotations
@@ -95,6 +96,23 @@ class LogCompactor:
                 copied = min(copied, max(0, self._log_bytes() + spare - PINNED_FACTOR * usual))
         return PINNED_FACTOR * usual + copied
 
+    @property
+    def _is_tight(self) -> bool:
+        """Whether the disk, rather than the setting, limits the logs."""
+        return self._room.log_bytes_max < self._context.config.log_bytes_max
+
+    def _followed_index(self, replica: Replica, index: int) -> int:
+        """Lower `index` for the connected followers whose missing entries fit in `log_bytes_max`.
+
+        Their disks are probably tight too, so they would have to discard their states for a snapshot.
+        """
+        raft = replica.raft
+        behind = [it.match_index for it in raft.progress.values() if it.reachable and it.match_index < index]
+        if not behind:
+            return index
+        oldest = raft.log.tail_index(max(self._room.log_bytes_max - self._log_bytes() + raft.log.bytes, 0))
+        return min((each for each in behind if each >= oldest), default=index)
+
     def _log_bytes(self) -> int:
         return sum(each.raft.log.bytes for each in self._replicas.values())
 
@@ -126,6 +144,9 @@ class LogCompactor:
         if (quorum_index := self._quorum_index(group)) is not None and quorum_index < index:
             index = quorum_index
             self._delayed.add(group)
+        if self._is_tight and (followed_index := self._followed_index(replica, index)) < index:
+            index = followed_index
+            self._delayed.add(group)
         pins = (*self._copies, self._archived_index)
         needed = [each for pin in pins if (each := pin(group)) is not None and each < index]
         if needed:
@@ -134,8 +155,7 @@ class LogCompactor:
                 index = min(needed)
                 self._delayed.add(group)
             else:
-                is_tight = self._room.log_bytes_max < self._context.config.log_bytes_max
-                remedy = "free disk space" if is_tight else "log_bytes_max"
+                remedy = "free disk space" if self._is_tight else "log_bytes_max"
                 why = f"the logs have outgrown {bytes_max} bytes; raise snapshot_bytes_per_s or {remedy}"
                 self._give_up(group, index, why)
         # Keep the entries deferred for spare replicas, which receive them within a tick.

@@ -75,6 +75,27 @@ def test_follower_with_a_full_log_takes_no_entries_but_applies_those_that_it_has
     assert cluster.run(3000, until=lambda: follower.applier.applied_index == leader.raft.last_index)
 
 
+@pytest.mark.parametrize(("writes", "needs_snapshot"), [(8, False), (12, True)])
+def test_tight_log_keeps_what_a_connected_follower_lacks_within_its_limit(
+    writes: int, needs_snapshot: bool
+) -> None:
+    """The follower's log is full for a moment, and the leader's tail is only a quarter of the limit."""
+    cluster = short_cluster()
+    leader, follower, disk = cluster.nodes[1], cluster.nodes[3], cluster.disks[3]
+    leader.room._log_bytes_max = 100_000
+    disk.full, disk.has_reserve = True, False
+    for _ in range(writes):
+        cluster.call(1, [b"SET", b"k", bytes(10_000)], write=True)
+    leader.snapshots.make(leader.replicas[1])
+    cluster.run(1000)
+    raft_log = leader.replicas[1].raft.log
+    assert raft_log.bytes < 100_000
+    disk.full, disk.has_reserve = False, True
+    assert cluster.run(5000, until=lambda: follower.replicas[1].applier.applied_index == raft_log.last_index)
+    assert follower.hosted.installed_count == needs_snapshot
+    assert cluster.run(2000, until=lambda: raft_log.bytes < 40_000)
+
+
 @pytest.mark.parametrize("at", [1, 2, 3])
 @pytest.mark.parametrize("short", [(), (1, 2, 3)])
 def test_write_that_full_leaders_have_passed_on_is_answered_once_their_logs_have_space(
