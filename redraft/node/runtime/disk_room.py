@@ -108,6 +108,7 @@ class DiskRoom:
         self.all_file_bytes = 0
         """The size of the keys in all stores, or in the next snapshots."""
         self.snapshot_fails = False
+        """Whether the last snapshot found no space.  That may be long ago, so checkpoints ignore it."""
         self.unstored_until_ms: dict[int, float] = {}
         """Maps each voter that had no space for a snapshot to the time until which the node is short."""
         self.memtable_bytes_max = self._log_bytes_max = UNLIMITED
@@ -203,7 +204,7 @@ class DiskRoom:
             return
         self._has_misjudged |= self._is_lending
         with suppress(OSError):
-            size = UNLIMITED if self.snapshot_fails else size
+            size = UNLIMITED if size and self.snapshot_fails else size
             if self._store.files.free_bytes(self._path.parent) >= (size or self._engine_bytes):
                 return
         self._is_lending = True

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from redraft.base.files import NO_SPACE
 from redraft.base.rare_states import reached
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.defrag import Defrag
@@ -327,7 +328,7 @@ class SnapshotScheduler:
             self._retry_ms = self._context.now_ms() + RETRY_MS
             if (why := error.strerror or str(error)) != self._failure:
                 log.error("group %d: a snapshot could not be written, will retry: %s", group, why)
-            self._failure, room.snapshot_fails = why, True
+            self._failure, room.snapshot_fails = why, error.errno in NO_SPACE
             return
         self._failure, room.snapshot_fails = "", False
         if not self._hosted.has(replica):

@@ -303,6 +303,9 @@ def test_large_reserve_is_held_on_an_ample_disk_and_released_if_writes_fail_ther
     assert disk.held > snapshot_bytes * 15 // 16
     assert room.all_file_bytes == snapshot_bytes
     room.snapshot_fails = True
+    node.context.scheduler.spawn(room.lend)  # A snapshot's failure says nothing about a later checkpoint.
+    cluster.run(100)
+    assert disk.held > snapshot_bytes * 15 // 16
     node.context.scheduler.spawn(room.lend, 1)
     cluster.run(100)
     assert disk.held < snapshot_bytes // 16
