@@ -32,6 +32,32 @@ def test_limits_page_has_the_values_of_the_code() -> None:
         assert int(number.replace(",", "")) * UNITS[unit] == constants[name.strip("`")], name
 
 
+def test_limits_on_other_pages_have_the_values_of_the_code() -> None:
+    words = {3: "three", 4: "a quarter", 10: "ten"}
+    outboxes = apply_format.OUTBOX_BYTES_MIN >> 20, apply_format.OUTBOXES_BYTES_MAX >> 20
+    statements = {
+        "reference/change-streams.md": [
+            "between {} MiB and {} MiB".format(*outboxes),
+            f"arrive together | {apply_format.CAPTURED_BYTES_MAX >> 20} MiB",
+            f"{words[limits.CHANGE_STREAMS_MEMORY_DIVISOR]} of `maxmemory`",
+        ],
+        "reference/clients.md": [f"For {words[limits.NEW_MASTER_MS / 60_000]} minutes after a new master"],
+        "internals/change-streams.md": [f"at most {apply_format.TRIMMED_CHANGES_MAX:,} entries"],
+        "internals/search.md": [
+            f"runs {search_limits.SELECTIONS_MAX} queries at once",
+            f"{search_limits.SLOW_SELECTIONS_MAX} long-running ones",
+        ],
+        "internals/topology.md": [f"master is {words[limits.NEW_MASTER_STRICT_MS / 1000]} seconds old"],
+        "internals/transactions.md": [
+            f"after {apply_format.BATCH_STEPS:,} steps",
+            f"at most {limits.SCAN_DELETED_MAX:,} deleted keys",
+        ],
+    }
+    for page, expected in statements.items():
+        text = (REFERENCE.parent / page).read_text(encoding="utf-8")
+        assert [each for each in expected if each not in text] == [], page
+
+
 def _usages(command: click.Command, path: str) -> Iterator[str]:
     """Yield each subcommand with its arguments, as the page writes them."""
     context = click.Context(command)
