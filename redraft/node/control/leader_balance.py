@@ -26,7 +26,15 @@ from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
 from redraft.raft.core import Raft, Role
 from redraft.raft.liveness import Liveness
-from redraft.raft.messages import DISK_FULL, LAGGING, SICK, STOPPING, TimeoutNow
+from redraft.raft.messages import (
+    DISK_FULL,
+    DISK_SHORT,
+    LAGGING,
+    RESERVE_INCOMPLETE,
+    SICK,
+    STOPPING,
+    TimeoutNow,
+)
 from redraft.replica.replica import Replica
 from redraft.topology.cluster_map import Group
 
@@ -211,7 +219,16 @@ class LeaderBalance:
         return not (self._health.is_full or self._health.sickness) and self._is_clock_right(0.0)
 
     def _is_usable(self, voter: int, group: Group) -> bool:
-        """Return whether a voter is fit to lead, and no other fit voter has fewer broken links."""
+        """Return whether a voter is fit to lead, and no other fit voter has fewer broken links.
+
+        A voter that is using up its disk's reserve yields while another has room.  Its compactions will
+        fail, and its store then delays all writes.
+        """
+        flags_of = self._heartbeat.flags_of
+        if flags_of(voter) & RESERVE_INCOMPLETE and any(
+            not flags_of(each) & DISK_SHORT and self._is_fit(each, group) for each in group.voters
+        ):
+            return False
         fit = (each for each in group.voters if self._is_fit(each, group))
         return self._is_fit(voter, group) and self._is_best_connected(voter, fit)
 

@@ -227,9 +227,9 @@ class Checkpoints:
             wait_until(lambda: not self.is_current(replica, engine), RETRY_MS if failure else TICK_MS)
             failure = why
 
-    def _prepare_write(self, replica: Replica, engine: DiskEngine, *, has_failed: bool = False) -> bool:
+    def _prepare_write(self, replica: Replica, engine: DiskEngine, *, has_failed: bool) -> bool:
         """Borrow from the reserve if need be, and return whether the engine is still in use."""
-        self.room.lend(UNLIMITED if has_failed else 0)
+        self.room.lend(UNLIMITED if has_failed else 0, to_compactions=False)
         return self.is_current(replica, engine)
 
     # ---- deleted data ----
@@ -254,7 +254,7 @@ class Checkpoints:
             (replica, engine) for replica, engine in self._awake_engines() if engine.has_garbage
         ]:
             for replica, engine in littered:
-                self._prepare_write(replica, engine)
+                self.room.lend()
                 wait_until(self.may_begin)
                 if self.is_current(replica, engine):
                     engine.recover()

@@ -66,6 +66,8 @@ COPY_MARGIN_BYTES: Final = 8 << 20
 """A copy must leave this much room and 1/COPY_MARGIN_SHARE of its size, because measurements lag."""
 STORE_WORKING_BYTES: Final = 256 << 20
 """About the most that a store adds to the reserve, however large it is."""
+KEPT_BYTES_MAX: Final = 2 * STORE_WORKING_BYTES
+"""The most working space that is added up over stores.  Their memtables share one limit."""
 
 log = logging.getLogger("redraft.node")
 
@@ -112,10 +114,11 @@ class DiskRoom:
         self.unstored_until_ms: dict[int, float] = {}
         """Maps each voter that had no space for a snapshot to the time until which the node is short."""
         self.memtable_bytes_max = self._log_bytes_max = UNLIMITED
-        self._engine_bytes = self._working_bytes = 0
+        self._engine_bytes = self._working_bytes = self._compaction_bytes = 0
         self._weights: dict[int, tuple[int, int]] = {}
         """Maps each group to the index of its snapshot and to the `weight` of the keys in it."""
         self._is_lending = self._is_resizing = self._has_misjudged = False
+        self._lends_to_compactions = False
         self._due_ms = 0.0
 
     @property
@@ -189,25 +192,31 @@ class DiskRoom:
             return
         self._is_lending = self._is_lending and self.is_writing()
         self._has_misjudged &= self._is_lending
+        self._lends_to_compactions &= self._is_lending
         if (size := self._account()) is not None:
             self._resize(size, ignore)
 
-    def lend(self, size: int = 0) -> None:
+    def lend(self, size: int = 0, *, to_compactions: bool = True) -> None:
         """Release the engine's part of the reserve for the calling task, unless as much or `size` is free.
 
-        UNLIMITED means that a write has failed.  If it had that part already, it gets all but a start's.
+        Without `to_compactions`, the file keeps their share, because another program may take what is free.
+        UNLIMITED means that a write has failed.  If it had its part already, it gets the compactions' share
+        too, and after that all but a start's.
         The file grows again once the node has stopped writing.
         """
         # The file may be about to take the free space, or to release it for another task.
         wait_until(lambda: not self._is_resizing)
-        if self._path is None or (self._is_lending and size != UNLIMITED):
+        to_compactions |= not self._compaction_bytes or (self._is_lending and size == UNLIMITED)
+        has_it = self._lends_to_compactions if to_compactions else self._is_lending
+        if self._path is None or (has_it and size != UNLIMITED):
             return
-        self._has_misjudged |= self._is_lending
+        self._has_misjudged |= has_it
         with suppress(OSError):
             size = UNLIMITED if size and self.snapshot_fails else size
-            if self._store.files.free_bytes(self._path.parent) >= (size or self._engine_bytes):
+            part = self._engine_bytes - self._compaction_bytes * (not to_compactions)
+            if self._store.files.free_bytes(self._path.parent) >= (size or part):
                 return
-        self._is_lending = True
+        self._is_lending, self._lends_to_compactions = True, to_compactions
         if (smaller := self._account()) is not None:
             reached("a node writes into its reserve")
             resized: Event[OSError | None] = Event()
@@ -244,6 +253,7 @@ class DiskRoom:
         for_engine += start // METADATA_SHARE * engines.has_stores
         space, need = held + free, start + for_log + for_engine
         self._engine_bytes, self._working_bytes = for_engine, engines.working_bytes
+        self._compaction_bytes = min(engines.compaction_bytes, for_engine)
         self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
 
         room = space - need + engines.credit(need)
@@ -255,7 +265,9 @@ class DiskRoom:
         self.memtable_bytes_max = max(space // MEMTABLES_SHARE, beyond, MEMTABLES_BYTES_MIN)
         self._due_ms = self._context.now_ms() + PLENTY_MS * has_plenty
 
-        lends = self._is_lending or (engines.are_compacting and self.is_short)
+        lends_all = self._lends_to_compactions or (engines.are_compacting and self.is_short)
+        lends = self._is_lending or lends_all
+        lent = for_engine if lends_all else (for_engine - self._compaction_bytes) * lends
         frees_segment = self._log.shortage_errno() in NO_SPACE or self._has_misjudged
         # The log stops before the engine loses the means to compact it, unless only deletions can help.
         engine_fails = self.snapshot_fails or self._context.checkpoints_fail
@@ -265,11 +277,11 @@ class DiskRoom:
         shields = lends and (not engines.has_stores or log_files > (LOG_SEGMENTS - 1) * segment)
         # A log that finds other free space is on a volume of its own.
         shields = shields and abs((self._log.free_bytes() or 0) - free) < segment
-        self._log.leave_free(spared + segment * self._has_misjudged if shields else 0)
-        kept = start + for_log * (not frees_segment) + spared * (not lends)
+        self._log.leave_free(min(spared, lent) + segment * self._has_misjudged if shields else 0)
+        kept = start + for_log * (not frees_segment) + max(spared - lent, 0)
         # A user's quota makes writes fail although there seems to be space.
         usable = held if free > need and (self._is_lending or frees_segment) else space
-        size = max(usable - for_engine * lends - segment * frees_segment, min(held, kept))
+        size = max(usable - lent - segment * frees_segment, min(held, kept))
         if self._has_misjudged:
             size = min(size, start)
         # After a rollback, an earlier release would never give the file's space back.
@@ -305,7 +317,9 @@ class _Engines:
     ) -> None:
         self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
         self.has_stores = self.are_compacting = False
-        growth = working = 0
+        self.compaction_bytes = 0
+        """The part of `needed_bytes` that no checkpoint needs."""
+        growth = working = kept = 0
         for replica in replicas.values():
             if (engine := replica.disk) is None:
                 old, new = snapshot_bytes(replica), room.file_bytes(replica)
@@ -314,15 +328,19 @@ class _Engines:
                 continue
             usage = engine.store.usage(engine.unstored_bytes)
             growth, working = growth + 2 * engine.unstored_bytes, max(working, usage.working_bytes)
+            if usage.keeps_working_bytes:
+                kept += usage.working_bytes
+            else:
+                self.compaction_bytes = max(self.compaction_bytes, usage.working_bytes)
             self.has_stores = True
             self.live_bytes += usage.live_bytes
             self._reusable_bytes += usage.reusable_bytes
             self._gap_bytes += usage.gap_bytes
             self.are_compacting |= usage.is_compacting
         self.working_bytes = working
-        """The space for the largest temporary files."""
-        self.needed_bytes = growth + working
-        """The same, and the space for what is only in the log so far."""
+        """The space for the largest temporary files, or for the pages that one store copies."""
+        self.needed_bytes = growth + max(working, min(kept, KEPT_BYTES_MAX))
+        """The working space of all replicas, and the space for what is only in the log so far."""
 
     def credit(self, reserve_bytes: int) -> int:
         """Return the room within the stores, which new keys fill without taking space.

@@ -296,6 +296,7 @@ class BTreeStore:
             gap_bytes=gaps,
             copied_bytes=min(copied, POOLED_BYTES_MAX),
             pooled_bytes=self._pooled_bytes,
+            keeps_working_bytes=True,
         )
 
     def delete_ranges(self, ranges: Sequence[KeyRange]) -> int:

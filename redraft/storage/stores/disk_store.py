@@ -97,6 +97,8 @@ class Usage(NamedTuple):
     """The most memory that the write takes for copies of the store's pages."""
     pooled_bytes: int = 0
     """The most memory that the store has kept from earlier writes, and that `recover` can free."""
+    keeps_working_bytes: bool = False
+    """Whether writes take the `working_bytes` for good.  Otherwise they are only for temporary files."""
 
 
 class StoreCorruptionError(CorruptionError):

@@ -21,6 +21,7 @@ from redraft.simulation.scenarios.stage import Scenario, Stage
 from redraft.simulation.world.node_files import RESERVE
 from redraft.storage.engine.shrinkage import Shrinkage
 from redraft.storage.keyspace.budget import UNLIMITED
+from redraft.storage.stores.disk_store import Usage
 from redraft.storage.wal.options import WalOptions
 from redraft.topology.state import Drain, Place
 from tests.rules import checks, storage_rules
@@ -48,6 +49,21 @@ def short_cluster(*short: int) -> Cluster:
 def test_one_short_node_of_three_stops_no_write(short: int) -> None:
     cluster = short_cluster(short)
     assert [cluster.call(number, SET, write=True) for number in (1, 2, 3)] == [[OK]] * 3
+
+
+@pytest.mark.parametrize(("others_short", "leader"), [((), 2), ((3,), 2), ((2, 3), 1)])
+def test_leader_that_uses_up_its_reserve_yields_while_another_voter_has_room(
+    others_short: tuple[int, ...], leader: int
+) -> None:
+    cluster = short_cluster(*others_short)
+    leave_room(cluster.nodes[1], -1)
+    for _ in range(20):
+        cluster.call(1, DEL, write=True)
+        cluster.run(1000)
+    assert cluster.nodes[leader].replicas[1].leads
+    assert cluster.nodes[leader].replicas[1].raft.term <= 2
+    leave_room(cluster.nodes[1], 1 << 30)
+    assert cluster.run(10_000, until=lambda: cluster.nodes[1].replicas[1].leads)
 
 
 def test_short_node_denies_writes_while_a_quorum_needs_it() -> None:
@@ -364,6 +380,59 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
             job, done = jobs.pop(0)
             done(job())
     assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (6 << 20, 0)]
+
+
+def room_with_stores(cluster: Cluster, usages: list[Usage]) -> tuple[DiskRoom, AmpleDisk]:
+    """Return the account of a node whose reserve is complete, with an empty memtable for each store."""
+
+    def replica_with(usage: Usage) -> SimpleNamespace:
+        return SimpleNamespace(
+            disk=SimpleNamespace(unstored_bytes=0, store=SimpleNamespace(usage=lambda _: usage))
+        )
+
+    disk = AmpleDisk()
+    disk.space = 1 << 30
+    disk.free_bytes = lambda _directory=None: disk.space - disk.held
+    log = SimpleNamespace(options=WalOptions(4 << 20), disk_bytes=16 << 20, shortage_errno=int)
+    log.free_bytes, log.leave_free = disk.free_bytes, int
+    store = SimpleNamespace(files=disk, worker=SimpleNamespace(submit=lambda job, done, **_: done(job())))
+    replicas = dict(enumerate(map(replica_with, usages)))
+    room = DiskRoom(cluster.nodes[1].context, log, replicas, store, Path("reserve"))
+    room.is_writing, room.is_denying, room.changed = lambda: True, bool, int
+    room.of_siblings = lambda: UNLIMITED
+    for _ in range(4):
+        room.measure()
+        cluster.run(PLENTY_MS)
+    return room, disk
+
+
+@pytest.mark.parametrize(("stores", "is_kept", "held_mib"), [(3, False, 100), (3, True, 300), (9, True, 512)])
+def test_reserve_adds_up_the_working_space_that_stores_keep(
+    stores: int, is_kept: bool, held_mib: int
+) -> None:
+    """The pages that LMDB copies for a deletion stay in that group's file, where no other can use them."""
+    _, disk = room_with_stores(elected_cluster(), [Usage(0, 100 << 20, keeps_working_bytes=is_kept)] * stores)
+    assert held_mib < disk.held >> 20 < held_mib + 16
+
+
+def test_program_that_fills_the_disk_during_a_checkpoint_leaves_the_space_for_compactions() -> None:
+    cluster, compaction_bytes = elected_cluster(), 100 << 20
+    room, disk = room_with_stores(cluster, [Usage(0, compaction_bytes)])
+    spawn = cluster.nodes[1].context.scheduler.spawn
+    for _ in range(20):
+        disk.space = disk.held
+        spawn(lambda: room.lend(to_compactions=False))
+        cluster.run(100)
+        room.measure()
+    assert compaction_bytes < disk.held < compaction_bytes + (13 << 20)
+    room.is_writing = bool
+    room.measure()
+    room.is_writing = lambda: True
+    for has_failed_twice in False, True:
+        spawn(lambda: room.lend(UNLIMITED, to_compactions=False))
+        cluster.run(100)
+        assert (disk.free_bytes() >= compaction_bytes) == has_failed_twice
+    assert disk.held > 8 << 20, "the log keeps its part"
 
 
 def test_file_system_without_a_size_gets_no_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
