@@ -14,7 +14,7 @@ from redraft.simulation.scenarios.stage import Match
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.transactions.commit.steps import Steps
 from tests.rules import checks, transaction_rules
-from tests.simulation.steady_load import Load, on_stage
+from tests.simulation.steady_load import SETTINGS, Load, on_stage
 from tests.support.campaign import seeds
 
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
@@ -67,7 +67,9 @@ def _lose_group(operations, stage, _load):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 10))
 @pytest.mark.parametrize("mix", MIXES)
-def test_no_other_key_stays_locked_and_no_other_operation_fails(mix, seed):
+def test_no_other_key_stays_locked_and_no_other_operation_fails(mix, seed, monkeypatch):
+    """A write may wait for a late batch and then for its latches, longer than the simulator's default."""
+    monkeypatch.setitem(SETTINGS, "leader_wait_ms", 1500)
     assert on_stage(Load((), (1, 2, 3), size=5), partial(_lose_group, MIXES[mix]), seed) == (set(), [])
 
 

@@ -6,7 +6,7 @@
 | UNLOCKED_MS | All nodes run and all groups have leaders | No key is locked |
 | CONVERGED_MS | The end of the faults | Every replica has caught up, and no operation is in progress |
 
-The first two limits begin anew while a long pipeline gets its replies piece by piece.
+The first two limits begin anew while a long pipeline gets its replies, or a long read its rows, in pieces.
 
 Afterwards, the replicas of each group must be equal.  `queue_history` checks the progress of blocked clients.
 """
@@ -46,14 +46,29 @@ Every key and member of a migration has a fixed cost too, and a transfer may wai
 """
 
 
+class ClockWaits:
+    """Adds up how long migrations wait for their groups' clocks, which no time limit includes."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._counts = Counter[SlotMigration]()
+
+    def total_ms(self) -> float:
+        """Return the waits of all migrations that this call or an earlier one has seen."""
+        for process in self._cluster.processes:
+            for migration in process.node.migrations._migrations.values():
+                self._counts[migration] = min(migration._clock_waits, LAG_WAITS_MAX)
+        return self._counts.total() * (CLOCK_WAIT_MS + CLOCK_ROUND_MS)
+
+
 def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: Callable[[], bool]) -> None:
     """Run the cluster until it has fully recovered.  Raise ViolationError if it misses a time limit."""
     events = cluster.events
     began_us = led_since_us = events.now_us
-    clock_waits, copy_ms = Counter[SlotMigration](), 0.0
+    clock_waits, copy_ms, fetched = ClockWaits(cluster), 0.0, 0
 
     def is_reached() -> bool:
-        nonlocal led_since_us, copy_ms
+        nonlocal led_since_us, copy_ms, fetched
         topology = cluster.topology()
         unmet = next(_missing_leaders(cluster, topology), "") if topology is not None else "no node runs"
         if unmet:
@@ -63,6 +78,10 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
             if cluster.has_front_ends:
                 answered_us = [each.server.partly_answered_us for each in cluster.processes]
                 led_since_us = max(led_since_us, *answered_us)
+            reading = [each.node for each in cluster.processes if each.node.read_executor._running]
+            before, fetched = fetched, sum(each.prefetcher.fetched for each in reading)
+            if fetched > before:
+                led_since_us = events.now_us
             # A leader may have no quorum until such a node takes its snapshot.
             if any(each.node.snapshots.receiver.is_pausing for each in cluster.processes):
                 led_since_us = events.now_us
@@ -76,11 +95,8 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
             if not is_operator_done():
                 unmet = "a command of the operator is not carried out"
             unmet = lock or unmet or next(_under_way(cluster, topology), "")
-        for process in cluster.processes:
-            for migration in process.node.migrations._migrations.values():
-                clock_waits[migration] = min(migration._clock_waits, LAG_WAITS_MAX)
         copy_ms = max(copy_ms, _copy_ms(cluster))
-        limit_ms = CONVERGED_MS + copy_ms + clock_waits.total() * (CLOCK_WAIT_MS + CLOCK_ROUND_MS)
+        limit_ms = CONVERGED_MS + copy_ms + clock_waits.total_ms()
         Checker.CONVERGENCE.require(
             not unmet or events.now_us - began_us <= limit_ms * MS,
             f"{unmet}, {limit_ms:.0f} ms after the end of all faults",

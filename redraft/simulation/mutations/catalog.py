@@ -165,7 +165,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "abandoned-files-kept": (transfers.transfer_of_files_is_abandoned, Checker.LEFTOVERS),
     "unreadable-snapshot-taken-for-damaged": (disks.no_files_at_start, Checker.RECOVERY),
     "page-cache-trusted-after-failed-fsync": (disks.failed_sync, Checker.RECOVERY),
-    "recovery-leaves-slots-alone": (lost_quorum.quorum_is_lost, Checker.SLOTS),
+    "recovery-leaves-slots-alone": (lost_quorum.survivor_misses_a_migration, Checker.SLOTS),
     "reserve-not-held": (disks.all_disks_fill_up, Checker.FULL_DISKS),
     "short-disks-deny-nothing": (disks.all_disks_fill_up, Checker.FULL_DISKS),
     "unsaved-topology-ends-node": (disks.topology_is_not_saved, Checker.ASSERTIONS),

@@ -313,7 +313,7 @@ class RandomRun(Run):
             self._step_until(events.processed + int((self._steps - events.processed) * CALM_SHARE))
         is_calm = kind is Kind.QUEUES and rng.random() < 0.2  # This checks wake-ups under load.
         if is_calm:
-            self.queues.calm_since_us = 0
+            self.queues.expect_calm()
         else:
             self._start_faults()
         self._step_until(self._steps)

@@ -39,6 +39,7 @@ from redraft.topology.slots import slots_in
 
 SURVIVOR = 3
 RECOVERIES = 3
+MIGRATED_MS = 600
 
 
 class _Identity(msgspec.Struct):
@@ -63,13 +64,7 @@ class _NoInvariants:
 @scenario(Shape(groups=2, disk_engines=0.5, settings=SHORT_LOGS))
 def quorum_is_lost(stage: Stage) -> None:
     """The quorum is lost during a migration or a split, while the survivor lags in some of the groups."""
-    rng = stage.rng_of("recovery")
-    keys = [b"kept" + tag for group in (1, 2) for tag in tags_of_group(stage.cluster, group)]
-    replies: list[bytes] = []
-    for key in keys:
-        send(stage.process(SURVIVOR), [b"INCR", key], replies.append, write=True)
-    stage.until(lambda: replies.count(b":1\r\n") == len(keys), "the writes")
-    stage.until(lambda: _has_synced(stage, keys), "the survivor's log")
+    rng, keys = stage.rng_of("recovery"), _write_keys(stage)
     stage.clients.start(count=2, think_ms=10)
     rng.choice((begin_migration, begin_split))(stage)
     for _ in range(RECOVERIES):
@@ -78,6 +73,28 @@ def quorum_is_lost(stage: Stage) -> None:
         stage.wait(rng.randrange(rng.choice((10, 100))))
         _recover_copy(stage, keys, rng)
     stage.release()
+
+
+@scenario(Shape(groups=2, disk_engines=0.5, settings=SHORT_LOGS))
+def survivor_misses_a_migration(stage: Stage) -> None:
+    """The quorum is lost after a migration of which one of the survivor's replicas has seen nothing."""
+    rng, keys = stage.rng_of("recovery"), _write_keys(stage)
+    stage.hold(Match(AppendEntries, receiver=SURVIVOR, group=rng.randrange(3)))
+    begin_migration(stage)
+    stage.wait(MIGRATED_MS)
+    _recover_copy(stage, keys, rng)
+    stage.release()
+
+
+def _write_keys(stage: Stage) -> list[bytes]:
+    """Write keys in both groups, and return them once they are on the survivor's disk."""
+    keys = [b"kept" + tag for group in (1, 2) for tag in tags_of_group(stage.cluster, group)]
+    replies: list[bytes] = []
+    for key in keys:
+        send(stage.process(SURVIVOR), [b"INCR", key], replies.append, write=True)
+    stage.until(lambda: replies.count(b":1\r\n") == len(keys), "the writes")
+    stage.until(lambda: _has_synced(stage, keys), "the survivor's log")
+    return keys
 
 
 def _has_synced(stage: Stage, keys: list[bytes]) -> bool:

@@ -27,6 +27,7 @@ from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import controller
 from redraft.node.control.cluster_stats import TRAFFIC_MS
+from redraft.simulation.checkers.progress import ClockWaits
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -144,8 +145,13 @@ class Layouts:
             topology = cluster.topology()
             return topology is not None and (not self._can_adapt(topology) or is_adapted(topology, node))
 
-        has_adapted = cluster.events.run((ADAPTED_MS - AGED_MS) * MS, is_done, every_us=20 * MS)
-        Checker.LAYOUT.require(has_adapted, f"the layout is not that for clients at node {node or 'any'}")
+        clock_waits, limit_us = ClockWaits(cluster), cluster.events.now_us + (ADAPTED_MS - AGED_MS) * MS
+        while not is_done():
+            Checker.LAYOUT.require(
+                cluster.events.now_us < limit_us + clock_waits.total_ms() * MS,
+                f"the layout is not that for clients at node {node or 'any'}",
+            )
+            cluster.events.run(20 * MS)
         before = cluster.topology()
         assert before is not None
         if self._can_adapt(before):

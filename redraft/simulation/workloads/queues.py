@@ -18,6 +18,7 @@ from functools import partial
 
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES
 from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, XREADGROUP_CLAIM
+from redraft.raft.messages import LAGGING
 from redraft.simulation.checkers.queue_history import SERVED_MS, Claim, check_claims, check_queues
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -82,6 +83,16 @@ class Queues:
 
     def stop(self) -> None:
         self._active = False
+
+    def expect_calm(self) -> None:
+        """Check all wake-ups of a run without faults, once no node is too overloaded to apply its entries."""
+
+        def note_lag(process: Process) -> None:
+            if process.node.health.flags & LAGGING:
+                self.calm_since_us = self._cluster.events.now_us
+
+        self.calm_since_us = 0
+        self._cluster.on_tick.append(note_lag)
 
     @property
     def unanswered(self) -> int:
