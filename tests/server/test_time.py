@@ -143,8 +143,7 @@ def test_migration_waits_for_a_group_whose_clock_is_ahead(ahead: int) -> None:
     """The handover would take the difference off the keys of the other group."""
     with ServedCluster(groups=2) as site:
         cluster, client = site.cluster, site.client()
-        clock = cluster.nodes[cluster.leader(ahead)].replicas[ahead].clock
-        clock.advance_to(int(cluster.clocks[1].wall_ms()) + 600)
+        site.put_ahead(ahead, 600)
         began_ms = cluster.now
         for key in "ab":
             client.call("SET", key, "", "PX", LIFE_MS)

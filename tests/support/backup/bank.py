@@ -18,9 +18,9 @@ class Bank:
     def work(self):
         site, rng = self.site, self.rng
         for node in site.cluster.nodes.values():
-            for replica in node.replicas.values():
+            for group, replica in node.replicas.items():
                 if replica.clock is not None and rng.random() < 0.05:
-                    replica.clock.advance_to(site.unix_ms + rng.randrange(SKEW_MS))
+                    site.put_ahead(group, rng.randrange(SKEW_MS))
         for teller in self.tellers:
             (one, other), amount = rng.sample(ACCOUNTS, 2), rng.randrange(1, 10**6)
             for words in (["MULTI"], ["DECRBY", one, amount], ["INCRBY", other, amount], ["EXEC"]):

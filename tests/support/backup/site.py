@@ -40,10 +40,6 @@ class Site(ServedCluster):
         for writer in self.writers.values():
             writer.recover()
 
-    @property
-    def unix_ms(self):
-        return int(self.cluster.nodes[1].context.wall_ms())
-
     def endpoint(self, at):
         return Endpoint(Address("127.0.0.1", 7000 + at), timeout_s=10)
 

@@ -126,10 +126,6 @@ class _Site(ServedCluster):
         self.tool = Client(self.endpoint)
 
     @property
-    def unix_ms(self):
-        return int(self.cluster.nodes[1].context.wall_ms())
-
-    @property
     def role(self):
         return role_of(self.tool)
 

@@ -27,6 +27,18 @@ class ServedCluster:
         cluster.elect()
         self.run(1500)
 
+    @property
+    def unix_ms(self):
+        return int(self.cluster.nodes[1].context.wall_ms())
+
+    def put_ahead(self, group, by_ms):
+        """Advance a group's clock to `by_ms` after the present."""
+        for node in self.cluster.nodes.values():
+            if group in node.replicas and (clock := node.replicas[group].clock) is not None:
+                # Otherwise, the next reading would add all the time for which the group has been idle.
+                clock.read(self.unix_ms, node.context.now_ms())
+                clock.advance_to(self.unix_ms + by_ms)
+
     def client(self, node=1, *, proto=2, port="client_port"):
         self.front = self.fronts[node]
         client = WaitingClient(self, getattr(self.front, port))

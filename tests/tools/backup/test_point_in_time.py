@@ -59,13 +59,9 @@ def test_any_time_has_whole_transactions_and_all_acknowledged_writes(tmp_path, s
         assert site.restored(None) == dict(zip(keys, admin.call("MGET", *keys), strict=True))
 
 
-def put_ahead(site, group):
-    site.cluster.nodes[site.cluster.leader(group)].replicas[group].clock.advance_to(site.unix_ms + 2000)
-
-
 def test_a_group_whose_clock_is_ahead_has_its_half_of_a_transaction(site):
     site.back_up()
-    put_ahead(site, 3)
+    site.put_ahead(3, 2000)
     site.client().call("MSET", "a", 1, "b", 1)
     site.run(100)
     to_ms = site.unix_ms
@@ -78,7 +74,7 @@ def test_slots_that_migrate_to_a_group_whose_clock_is_ahead_are_there(site, monk
     monkeypatch.setattr(migration_driver, "CLOCK_WAITS_MAX", 0)  # Slots move although a clock is ahead.
     site.client().call("SET", "b", 1)
     site.back_up()
-    put_ahead(site, 3)
+    site.put_ahead(3, 2000)
     site.client().call("REDRAFT", "MOVE-SLOTS", "3300", 3)
     assert site.cluster.run(1500, until=lambda: not site.cluster.nodes[1].api.migrations)
     to_ms = site.unix_ms

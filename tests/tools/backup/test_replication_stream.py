@@ -162,9 +162,7 @@ def test_every_write_comes_once_and_no_half_of_a_transaction(tmp_path, monkeypat
 
             sent = []
             for change in (("SPLIT-GROUP", 2), ("MOVE-SLOTS", "11000-16383", 1)):
-                for replica in (node.replicas[3] for node in site.cluster.nodes.values()):
-                    if replica.clock is not None:
-                        replica.clock.advance_to(site.unix_ms + 500)
+                site.put_ahead(3, 500)
                 assert admin.call("REDRAFT", *change) > 0
                 while bank.work() or site.cluster.nodes[1].api.migrations:
                     sent += ([key, str(len(sent))] for key in rng.choices("abcdef", k=5))
