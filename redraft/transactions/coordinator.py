@@ -39,7 +39,7 @@ from redraft.replica.request import Client, Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import Batches, Execute, Item
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums, SharedCommit
+from redraft.transactions.batching.quorums import Quorums, SharedCommit, connected, positions_by_value
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.divided import mixed_writes, ways, writes
@@ -227,14 +227,22 @@ class Coordinator:
             self._writes.add(queue, [write], write.clients, write.size)
 
     def _sequence(self, request: Transaction) -> None:
-        """Turn a divided request into jobs, one for each set of its clients that may share an outcome."""
+        """Turn a divided request into jobs.
+
+        A job counts as one operation.  If the quorums differ, it may therefore have only one chain.
+        """
         if mixed_writes.is_held(self.steps, request):
             return
-        if request.clients == 1 or len(self.quorums.of_groups(request.branches)) == 1:
+        if request.count == 1 or not self.quorums.differ:
             self._start_as_job(request)
             return
+        pipelines = mixed_writes.operations_by_client(request) if request.count > request.clients else ()
+        if any(any(connected(own)) for own in pipelines):
+            request.sharing = Sharing.AT_ORIGIN
+            self.start(request)
+            return
         clients = mixed_writes.NumberedClients([request], count())
-        for numbers in self.quorums.partition(mixed_writes.keys_by_client(request)):
+        for numbers in positions_by_value(connected(mixed_writes.keys_by_client(request))):
             for part in clients.take(set(numbers)):
                 self._start_as_job(part)
 
@@ -385,7 +393,7 @@ class Coordinator:
     # ---- the node ----
 
     def review(self) -> None:
-        """Recover abandoned transactions, and recheck which groups have the same voters."""
+        """Recover abandoned transactions, and recheck which operations may share an outcome."""
         self.recovery.search()
         self.quorums.review()
 

@@ -1,8 +1,8 @@
-"""`python -m tests.drills.lost_group`: a lost group harms only the keys that are used together with it.
+"""`python -m tests.drills.lost_group`: a lost group harms only the keys that operations link to it.
 
 Clients at each of six spread nodes send pipelines that mix commands, blocks and scripts on untagged keys.
 Again and again, two voters of a group are paused or killed.  An operation may then fail only if it has a key
-of a lost group, or one that some operation uses together with such a key.  Once the clients have stopped, all
+of a lost group, or one that operations link to such a key by using both.  Once the clients have stopped, all
 other keys must be writable.  Anything else ends the drill with exit code 1.
 """
 
@@ -22,6 +22,7 @@ import redis
 from redraft.accel.scan import key_slot
 from tests.support.cluster.harness import Cluster, connect, redraft_command
 from tests.support.cluster.operator import status
+from tests.support.server.lost_quorum import tied_keys
 
 NODES, CLIENTS_PER_NODE = 6, 3
 LOAD_S, LOAD_IN_OUTAGE_S, REPLY_S = 1.0, 1.5, 60.0
@@ -73,10 +74,10 @@ class Load:
         return results
 
     def tied_keys(self, lost_slots):
-        """Return the keys that are in a lost group, or are used together with one that is."""
+        """Return the keys that are in a lost group, or are linked to one that is."""
         lost = {key for key in self.keys if key_slot(key.encode()) in lost_slots}
         pairs = self.pairs if set(self._forms) & set(ON_TWO_KEYS) else ()
-        return lost.union(*(pair for pair in pairs if lost.intersection(pair)))
+        return tied_keys(pairs, lost)
 
 
 def lose_group(cluster, number, rng, counts):

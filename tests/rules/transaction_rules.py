@@ -241,8 +241,8 @@ SHARED_BATCH_SPARES_OTHERS = Rule(
 )
 OUTCOME_NEEDS_ONE_SET_OF_QUORUMS = Rule(
     "Commands, scripts and `MULTI` blocks have the same outcome, or use a common key in one commit, only if "
-    "they need the same quorums.",
-    without_it="A lost group keeps keys locked that no command has used together with it.",
+    "they need the same quorums or form a chain, in which common keys link them all.",
+    without_it="A lost group keeps keys locked that no commands link to it.",
 )
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "

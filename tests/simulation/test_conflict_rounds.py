@@ -28,8 +28,6 @@ LAYOUTS = {"three leaders": Load((), (1, 2, 3)), "five nodes": Load((), (1, 2, 3
 CLIENTS = 10
 ROUNDS_MAX = 8
 """Beside plain writes, a batch needs three entries.  Each takes two rounds if the disks are busy."""
-FEWEST_KEYS_FACTORS = {"five nodes": 2}
-"""If the groups have different voters, writes with a common key take one commit for each set of quorums."""
 WARM_UP_ROUNDS = 80
 """Until the sequencer has taken over, a plain write may wait for 100 ms, and then bar locks for 50 more."""
 FACTORS = {"MSET and MGET": 3}
@@ -55,10 +53,19 @@ def test_neighbors_differ_at_most_twofold_and_no_client_starves(layout, mix):
     costs = [measure(_load(LAYOUTS[layout], MIXES[mix], keys)) for keys in KEYS]
     rounds = [each.rounds for each in costs]
     print(f"{layout}, {mix}:", *(f"{each:.1f}" for each in rounds))
-    rounds[0] /= FEWEST_KEYS_FACTORS.get(layout, 1)
     assert max(rounds) <= ROUNDS_MAX
     assert all(max(pair) <= FACTORS.get(mix, 2) * min(pair) for pair in pairwise(rounds))
     assert max(each.slowest_rounds for each in costs) <= 2 * ROUNDS_MAX
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("declared", "rounds_max"), [("2 id{1} queue{2}", ROUNDS_MAX), ("1 id{1}", 12)])
+def test_scripts_that_name_their_keys_after_a_shared_counter_share_their_commits(declared, rounds_max):
+    """This is how job queues add a job.  Each job's key is in another group than the last one's."""
+    script = "redis.call('SET',ARGV[redis.call('INCR',KEYS[1])%3+1]..redis.call('GET',KEYS[1]),1)"
+    call = f"EVAL {script} {declared} job{{1}} job{{2}} job{{3}}"
+    load = LAYOUTS["five nodes"]._replace(clients=(call,) * 8, nodes=(1, 2, 3))
+    assert measure(load._replace(warm_up_rounds=WARM_UP_ROUNDS, measured_rounds=40)).rounds <= rounds_max
 
 
 @pytest.mark.parametrize("node", [1, 2])

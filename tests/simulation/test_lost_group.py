@@ -16,32 +16,34 @@ from redraft.transactions.commit.steps import Steps
 from tests.rules import checks, transaction_rules
 from tests.simulation.steady_load import SETTINGS, Load, on_stage
 from tests.support.campaign import seeds
+from tests.support.server.lost_quorum import tied_keys
 
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
 MIXES = {
-    "blocks": ["MULTI; INCR hot; INCR $; EXEC"],
-    "scripts": [INCREMENT % "KEYS" + " 2 hot $"],
+    "blocks": ["MULTI; INCR hot; INCR $; EXEC", "MULTI; INCR warm; INCR &; EXEC"],
+    "scripts": [INCREMENT % "KEYS" + " 2 hot $", INCREMENT % "KEYS" + " 2 warm &"],
     "undeclared keys": [INCREMENT % "ARGV" + " 1 hot hot $", INCREMENT % "ARGV" + " 0 $"],
     "pipelines": ["GET hot", INCREMENT % "KEYS" + " 1 $", "SET $ 1", "MSET $ 1 $ 1", "INCR $"],
 }
-"""The operations of a pipeline.  `$` stands for a new key in a random group."""
+"""The operations of a pipeline.  `$` stands for a new key in a random group, and `&` for one in group 2."""
 CLIENTS = 9
 
 
 def _lose_group(operations, stage, _load):
     rng, tags = stage.rng_of("keys"), [tags_of_group(stage.cluster, group)[0].decode() for group in (1, 2, 3)]
-    tied, failed, ended, is_stopped = set(), [], [], []
+    used, failed, ended, is_stopped = [], [], [], []
 
     def send(session, sent=(), replies=()):
         failed.extend(own for own, at in sent if replies[at].startswith(b"-"))
         lines, sent = [], []
         for each in () if is_stopped else operations:
             text = re.sub(r"\$", lambda _: f"{rng.getrandbits(32)}{rng.choice(tags)}", each)
-            lines += text.replace("hot", "hot" + tags[0]).encode().split(b"; ")
+            text = text.replace("&", f"{rng.getrandbits(32)}{tags[1]}")
+            lines += re.sub("hot|warm", lambda name: name[0] + tags[0], text).encode().split(b"; ")
             sent.append(
                 (set(re.findall(rb"\w+\{.+?\}", b" ".join(lines[-1 - text.count(";") :]))), len(lines) - 1)
             )
-            tied.update(sent[-1][0] if tags[2] in text else ())
+            used.append(sent[-1][0])
         if lines:
             session.send([line.split() for line in lines], partial(send, session, sent))
         else:
@@ -57,6 +59,8 @@ def _lose_group(operations, stage, _load):
     is_stopped.append(True)
     assert stage.wait(30_000, lambda: len(ended) == CLIENTS)
     stage.wait(1000)
+    lost = {key for keys in used for key in keys if key.endswith(tags[2].encode())}
+    tied = tied_keys(used, lost)
     votes = [vote for group in (1, 2) for vote in stage.replica(3, group).transactions.votes.values()]
     return {key for vote in votes for key in vote.keys or ()} - tied, [
         own for own in failed if not own & tied

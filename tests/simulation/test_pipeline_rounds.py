@@ -1,7 +1,7 @@
 """A pipeline takes a few rounds, whatever its length, its mix, its number of keys and the layout.
 
-The exception is a chain of operations that share keys but need different quorums.  One client sends each
-pipeline of a grid.  `pytest -n0 -s tests/simulation/test_pipeline_rounds.py` prints the rounds.
+One client sends each pipeline of a grid.  `pytest -n0 -s tests/simulation/test_pipeline_rounds.py` prints the
+rounds.
 """
 
 from __future__ import annotations
@@ -37,11 +37,6 @@ ROUNDS_MAX = {"one group": 4, "three leaders": 4, "five nodes": 6}
 """If the groups have different voters, a pipeline locks its keys first, which takes one more entry."""
 FACTORS = dict.fromkeys(("blocks", "blocks with messages", "MSET and MGET"), 2.1)
 """A divided write takes two entries instead of one if its replies aren't predicted, or if it locks first."""
-CHAINS = {(mix, 5) for mix in MIXES if MIXES[mix].count("$") > 1 and not mix.startswith("SET")}
-"""If the groups have different voters, these operations share keys but not quorums, and run one by one."""
-ROUNDS_PER_TURN_MAX = 4
-TWO_BATCHES = {("blocks and pops", 500, 200), ("moves", 500, 200)}
-"""The keys of these repeat once, in operations that need other quorums."""
 
 
 def _has_votes(stage):
@@ -72,19 +67,12 @@ def _rounds_on_grid(stage, load):
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_neighbors_differ_at_most_twofold(layout):
     rounds = on_stage(LAYOUTS[layout], _rounds_on_grid)
-    rows = {(mix, keys): [(mix, keys, each) for each in LENGTHS] for mix, keys in product(MIXES, KEYS)}
+    rows = {(mix, keys): [rounds[mix, keys, each] for each in LENGTHS] for mix, keys in product(MIXES, KEYS)}
     columns = {
-        (mix, length): [(mix, each, length) for each in KEYS] for mix, length in product(MIXES, LENGTHS)
+        (mix, length): [rounds[mix, each, length] for each in KEYS] for mix, length in product(MIXES, LENGTHS)
     }
     for (mix, keys), row in rows.items():
-        print(f"{layout}, {mix}, {keys} keys:", *(f"{rounds[each]:.1f}" for each in row))
-    is_spread = LAYOUTS[layout].size > 3
-    cut = {cell for cell in rounds if is_spread and (cell[:2] in CHAINS or cell in TWO_BATCHES)}
-    for cell, taken in rounds.items():
-        if cell in cut and cell[:2] in CHAINS:
-            assert taken <= ROUNDS_PER_TURN_MAX * cell[2], cell
-        else:
-            assert taken <= ROUNDS_MAX[layout] * (2 if cell in cut else 1), cell
-    for name, cells in (*rows.items(), *columns.items()):
-        line = [rounds[each] for each in cells if each not in cut]
+        print(f"{layout}, {mix}, {keys} keys:", *(f"{each:.1f}" for each in row))
+    assert max(rounds.values()) <= ROUNDS_MAX[layout]
+    for name, line in (*rows.items(), *columns.items()):
         assert all(max(pair) <= FACTORS.get(name[0], 2) * min(pair) for pair in pairwise(line)), (name, line)

@@ -1,4 +1,4 @@
-"""Group 3 is lost under random pipelines, and only what one operation has used together with it suffers.
+"""Group 3 is lost under random pipelines, and only the keys suffer that operations link to it.
 
 Every group counts as a quorum of its own.  The tags "b", "c" and "a" are in the groups 1, 2 and 3.
 """
@@ -17,7 +17,7 @@ from tests.rules import checks, transaction_rules
 from tests.support.campaign import seeds
 from tests.support.server.harness import Site, request
 from tests.support.server.locks import lock
-from tests.support.server.lost_quorum import fail_group, locks
+from tests.support.server.lost_quorum import fail_group, locks, tied_keys
 
 TIMEOUT_MS = 5000
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
@@ -58,7 +58,8 @@ def test_lost_group_holds_only_the_keys_that_were_used_with_it(seed, monkeypatch
         site.node.led_by[3] = 0
         replies = _replies(site, pipelines, lost)
         needing = [each for each, _reply in replies if _needs_lost_group(each)]
-        tied = {key for each in needing for key in _keys_of(each)}
+        direct = {key for each in needing for key in _keys_of(each)}
+        tied = tied_keys([_keys_of(each) for each, _reply in replies], direct)
         locked = {key.decode() for group in (1, 2) for own in locks(site, group) for key in own}
         assert locked <= tied
         for operation, reply in replies:

@@ -1,4 +1,4 @@
-"""Checks that no vote ties a client's key to a quorum that none of its operations needs.
+"""Checks that no vote ties a client's key to a quorum to which no operations link it.
 
 A yes keeps a write's keys locked for as long as any group of that write is lost.  An outage would show a
 needless tie only if it hit the few milliseconds of that very commit, so every PREPARE is checked instead.
@@ -18,7 +18,7 @@ from redraft.storage.keyspace.group_votes import Branch, TransactionId
 from redraft.topology.records import Topology
 
 Companions = Callable[[bytes], Collection[bytes] | None]
-"""Returns the keys that any operation has used together with a key, or None if they are not known."""
+"""Returns the keys that operations have used with a key, or with those, and so on.  None means unknown."""
 STEADY_MS = 1000
 
 
@@ -55,7 +55,7 @@ class SharedFates:
                     needless = [each for each in groups if voters.get(each) not in needed]
                     Checker.LOCK_RULES.require(
                         not needless,
-                        f"{name} ties {key!r} to the groups {needless}, which nobody has used with it",
+                        f"{name} ties {key!r} to the groups {needless}, to which no operations link it",
                     )
 
     def were_one_quorum(self, name: TransactionId, some: Collection[int], others: Collection[int]) -> bool:

@@ -1,8 +1,8 @@
 """Ends a run's faults with an *outage*, in which some nodes stay down after all else is healed.
 
 - A group whose voters are mostly up has a leader.
-- Such a group keeps a client's key locked only if one of its operations has used a lost group too, or a
-  group that had the same voters when the votes were requested.
+- Such a group keeps a client's key locked only if operations link it to a lost group, or to a group
+  that had the same voters when the votes were requested.
 
 The nodes die together, preferably as one of their groups is asked for a vote.
 """

@@ -12,10 +12,9 @@ from redraft.replica.proposals import TIMEOUT
 from redraft.simulation.scenarios.blocking import FIVE_NODES
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.scenarios.transactions import RECOVERED_MS, lists_of
-from redraft.simulation.world.patching import replaced, wrapped
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from redraft.transactions.commit.mixed_commit import MixedCommit
-from redraft.transactions.divided.mixed_writes import MixedWrites
 
 SPREAD = replace(FIVE_NODES, all_slots=False, delegates=False)
 ANSWERED_MS = 600
@@ -31,10 +30,7 @@ def _mset(stage: Stage, number: int, keys: Sequence[bytes]) -> list[bytes]:
 
 
 def _vote_without_group_3(stage: Stage) -> tuple[list[bytes], list[bytes]]:
-    """Send a chain of writes that begins in group 3, and return the keys and reply of an independent one.
-
-    The coordinator puts them into one transaction, as those of releases 0.7 and 0.8 do.
-    """
+    """Send a chain of writes that begins in group 3, and return the keys and reply of an independent one."""
     of, free = stage.transactions, [b"free" + name for name in lists_of(stage)[:2]]
     with stage.in_one_turn(1):
         for one, other in ((4, 0), (0, 2), (2, 1)):
@@ -43,8 +39,7 @@ def _vote_without_group_3(stage: Stage) -> tuple[list[bytes], list[bytes]]:
         reply = _mset(stage, 1, free)
     for number in (4, 5):
         stage.pause(number)
-    with replaced(MixedWrites, _sharing=lambda _writes, batch: batch):
-        stage.until(lambda: all(stage.replica(3, group).transactions.locked for group in (1, 2)), "the votes")
+    stage.until(lambda: all(stage.replica(3, group).transactions.locked for group in (1, 2)), "the votes")
     return free, reply
 
 

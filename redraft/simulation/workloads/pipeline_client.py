@@ -11,7 +11,7 @@ clients use the cluster ports, and those of an earlier release keep to its featu
 from __future__ import annotations
 
 import random
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -127,8 +127,15 @@ class Ledger:
     def __init__(self) -> None:
         self.increments = Counter[tuple[int, bytes, int]]()
         """How often an increment of a shared counter has returned each value, by database and key."""
-        self.companions = defaultdict[bytes, set[bytes]](set)
-        """The keys that any operation has named together with each key, or ANY_KEY among them."""
+        self.companions: dict[bytes, set[bytes]] = {}
+        """The keys to which operations link each key, or ANY_KEY among them.  Linked keys share one set."""
+
+    def link(self, keys: set[bytes]) -> None:
+        known = filter(None, map(self.companions.get, keys))
+        largest, *others = sorted(known, key=len, reverse=True) or [set()]
+        added = keys.union(*(each for each in others if each is not largest))
+        largest |= added
+        self.companions |= dict.fromkeys(added, largest)
 
 
 class PipelineClient:
@@ -237,8 +244,7 @@ class PipelineClient:
         keys = {word for word in words if word.startswith((self._prefix, SHARED, MARK))}
         if self.is_old or not (names_all_keys and words.isdisjoint(_ON_ALL_KEYS)):
             keys = {ANY_KEY, *self._all_keys}
-        for key in keys:
-            self._ledger.companions[key] |= keys
+        self._ledger.link(keys)
 
     def _filled(self, template: str) -> list[bytes]:
         return filled(template, self.keys, self._rng, self._numbers)

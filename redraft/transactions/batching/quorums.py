@@ -3,7 +3,10 @@
 Groups with the same voters lose their quorums together, so they count as one *quorum*.  A commit that waits
 for a lost group keeps its keys locked, and so do those that have seen its writes.  One rule therefore holds
 for all *operations*, which are commands, scripts and MULTI blocks: those that have the same outcome, or that
-use a common key in one commit, need the same quorums.
+use a common key in one commit, either all need the same quorums or form a *chain*, in which common keys link
+each to all others.
+
+Without chains, scripts that name their keys after a shared counter would each need a commit of their own.
 """
 
 from __future__ import annotations
@@ -11,6 +14,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from itertools import chain
+
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from redraft.accel.words import slots_of_keys
 from redraft.node.node_api import NodeApi
@@ -23,6 +29,8 @@ class Quorums:
         """Maps each group to the first one with the same voters."""
         self.differ = True
         """Whether there may be several quorums.  Otherwise, any operations may share an outcome."""
+        self.allows_chains = True
+        """Whether all groups have leaders.  Otherwise, a chain would fail operations that can succeed."""
 
     def review(self) -> None:
         """Catch up with the topology.  Until then, a new group counts as a quorum of its own.
@@ -37,6 +45,7 @@ class Quorums:
             if group.group_id not in moving
         }
         self.differ = len(firsts) + len(moving) > 1
+        self.allows_chains = all(self._node.has_leader(group.group_id) for group in self._node.groups)
 
     def of_groups(self, groups: Iterable[int]) -> frozenset[int]:
         return frozenset([self._names.get(group, group) for group in groups])
@@ -55,10 +64,15 @@ class Quorums:
         """Return the positions of the requests that may share each outcome, given every request's keys."""
         if not self.are_spanned_by(list(chain.from_iterable(requests))):
             return [list(range(len(requests)))]
-        parts = defaultdict(list)
-        for at, keys in enumerate(requests):
-            parts[self.of_keys(keys)].append(at)
-        return list(parts.values())
+        return positions_by_value(map(self.of_keys, requests))
+
+
+class _Fate(Struct, eq=False):
+    """Stands for the operations of a commit that wait for the same groups."""
+
+    quorums: frozenset[int] | None
+    """What each of them needs, or None if they differ."""
+    is_chain: bool
 
 
 class SharedCommit:
@@ -66,26 +80,51 @@ class SharedCommit:
 
     def __init__(self, quorums: Quorums) -> None:
         self._quorums = quorums
-        self._needs: dict[Hashable, frozenset[int]] = {}
-        """Maps each key and each outcome to the quorums that its operations need."""
+        self._fates: dict[Hashable, _Fate] = {}
+        """Maps each key and each outcome to its fate, and each fate that has been merged to its successor."""
 
     def admit(self, operations: Sequence[Sequence[bytes]], outcome: Hashable = None) -> int:
         """Return how many of the leading operations fit, given their keys.  They join only if all do.
 
         `outcome` names the one that they share, or is None if each has its own.
         """
-        own: dict[Hashable, frozenset[int]] = {}
+        own: dict[Hashable, _Fate] = {}
         for at, keys in enumerate(operations):
-            needed = self._quorums.of_keys(keys)
-            for link in (*keys, outcome) if keys and outcome else keys:
-                if own.setdefault(link, self._needs.get(link, needed)) != needed:
-                    return at
-        self._needs |= own
+            if not keys:
+                continue
+            needed, by_key = self._quorums.of_keys(keys), self._fates_of(keys, own)
+            met = by_key | self._fates_of([outcome], own)
+            is_alike = all(each.quorums == needed for each in met)
+            is_chain = self._quorums.allows_chains and met == by_key and all(each.is_chain for each in met)
+            if not (is_alike or is_chain):
+                return at
+            fate = _Fate(needed if is_alike else None, is_chain)
+            # A fate that stays as it is needs no successor, which keeps the searches short.
+            fate = next((each for each in met if astuple(each) == astuple(fate)), fate)
+            own |= dict.fromkeys([*keys, *(met - {fate}), *([outcome] if outcome else ())], fate)
+        self._fates |= own
         return len(operations)
+
+    def _fates_of(self, links: Iterable[Hashable], own: dict[Hashable, _Fate]) -> set[_Fate]:
+        found = set()
+        for link in links:
+            fate = None
+            while successor := own.get(fate or link) or self._fates.get(fate or link):
+                fate = successor
+            if fate is not None:
+                found.add(fate)
+        return found
 
 
 def groups_of(node: NodeApi, keys: Sequence[bytes]) -> frozenset[int]:
     return frozenset(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
+
+
+def positions_by_value(values: Iterable[Hashable]) -> list[list[int]]:
+    positions = defaultdict(list)
+    for at, value in enumerate(values):
+        positions[value].append(at)
+    return list(positions.values())
 
 
 def connected(links: Sequence[Iterable[Hashable]]) -> list[int]:

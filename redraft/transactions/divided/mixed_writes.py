@@ -7,8 +7,8 @@ A batch that has locked its keys meets no conflicts, and needs no retry that cou
 Each operation of a pipeline can then be a write of its own, as it must if they need different quorums.  If a
 lease is lost after all, its writes get -TRYAGAIN.  Without locks, the pipeline goes back to its connection.
 
-A write follows the earlier ones with which it shares a key.  Unless these need the same quorums, it waits for
-the next batch (`redraft.transactions.batching.quorums`).
+A write follows the earlier ones with which it shares a key.  It waits for the next batch unless they need the
+same quorums or form a chain (`redraft.transactions.batching.quorums`).
 
 A write takes no locks while one of its groups has no leader or is overdue with an answer, because it might
 have to keep them for long.  Nor does it once its time is up.
@@ -190,7 +190,12 @@ class MixedWrites:
             return batch
         commit, kept = SharedCommit(self._quorums), list[Transaction]()
         for each in batch:
-            own, later = each.split([commit.admit(own) < len(own) for own in operations_by_client(each)])
+            own, later = each.split(
+                [
+                    commit.admit(own, None if each.needs_outcomes else object()) < len(own)
+                    for own in operations_by_client(each)
+                ]
+            )
             for part in own if later else ():
                 part.plan_like(each)
             kept += own
