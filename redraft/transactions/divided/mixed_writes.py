@@ -4,8 +4,8 @@ Each client has one write: its command, MULTI block or pipeline.  One native cal
 another merges the replies.  A bundle is split only by outcome, so no Python code runs per client.
 
 A batch that has locked its keys meets no conflicts, and needs no retry that could change a pipeline's order.
-Each operation of a pipeline can then be a write of its own, as it must if they need different quorums.  If a
-lease is lost after all, its writes get -TRYAGAIN.  Without locks, the pipeline goes back to its connection.
+Each operation of a pipeline can then be a write of its own, as it must if they may not share an outcome.  If
+a lease is lost after all, its writes get -TRYAGAIN.  Without locks, the pipeline goes back to its connection.
 
 A write follows the earlier ones with which it shares a key.  It waits for the next batch unless they need the
 same quorums or form a chain (`redraft.transactions.batching.quorums`).
@@ -83,7 +83,7 @@ def operations_by_client(request: Transaction) -> list[list[list[bytes]]]:
 
 
 def has_unlike_operations(quorums: Quorums, request: Transaction) -> list[bool]:
-    """Return for each client whether its pipeline's operations need different quorums."""
+    """Return for each client whether its pipeline's operations need separate outcomes."""
     if request.count == request.clients or len(quorums.of_groups(request.branches)) == 1:
         return [False] * request.clients
     return [not quorums.are_alike(own) for own in operations_by_client(request)]
@@ -165,11 +165,14 @@ class MixedWrites:
         if batch and self._running.name.way is Way.QUEUED:
             batch = self._queue_up(batch)
         pipelines = [client for each in batch if each.needs_outcomes for client in each.by_client()]
+        # This must precede any restart, which decides anew whether a write needs separate outcomes.
+        batch = [each for each in batch if not each.needs_outcomes]
         # A group that lacks memory or budget refuses all its writes, and they must then be retried in order.
-        if pipelines and (not self._commit.leased or self._node.denial or not all(map(is_cheap, batch))):
+        if pipelines and (
+            not self._commit.leased or self._node.denial or not all(map(is_cheap, batch + pipelines))
+        ):
             while pipelines:
                 pipelines.pop(0).start_alone()
-        batch = [each for each in batch if not each.needs_outcomes]
         if self._running.name.watches:
             batch = _independent(batch)
         if batch or pipelines:
