@@ -237,9 +237,12 @@ class Coordinator:
             self._start_as_job(request)
             return
         pipelines = mixed_writes.operations_by_client(request) if request.count > request.clients else ()
-        if any(any(connected(own)) for own in pipelines):
-            request.sharing = Sharing.AT_ORIGIN
-            self.start(request)
+        if any(are_loose := [any(connected(own)) for own in pipelines]):
+            linked, loose = request.split(are_loose)
+            for part in loose:
+                part.sharing = Sharing.AT_ORIGIN
+            for part in (*linked, *loose):
+                self.start(part)
             return
         clients = mixed_writes.NumberedClients([request], count())
         for numbers in positions_by_value(connected(mixed_writes.keys_by_client(request))):

@@ -235,8 +235,8 @@ LOST_QUORUM_BLOCKS_NO_OTHERS = Rule(
     mutations=("read-votes", "locks-kept-without-quorum"),
 )
 SHARED_BATCH_SPARES_OTHERS = Rule(
-    "A batch whose commands need different quorums gives up on a late group, and its other clients go on "
-    "without an error.",
+    "A batch whose commands need different quorums gives up on a late group. The clients that don't need "
+    "it, and are in no chain with one that does, go on without an error.",
     without_it="Any group that loses its quorum holds up every node's batch.",
 )
 OUTCOME_NEEDS_ONE_SET_OF_QUORUMS = Rule(

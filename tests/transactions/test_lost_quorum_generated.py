@@ -20,6 +20,8 @@ from tests.support.server.locks import lock
 from tests.support.server.lost_quorum import fail_group, locks, tied_keys
 
 TIMEOUT_MS = 5000
+STARVED_SEEDS = (1560637714, 1560638127)
+"""In these, a batch's place in a lock queue or a command's KEEPFREE would bar other keys until the end."""
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
 DECLARED, UNDECLARED = INCREMENT % "KEYS", INCREMENT % "ARGV"
 SHORT_WRITES = ("SET $ 1", "MSET $ 1 $ 2", "DEL $ $", "MULTI; INCR $; INCR $; EXEC")
@@ -67,7 +69,7 @@ def test_lost_group_holds_only_the_keys_that_were_used_with_it(seed, monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(40, 1000))
+@pytest.mark.parametrize("seed", [*seeds(40, 1000), *STARVED_SEEDS])
 def test_lasting_lock_fails_only_the_operations_on_its_key(seed, monkeypatch):
     """All groups have leaders, as while a long script or a MIGRATE holds a key."""
     if seed % 2:
@@ -91,6 +93,21 @@ def test_lasting_lock_fails_only_the_operations_on_its_key(seed, monkeypatch):
         for operation, reply in _replies(site, pipelines, []):
             assert any("a" in words for words in operation) or not reply.startswith(b"-"), operation
         assert locks(site, 3) == [[b"a"]]
+
+
+def test_pipeline_runs_once_if_the_quorums_change_while_it_waits_for_its_locks():
+    """Until the first review, every group counts as a quorum of its own.  Afterwards, there is only one."""
+    with Site() as site:
+        lock(site, 1, "SET a 1")
+        pairs = [("{b}1", "{c}1"), ("{a}2", "{c}2"), ("{b}3", "{a}3"), ("{b}4", "{c}4"), ("a", "{b}5")]
+        client, operations = (
+            site.client(),
+            [[["MULTI"], ["INCR", a], ["INCR", b], ["EXEC"]] for a, b in pairs],
+        )
+        client.sock.sendall(b"".join(request(*words) for each in operations for words in each))
+        replies = [reply for _operation, reply in _replies(site, {client: operations}, [])]
+        assert replies[:-1] == [b"*2\r\n:1\r\n:1\r\n"] * 4
+        assert client.ask("MGET", *pairs[0]) == b"*2\r\n" + b"$1\r\n1\r\n" * 2
 
 
 def _filled(rng, form, keys):

@@ -48,12 +48,18 @@ def test_operations_have_one_outcome_if_they_need_the_same_quorums_or_form_a_cha
     assert quorums.are_alike(operations_in(text)) == are_alike
 
 
-def test_no_chain_forms_while_a_group_has_no_leader(site, quorums):
-    chain = operations_in("b1 c1; b1 a1")
+def test_operation_that_needs_a_group_without_a_leader_joins_no_chain(site, quorums, monkeypatch):
     site.node.led_by[3] = 0
+    monkeypatch.setattr(type(site.node), "moving_groups", {1, 2, 3})
     quorums.review()
-    quorums._names, quorums.differ = {}, True
-    assert not quorums.are_alike(chain)
+    assert not quorums.are_alike(operations_in("b1 c1; b1 a1"))
+    assert not quorums.are_alike(operations_in("b1 a1; b1 c1"))
+    assert quorums.are_alike(operations_in("b1 c1; b1 b2"))
+
+
+def test_chain_shares_no_message_with_other_requests(quorums):
+    requests = map(operations_in, ("b1 c1; b1 a1", "b2 c2 a2", "b3 c3 a3", "b4; b5", "b6"))
+    assert quorums.partition(list(requests)) == [[0], [1, 2], [3, 4]]
 
 
 @checks(transaction_rules.OUTCOME_NEEDS_ONE_SET_OF_QUORUMS)

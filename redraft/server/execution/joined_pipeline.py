@@ -4,13 +4,13 @@ The pipeline consists of *steps*, each of which would wait for a round if it ran
 
 - consecutive operations that each need one group, with the messages among them, as long as the blocks that
   publish all need the same group;
-- consecutive script calls that need the same quorums;
+- consecutive script calls that need the same quorums, or form a chain;
 - an operation on several groups.
 
 Consecutive steps share a *batch*.  It is divided among the groups if it has only short writes or only light
 reads (`redraft.transactions.requests.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step
 runs alone if that is quicker, if it needs a lost group, or if a batch has returned it.  A batch whose
-operations need different quorums must lock its keys to give them separate outcomes.  If it can't, or is too
+operations may not share an outcome must lock its keys to give them separate ones.  If it can't, or is too
 short for that, it ends before the first such operation (`redraft.transactions.batching.quorums`).
 
 Invariants: one batch or step is in flight, and it has the first unanswered operations.  A message is

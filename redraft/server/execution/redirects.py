@@ -44,6 +44,7 @@ from redraft.replica.request import TRYAGAIN, Request
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 from redraft.server.clients.pipeline import Part, fan_out, single_commands
 from redraft.topology.slots import SLOTS
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.requests.folded_transactions import split_requests
 from redraft.transactions.requests.outcomes import Executed, Outcome, reply_to_failed_exec
@@ -199,7 +200,10 @@ class _Redirection(LightTask):
             self._request.submitted_ms = node.request_clock_ms()
             return
         if is_locked and waited_ms > LOCKS_MS_MAX and self._locks.owns(first.group, slots):
-            self._redirects.keep_free(first.group, slots)
+            # No bar helps against a lock that lasts, so the transactions on other keys must get their turns.
+            has_turn = node.now_ms() % LOCK_WAIT_MS_MAX < LOCK_WAIT_MS_MAX / 2
+            if has_turn or not self._redirects.coordinator.steps.expects_lasting_locks:
+                self._redirects.keep_free(first.group, slots)
         for command in pending:
             command.reply = _UNSENT
         if by_group := self._route(pending, self._request.proto):

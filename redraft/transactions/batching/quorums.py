@@ -3,8 +3,8 @@
 Groups with the same voters lose their quorums together, so they count as one *quorum*.  A commit that waits
 for a lost group keeps its keys locked, and so do those that have seen its writes.  One rule therefore holds
 for all *operations*, which are commands, scripts and MULTI blocks: those that have the same outcome, or that
-use a common key in one commit, either all need the same quorums or form a *chain*, in which common keys link
-each to all others.
+use a common key in one commit, either all need the same quorums or form a *chain*.  An operation joins a
+chain by using one of its keys, unless it needs a group that is known to have no leader.
 
 Without chains, scripts that name their keys after a shared counter would each need a commit of their own.
 """
@@ -13,13 +13,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
-from itertools import chain
+from itertools import filterfalse
+from operator import attrgetter
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from redraft.accel.words import slots_of_keys
 from redraft.node.node_api import NodeApi
+
+_ID: Final = attrgetter("group_id")
 
 
 class Quorums:
@@ -29,8 +33,8 @@ class Quorums:
         """Maps each group to the first one with the same voters."""
         self.differ = True
         """Whether there may be several quorums.  Otherwise, any operations may share an outcome."""
-        self.allows_chains = True
-        """Whether all groups have leaders.  Otherwise, a chain would fail operations that can succeed."""
+        self.lost = frozenset[int]()
+        """The quorums that have a group without a leader."""
 
     def review(self) -> None:
         """Catch up with the topology.  Until then, a new group counts as a quorum of its own.
@@ -45,7 +49,7 @@ class Quorums:
             if group.group_id not in moving
         }
         self.differ = len(firsts) + len(moving) > 1
-        self.allows_chains = all(self._node.has_leader(group.group_id) for group in self._node.groups)
+        self.lost = self.of_groups(filterfalse(self._node.has_leader, map(_ID, self._node.groups)))
 
     def of_groups(self, groups: Iterable[int]) -> frozenset[int]:
         return frozenset([self._names.get(group, group) for group in groups])
@@ -60,11 +64,12 @@ class Quorums:
         """Return whether operations with these keys may have one outcome."""
         return not self.differ or SharedCommit(self).admit(operations, outcome=True) == len(operations)
 
-    def partition(self, requests: Sequence[Sequence[bytes]]) -> list[list[int]]:
-        """Return the positions of the requests that may share each outcome, given every request's keys."""
-        if not self.are_spanned_by(list(chain.from_iterable(requests))):
+    def partition(self, requests: Sequence[Sequence[Sequence[bytes]]]) -> list[list[int]]:
+        """Return the positions of the requests that may share each outcome, given their operations' keys."""
+        if not self.are_spanned_by([key for own in requests for keys in own for key in keys]):
             return [list(range(len(requests)))]
-        return positions_by_value(map(self.of_keys, requests))
+        needs = (frozenset(map(self.of_keys, filter(None, own))) for own in requests)
+        return positions_by_value(own if len(own) <= 1 else at for at, own in enumerate(needs))
 
 
 class _Fate(Struct, eq=False):
@@ -95,7 +100,8 @@ class SharedCommit:
             needed, by_key = self._quorums.of_keys(keys), self._fates_of(keys, own)
             met = by_key | self._fates_of([outcome], own)
             is_alike = all(each.quorums == needed for each in met)
-            is_chain = self._quorums.allows_chains and met == by_key and all(each.is_chain for each in met)
+            is_linked = met == by_key and all(each.is_chain for each in met)
+            is_chain = is_linked and needed.isdisjoint(self._quorums.lost)
             if not (is_alike or is_chain):
                 return at
             fate = _Fate(needed if is_alike else None, is_chain)

@@ -561,7 +561,7 @@ class Commit:
     def _wait_in_queue(self, group: int, until_ms: float) -> bool:
         """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
         waits, branches = self.steps.lock_waits, self._branches[group]
-        slots, keys = locks_of(branches)
+        (slots, keys), moved_ms = locks_of(branches), self._node.request_clock_ms()
         while (
             self._node.request_clock_ms() < min(until_ms, self.until_ms)
             and not self.retries.is_late
@@ -576,19 +576,26 @@ class Commit:
             grants = waits.grants[group]
             is_next = waits.wait_in_queue(group, self.id, slots, keys, shares=shares)
             if waits.grants[group] != grants:
+                moved_ms = self._node.request_clock_ms()
                 self._extend_patience()
             if is_next:
                 return True
+            # A batch's place bars all its keys, so it must break up while others still have time left.
+            is_stuck = self._is_half_over and self._node.request_clock_ms() >= moved_ms + RENEW_MS
+            if is_stuck and not self.steps.expects_lasting_locks:
+                self.steps.note_lasting_lock()
+                return False
         if self.retries.is_late:
             self.steps.note_lasting_lock()
         return False
 
+    @property
+    def _is_half_over(self) -> bool:
+        return 2 * self.retries.waited_ms >= self._node.config.capped_leader_wait_ms
+
     def _extend_patience(self) -> None:
         """Wait longer, because the queue is long rather than stuck."""
-        if (
-            2 * self.retries.waited_ms < self._node.config.capped_leader_wait_ms
-            and not self.steps.expects_lasting_locks
-        ):
+        if not (self._is_half_over or self.steps.expects_lasting_locks):
             self.until_ms = max(self.until_ms, self._node.request_clock_ms() + self.steps.lock_patience_ms())
 
     def _abort(self, groups: Iterable[int]) -> None:

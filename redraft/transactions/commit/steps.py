@@ -65,7 +65,7 @@ class Steps:
         return self.node.now_ms() < self._lasting_until_ms or self.has_lost_group
 
     def note_lasting_lock(self) -> None:
-        """Note that a request has waited for a lock until its time was up, as it may behind a long script."""
+        """Note that a request has used up much of its time on a lock, as it may behind a long script."""
         self._lasting_until_ms = self.node.now_ms() + 2 * self.node.config.capped_leader_wait_ms
 
     def may_meet_lasting_locks(self, groups: Collection[int]) -> bool:

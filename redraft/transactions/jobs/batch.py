@@ -18,7 +18,7 @@ docs/internals/transactions.md says why each exists.
     SharedBatch      one group, while some keys may stay locked  the group's leader     after conflicts
     OptimisticBatch  several groups, uncontended or only reads   a leader of them all   only to use all keys
     SequencedBatch   several groups, contended writes            the sequencer          after conflicts
-    LockingBatch     pipelines that need different quorums       none                   first
+    LockingBatch     pipelines that need separate outcomes       none                   first
 
 `Batch` waits for its groups and its locks, and commits as a whole.  The others override how jobs leave and
 how they are committed, and set these flags:
@@ -590,10 +590,7 @@ class Batch(Generic[JobT]):
         pending.hand_back(delegations_of(pending.jobs if is_recalled else unwanted))
         pending.refuse(unwanted)
         is_overdue = isinstance(conflict, LockedError) and node.request_clock_ms() >= tries.patient_until_ms
-        is_of_one_group = not (self.is_shared or self._running.name.quorums) and all(
-            job.sharing < Sharing.SAME_QUORUMS for job in pending.jobs
-        )
-        if is_of_one_group and self._steps.may_meet_lasting_locks(groups_of(node, keys_of(pending.jobs))):
+        if self._has_safer_queues():
             self._running(0)
             pending.pass_on()
         elif (outcome := tries.give_up(conflict)) is not None:
@@ -604,6 +601,15 @@ class Batch(Generic[JobT]):
         if pending.jobs and tries.should_pause:
             sleep()
         return False
+
+    def _has_safer_queues(self) -> bool:
+        """Return whether a key may stay locked, and the jobs would now be queued apart from its own."""
+        name, jobs = self._running.name, self._pending.jobs
+        if self.is_shared or not self._steps.may_meet_lasting_locks(groups_of(self._node, keys_of(jobs))):
+            return False
+        if name.quorums:
+            return not name.keys and bool(self._context.contended.among(keys_of(jobs)))
+        return all(job.sharing < Sharing.SAME_QUORUMS for job in jobs)
 
     def _give_up(self, tries: Tries, outcome: Outcome, to_lock: list[bytes]) -> None:
         """Fail a commit's jobs.  If a lock may last, run them singly to find whose key it is."""

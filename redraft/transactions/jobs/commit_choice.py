@@ -1,7 +1,8 @@
 """Chooses the jobs of a batch that may share a commit (`redraft.transactions.batching.quorums`).
 
-Jobs that need different quorums wait for the batch's next commit, unless they can have separate outcomes.
-Their declared keys decide that before they run, and the keys that they have used decide it again afterwards.
+Jobs that need different quorums wait for the batch's next commit, unless they form a chain or can have
+separate outcomes.  Their declared keys decide that before they run, and the keys that they have used decide
+it again afterwards.
 
 `uses` always has the keys of each of a batch's leading jobs.
 """
@@ -191,7 +192,8 @@ def _unfit_delegations(quorums: Quorums, jobs: Sequence[Job], uses: list[list[by
     for own in by_sender(jobs):
         keys, end = uses[end : end + len(own)], end + len(own)
         if keys and (delegation := own[0].delegation) is not None:
-            if (key := delegation.payload.session_key) and key not in chain(keys_of(own), *keys):
+            key = delegation.payload.session_key
+            if key and not quorums.of_keys([key]) <= quorums.of_keys(list(chain(*keys))):
                 keys.append([key])
             if not quorums.are_alike(keys):
                 unfit.append(delegation)

@@ -47,7 +47,7 @@ class SharedBatch(Batch[JobT]):
     def _split_for_delegate(self) -> bool:
         """Delegated jobs share their outcome, so those that need other quorums go in batches of their own."""
         senders = by_sender(self._pending.jobs)
-        parts = self._context.quorums.partition(list(map(keys_of, senders)))
+        parts = self._context.quorums.partition([[job.keys for job in own] for own in senders])
         self._pending.jobs, *others = ([job for at in part for job in senders[at]] for part in parts)
         for jobs in others:
             batch = type(self)(self._context, self._kind, jobs, self._running, self._pending.requeue)
@@ -259,7 +259,7 @@ class SequencedBatch(SharedBatch[JobT]):
 
 
 class LockingBatch(SharedBatch[JobT]):
-    """Pipelines whose jobs need different quorums.  They stay at their origin, and lock their keys first."""
+    """Pipelines whose jobs need separate outcomes.  They stay at their origin, and lock their keys first."""
 
     locks_first = True
 

@@ -219,7 +219,7 @@ class Transaction(Retries):
         self.is_early = False
         """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
         self.needs_outcomes = False
-        """Whether the write has pipelines whose operations need different quorums, and so an outcome each."""
+        """Whether the write has pipelines whose operations are not alike, and so need an outcome each."""
         self.sharing = Sharing.ANYWHERE
         self.delegation: Delegation | None = None
         """The delegation with which another node has sent the transaction, or None if the client is local."""
