@@ -21,7 +21,7 @@ from tests.support.server.lost_quorum import fail_group, locks, tied_keys
 
 TIMEOUT_MS = 5000
 STARVED_SEEDS = (1560637714, 1560638127)
-"""In these, a batch's place in a lock queue or a command's KEEPFREE would bar other keys until the end."""
+"""In these, only a batch's place in a lock queue or a command's KEEPFREE could starve the other keys."""
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
 DECLARED, UNDECLARED = INCREMENT % "KEYS", INCREMENT % "ARGV"
 SHORT_WRITES = ("SET $ 1", "MSET $ 1 $ 2", "DEL $ $", "MULTI; INCR $; INCR $; EXEC")
@@ -71,7 +71,10 @@ def test_lost_group_holds_only_the_keys_that_were_used_with_it(seed, monkeypatch
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*seeds(40, 1000), *STARVED_SEEDS])
 def test_lasting_lock_fails_only_the_operations_on_its_key(seed, monkeypatch):
-    """All groups have leaders, as while a long script or a MIGRATE holds a key."""
+    """All groups have leaders, as while a long script or a MIGRATE holds a key.
+
+    An operation that waits for the key keeps its place in the queue for its other keys, so these count too.
+    """
     if seed % 2:
         monkeypatch.setattr(Quorums, "review", lambda _quorums: None)
     rng = Random(seed)
@@ -90,8 +93,13 @@ def test_lasting_lock_fails_only_the_operations_on_its_key(seed, monkeypatch):
         }
         for client, operations in pipelines.items():
             client.sock.sendall(b"".join(request(*words) for each in operations for words in each))
-        for operation, reply in _replies(site, pipelines, []):
-            assert any("a" in words for words in operation) or not reply.startswith(b"-"), operation
+        replies = _replies(site, pipelines, [])
+        waiting = [each for each, _reply in replies if any("a" in words for words in each)]
+        wanted = set() if seed in STARVED_SEEDS else set().union(*map(_keys_of, waiting))
+        for operation, reply in replies:
+            assert operation in waiting or wanted & _keys_of(operation) or not reply.startswith(b"-"), (
+                operation
+            )
         assert locks(site, 3) == [[b"a"]]
 
 
