@@ -21,7 +21,6 @@ from __future__ import annotations
 from redraft.base.rare_states import reached
 from redraft.raft.configuration import Configuration
 from redraft.raft.follower import (
-    acknowledge,
     acknowledge_committed,
     follow,
     reject_stale_term,
@@ -106,7 +105,7 @@ def restore(state: State, index: int, term: int, configuration: Configuration) -
     state.stalled_index, state.wants_snapshot = 0, False
     state.wrote = True
     if state.leader_id:
-        acknowledge(state, state.leader_id, index)
+        acknowledge_committed(state, state.leader_id)
     return True
 
 

@@ -100,6 +100,20 @@ def test_rejection_of_an_old_append_does_not_mislead_a_leader_that_was_elected_a
     assert (leader.progress[2].state.name, leader.progress[2].next_index) == ("PROBE", 3)
 
 
+def test_deposed_leader_does_not_count_such_a_snapshot_that_a_follower_has_passed_on() -> None:
+    """The sender has lost the later term in its crash, so the receiver doesn't learn of it either."""
+    leader, follower = lead(raft_of(1)), raft_of(1, node_id=2)
+    leader.propose(PARTS, b"")
+    sent(leader)
+    follower.step(1, append(2, 1, 1), 10.0)
+    sent(follower)
+    assert follower.takes_snapshot(InstallSnapshot(2, 2, 1, 1, 0, b"s"))
+    assert follower.restore(2, 1, follower.configuration)
+    ((_to, reply),) = sent(follower)
+    leader.step(2, reply, 2010.0)
+    assert (leader.leader_id, leader.commit_index) == (0, 0)
+
+
 def test_append_of_an_old_term_is_rejected() -> None:
     """ "Reply false if term < currentTerm" (figure 2, AppendEntries 1)."""
     raft = raft_of(term=3)

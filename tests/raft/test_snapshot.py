@@ -116,7 +116,7 @@ def test_restore_replaces_the_log() -> None:
     assert output is not None
     assert output.wrote
     assert output.messages == []
-    assert output.messages_after_sync == [(2, AppendReply(3, True, 9, 0, 0))]
+    assert output.messages_after_sync == [(2, AppendReply(3, True, 9, 0, 2))]
 
 
 def test_restore_keeps_entries_after_a_matching_one() -> None:

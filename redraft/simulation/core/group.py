@@ -169,13 +169,14 @@ class Group:
         ):
             raise ViolationError(Checker.MEMBERSHIP, f"node {node.number} saved {node.snapshot}, not {true}")
 
-    def check_installation(self, node: Driver, snapshot: Snapshot) -> None:
+    def check_installation(self, node: Driver, snapshot: Snapshot, senders_term: int) -> None:
         Checker.MEMBERSHIP.require(
             bool(node.snapshot.configuration.voters) or node.number in snapshot.configuration.nodes,
             f"the first snapshot of node {node.number} doesn't list it",
         )
+        # A sender that has crashed may have kept the snapshot, but lost the term in which it was committed.
         Checker.COMMITS.require(
-            node.raft.term >= self.invariants.committed_in(GROUP, snapshot.last_index),
+            node.raft.term >= min(self.invariants.committed_in(GROUP, snapshot.last_index), senders_term),
             f"node {node.number} has installed entries that were committed after its own term",
         )
 
