@@ -115,10 +115,11 @@ def power_cuts_in_transfer_of_files(stage: Stage) -> None:
     def complete() -> int:
         return sum(path.suffix == ".sst" and "incoming" in path.parts for path in files.walk())
 
-    for _ in range(4):
+    # The last crash keeps the power, because a power cut would remove an unfinished file.
+    for power in (False, True, False, True, False):
         before, is_installed = complete(), _is_installed(stage)
         stage.until(lambda: complete() > before or is_installed(), "a file")  # noqa: B023
-        stage.restart(RECEIVER, power=before % 2 == 1)
+        stage.restart(RECEIVER, power=power)
         if is_installed():
             return
 
