@@ -125,7 +125,7 @@ EXCHANGES = (
         "ACL DELUSER $n => :1"
     ),
     Exchange(
-        rf"ACL SETUSER idle on nopass => \+OK; {_MULTI}; AUTH idle any => {_QUEUED}; {_SET}; "
+        rf"!ACL SETUSER idle on nopass => \+OK; {_MULTI}; AUTH idle any => {_QUEUED}; {_SET}; "
         r"EXEC => \*2\r\n.*-NOPERM"
     ),
     Exchange("ACL DELUSER $n => :0", audited=1),
