@@ -172,9 +172,7 @@ STALE_WATCH = f"WATCH count{{1}} | {INCR} | {MULTI_2}; PING"
 GET_ITEMS = ",".join(f"redis.call('GET','item{at}{{{at % 4 + 1}}}')" for at in range(12))
 UNDECLARED_ITEMS = "EVAL return({{" + GET_ITEMS + "}}) 0"
 SHARED_PIPELINE = "; ".join(f"MSET a{at}{{1}} 1 a{at}{{{at % 3 + 2}}} 1" for at in range(16))
-OVERLAPPING = tuple(
-    f"MULTI; {INCR}; {each}; EXEC" for each in ("INCR a{2}", "INCR b{3}", "INCR c{2}; INCR c{3}")
-)
+UNRELATED_WRITES = "MSET a{1} 1 a{2} 1; MSET b{2} 1 b{3} 1; MSET c{1} 1 c{3} 1"
 
 at_one_node = partial(Load, nodes=(1,))
 nearby = partial(at_one_node, hop_us=100, sync_us=300)
@@ -294,7 +292,7 @@ HEURISTICS = {
         setting(batch, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
     ),
     "queue-for-all-groups": Heuristic(
-        returning(Quorums, "review"), at_one_node(OVERLAPPING, (1, 2, 3)), "rounds", 2
+        returning(Quorums, "review"), at_one_node((UNRELATED_WRITES,), (1, 2, 3)), "rounds", 2
     ),
     "locks-from-the-start": Heuristic(
         setting(contention, LOCKING_COMMITS_MAX=0),
