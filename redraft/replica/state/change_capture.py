@@ -121,9 +121,11 @@ class ChangeCapture:
         for key, (old, new) in written.items():
             if key in self._hashes:
                 self._update_hash(key, new)
-            if self._is_in_write_set and key not in self._streams:
-                continue
-            if old != new or (new and (key in events or self._has_changed_members(key, new))):
+            if self._is_in_write_set:
+                # The name of a rule's stream is recorded like any other while it holds another type.
+                if key in self._streams and old != new and type_of(new or old or b"") != STREAM:
+                    self._note_gaps((rule.id, key) for rule in self._covering(key))
+            elif old != new or (new and (key in events or self._has_changed_members(key, new))):
                 self._capture(events.get(key, other), key, old, new)
 
     def _written_members(
@@ -254,21 +256,19 @@ class ChangeCapture:
         keys = (key for key in written if key.startswith(self.prefixes) and key not in self._streams)
         return [(rule.id, key) for key in keys for rule in self._covering(key)]
 
-    def commit_carried(self, events: Sequence[KeyEvent], written: Iterable[bytes]) -> None:
+    def commit_carried(self, events: Sequence[KeyEvent], written: Sequence[bytes]) -> None:
         """Commit a write set with the changes that it carries.
 
         Before release 0.9, a rule that the workspace didn't know gets each key's last state instead of a gap.
         """
         keyspace, covered = self._keyspace, self._covered(written)
-        if not (events or covered):
+        is_lossless = keyspace.semantics >= LOSSLESS_CHANGE_RULES
+        if not (events or covered or (is_lossless and not self._streams.isdisjoint(written))):
             return
         self._take_strings()
         latest, unchanged = self._take_carried(events)
-        for number, key in covered:
-            is_known = (number, key) in self._carried or (number, key) in unchanged
-            if not is_known and self._changes[number][-1:] != [_UNRECORDED]:
-                self._changes[number].append(_UNRECORDED)
-        self._is_in_write_set = keyspace.semantics >= LOSSLESS_CHANGE_RULES
+        self._note_gaps(each for each in covered if each not in unchanged)
+        self._is_in_write_set = is_lossless
         try:
             keyspace.commit_command()
         finally:
@@ -279,6 +279,12 @@ class ChangeCapture:
                 if last and last[_TYPE_AT] != b"none" and keyspace.engine.get(key_slot(key), key) is None:
                     event = b"expired" if b"expires" in last[::2] else b"del"
                     self._changes[number].append((b"event", event, b"key", last[_KEY_AT], b"type", b"none"))
+
+    def _note_gaps(self, written: Iterable[tuple[int, bytes]]) -> None:
+        """Add a gap for each (rule ID, key) for which the write set has carried no change."""
+        for number, key in written:
+            if (number, key) not in self._carried and self._changes[number][-1:] != [_UNRECORDED]:
+                self._changes[number].append(_UNRECORDED)
 
     def _take_carried(
         self, events: Sequence[KeyEvent]

@@ -182,6 +182,17 @@ def test_a_script_whose_node_does_not_know_a_rule_leaves_a_gap(site, client, tex
     assert read() == ["gap unrecorded"]
 
 
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_script_that_overwrites_another_rules_stream_is_recorded_or_leaves_a_gap(site, client, is_known):
+    Reader(client, prefix="x", stream="former")
+    read = Reader(client, prefix="f")
+    if not is_known:
+        forget_rules(site)
+    run_script(client, "SET former 1; APPEND former 2")
+    events = [each.split()[0] for each in read()]
+    assert events == (["set", "append"] if is_known else ["gap"])
+
+
 def test_a_script_knows_a_rule_as_soon_as_its_node_has_applied_it(site, client, monkeypatch):
     rules = site.cluster.nodes[2].api.change_rules
     with monkeypatch.context() as patch:
