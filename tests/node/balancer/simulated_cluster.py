@@ -248,7 +248,8 @@ class SimulatedCluster:
         for group in self.topology.groups:
             present = self.configuration[group.group_id]
             for node in filter(self.alive, set(group.voters) - set(present)):
-                sending[next((each for each in group.voters if each in present and self.alive(each)), 0)] += 1
+                senders = (each for each in (*group.voters, *present) if each in present and self.alive(each))
+                sending[next(senders, 0)] += 1
                 receiving[node] += 1
         self.moving_max = max(self.moving_max, receiving.total())
         if self.strict and not limits.restores_at_once:

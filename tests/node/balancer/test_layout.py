@@ -507,7 +507,8 @@ def test_any_steady_load_comes_to_rest(seed: int, nodes: int) -> None:
         for _ in range(30):
             model.run(30, {node: scaled(each, rng.uniform(0.9, 1.1)) for node, each in steady.items()}, 30)
             layouts.append(model.topology.gathering)
-        leaders = dropwhile(resigning.__contains__, (each.leader or 0 for each in layouts))
+        gathered = (each for each in layouts if each.home and not each.spreading)  # Only these have a leader.
+        leaders = dropwhile(resigning.__contains__, (each.leader or 0 for each in gathered))
         for values in ([each.home for each in layouts], leaders):
             visited = [value for value, _ in groupby(values)]
             assert len(visited) == len(set(visited)), layouts

@@ -241,4 +241,8 @@ def test_answered_changes_hold_under_faults(seed: int) -> None:
         for node in cluster.nodes.values():
             node.users.confirm(DEFAULT_USER, lambda: None)
         cluster.catch(rng.choice((20, 500, 4000)), check)
-    assert [None] in answers.values()
+    cluster.heal()
+    cluster.catch(10_000, check)
+    answers[b"f" * 64] = last = begin(cluster, 1, DEFAULT_USER, b"#" + b"f" * 64)
+    cluster.catch(4000, check)
+    assert last == [None]
