@@ -24,7 +24,7 @@ from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.execution import command_checks, long_commands, queued_commands
 from redraft.server.execution.joined_pipeline import JoinedPipeline
-from redraft.server.execution.operations import MESSAGES
+from redraft.server.execution.operations import MESSAGES, STATELESS
 from redraft.server.execution.planner import Planner
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
@@ -92,7 +92,7 @@ def _route_by_old_map(
 ) -> Any:
     """Act as if a migration had separated a command's keys after it was sent."""
     way, connection = way_of(planner, command, **options), planner._connection
-    if way != JOINED or not MESSAGES.isdisjoint(each.number for each in command.block):
+    if way != JOINED or not (MESSAGES | STATELESS).isdisjoint(each.number for each in command.block):
         return way
     if len(groups := _groups_of(connection, command)) < 2:
         return way
