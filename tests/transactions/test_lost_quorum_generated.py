@@ -1,4 +1,4 @@
-"""Group 3 is lost under random pipelines, and only the keys suffer that operations link to it.
+"""Group 3 is lost under random pipelines, and a key suffers only if operations link it to that group.
 
 Every group counts as a quorum of its own.  The tags "b", "c" and "a" are in the groups 1, 2 and 3.
 """
