@@ -222,11 +222,13 @@ class LeaderBalance:
         """Return whether a voter is fit to lead, and no other fit voter has fewer broken links.
 
         A voter that is using up its disk's reserve yields while another has room.  Its compactions will
-        fail, and its store then delays all writes.
+        fail, and its store then delays all writes.  Nor does it get the group back from a fit leader,
+        since the room of nearly full disks comes and goes with each compaction.
         """
-        flags_of = self._heartbeat.flags_of
+        flags_of, own = self._heartbeat.flags_of, self._context.node_id
         if flags_of(voter) & RESERVE_INCOMPLETE and any(
-            not flags_of(each) & DISK_SHORT and self._is_fit(each, group) for each in group.voters
+            each != voter and (each == own or not flags_of(each) & DISK_SHORT) and self._is_fit(each, group)
+            for each in group.voters
         ):
             return False
         fit = (each for each in group.voters if self._is_fit(each, group))

@@ -66,6 +66,17 @@ def test_leader_that_uses_up_its_reserve_yields_while_another_voter_has_room(
     assert cluster.run(10_000, until=lambda: cluster.nodes[1].replicas[1].leads)
 
 
+def test_group_does_not_return_to_a_leader_whose_reserve_is_still_incomplete() -> None:
+    """The room of the other nodes comes and goes with their compactions."""
+    cluster = short_cluster(3)
+    leave_room(cluster.nodes[1], -1)
+    raft = cluster.nodes[2].replicas[1].raft
+    for room in [1 << 30, -1] * 3:
+        leave_room(cluster.nodes[2], room)
+        cluster.run(10_000)
+        assert (raft.leader_id, raft.term) == (2, 2)
+
+
 def test_short_node_denies_writes_while_a_quorum_needs_it() -> None:
     cluster = short_cluster(2)
     cluster.crash(3)
