@@ -229,6 +229,7 @@ class Checkpoints:
 
     def _prepare_write(self, replica: Replica, engine: DiskEngine, *, has_failed: bool) -> bool:
         """Borrow from the reserve if need be, and return whether the engine is still in use."""
+        self.room.yield_to_compactions()
         self.room.lend(UNLIMITED if has_failed else 0, to_compactions=False)
         return self.is_current(replica, engine)
 

@@ -12,6 +12,7 @@ The limits of the logs and the memtables fall with the room, so that these don't
 
 from __future__ import annotations
 
+import heapq
 import logging
 import math
 from bisect import bisect_right
@@ -68,6 +69,10 @@ STORE_WORKING_BYTES: Final = 256 << 20
 """About the most that a store adds to the reserve, however large it is."""
 KEPT_BYTES_MAX: Final = 2 * STORE_WORKING_BYTES
 """The most working space that is added up over stores.  Their memtables share one limit."""
+COMPACTIONS_MAX: Final = 2
+"""The number of stores that a process compacts at the same time (`rocksdb_compaction`)."""
+YIELD_MS: Final = 4000.0
+"""The longest wait of a checkpoint for compactions, which may be failing."""
 
 log = logging.getLogger("redraft.node")
 
@@ -114,7 +119,7 @@ class DiskRoom:
         self.unstored_until_ms: dict[int, float] = {}
         """Maps each voter that had no space for a snapshot to the time until which the node is short."""
         self.memtable_bytes_max = self._log_bytes_max = UNLIMITED
-        self._engine_bytes = self._working_bytes = self._compaction_bytes = 0
+        self._engine_bytes = self._shared_bytes = self._compaction_bytes = 0
         self._weights: dict[int, tuple[int, int]] = {}
         """Maps each group to the index of its snapshot and to the `weight` of the keys in it."""
         self._is_lending = self._is_resizing = self._has_misjudged = False
@@ -175,7 +180,7 @@ class DiskRoom:
         The margin doesn't grow with the size, which is exact.  A repair must fit wherever the peers' keys do.
         """
         working = min(size, STORE_WORKING_BYTES) if on_disk else size
-        return room_for_copy(min(size, COPY_MARGIN_BYTES), remaining) + max(working - self._working_bytes, 0)
+        return room_for_copy(min(size, COPY_MARGIN_BYTES), remaining) + max(working - self._shared_bytes, 0)
 
     def largest_replica(self) -> int | None:
         """Return the size of the largest snapshot for which there is `room_for_replica`, if that is known."""
@@ -195,6 +200,13 @@ class DiskRoom:
         self._lends_to_compactions &= self._is_lending
         if (size := self._account()) is not None:
             self._resize(size, ignore)
+
+    def yield_to_compactions(self) -> None:
+        """Make the calling task wait while compactions draw on the reserve.
+
+        A checkpoint would take their space and add to their input, until none of them could end.
+        """
+        wait_until(lambda: not self._context.pacer.hurries_compactions, YIELD_MS)
 
     def lend(self, size: int = 0, *, to_compactions: bool = True) -> None:
         """Release the engine's part of the reserve for the calling task, unless as much or `size` is free.
@@ -252,13 +264,14 @@ class DiskRoom:
         for_engine = max(engines.needed_bytes - self.written_bytes * (not has_plenty), 0)
         for_engine += start // METADATA_SHARE * engines.has_stores
         space, need = held + free, start + for_log + for_engine
-        self._engine_bytes, self._working_bytes = for_engine, engines.working_bytes
+        self._engine_bytes, self._shared_bytes = for_engine, engines.shared_bytes
         self._compaction_bytes = min(engines.compaction_bytes, for_engine)
         self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
 
         room = space - need + engines.credit(need)
         self._set_room(room, segment // MARGIN_SHARE)
         self.is_overdrawn = room < -segment
+        self._context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
         self._log_bytes_max = max((room + log_files) // LOG_SHARE, segment // 4)
         # If all stores fit twice more, no checkpoint or compaction is too large.
         beyond = (space - 2 * engines.live_bytes) // 4
@@ -317,9 +330,8 @@ class _Engines:
     ) -> None:
         self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
         self.has_stores = self.are_compacting = False
-        self.compaction_bytes = 0
-        """The part of `needed_bytes` that no checkpoint needs."""
         growth = working = kept = 0
+        compactions = [0] * COMPACTIONS_MAX
         for replica in replicas.values():
             if (engine := replica.disk) is None:
                 old, new = snapshot_bytes(replica), room.file_bytes(replica)
@@ -331,15 +343,18 @@ class _Engines:
             if usage.keeps_working_bytes:
                 kept += usage.working_bytes
             else:
-                self.compaction_bytes = max(self.compaction_bytes, usage.working_bytes)
+                compactions.append(usage.working_bytes)
             self.has_stores = True
             self.live_bytes += usage.live_bytes
             self._reusable_bytes += usage.reusable_bytes
             self._gap_bytes += usage.gap_bytes
             self.are_compacting |= usage.is_compacting
-        self.working_bytes = working
-        """The space for the largest temporary files, or for the pages that one store copies."""
-        self.needed_bytes = growth + max(working, min(kept, KEPT_BYTES_MAX))
+        compactions = heapq.nlargest(COMPACTIONS_MAX, compactions)
+        self.compaction_bytes = sum(compactions)
+        """The part of `needed_bytes` that no checkpoint needs."""
+        self.shared_bytes = compactions[-1] if self.compaction_bytes else working
+        """The working space that a further replica would share with these."""
+        self.needed_bytes = growth + max(working, self.compaction_bytes, min(kept, KEPT_BYTES_MAX))
         """The working space of all replicas, and the space for what is only in the log so far."""
 
     def credit(self, reserve_bytes: int) -> int:

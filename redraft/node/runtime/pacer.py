@@ -170,6 +170,8 @@ class Pacer:
         self.sync_times: Callable[[], Histogram] = unwired
         self.pace_compactions: Callable[[float], int] = unwired
         """Sets the rate of the engines' compactions, and returns the bytes written since the last call."""
+        self.hurries_compactions = False
+        """Whether compactions run at any rate, because the disk needs their space back."""
         self.has_clients = False
         self.tick_delays = Histogram()
         self.import_times = Histogram()
@@ -234,7 +236,8 @@ class Pacer:
         # A copy may be waiting for the compactions that follow a split.
         of_copy = min(self._peer_floor, FILES_BYTES_PER_S, self._cap() or math.inf)
         rate = QUIET_BYTES_PER_S if self.is_paused else max(self._rate, of_copy)
-        self.spent_bytes += self.pace_compactions(max(rate, COMPACTION_FACTOR * self._log_bytes_per_s))
+        floor = math.inf if self.hurries_compactions else COMPACTION_FACTOR * self._log_bytes_per_s
+        self.spent_bytes += self.pace_compactions(max(rate, floor))
 
     def _is_new_round(self) -> bool:
         return self._wall_ms() // ROUND_MS != self._baseline_round

@@ -13,7 +13,7 @@ from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.resp import error
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.gates import DISK_DENIAL
-from redraft.node.runtime.disk_room import PLENTY_MS, DiskRoom
+from redraft.node.runtime.disk_room import PLENTY_MS, STORE_WORKING_BYTES, YIELD_MS, DiskRoom
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.replica.request_batch import decode_header, encode_payload
 from redraft.simulation.runs.run import Shape
@@ -417,13 +417,58 @@ def room_with_stores(cluster: Cluster, usages: list[Usage]) -> tuple[DiskRoom, A
     return room, disk
 
 
-@pytest.mark.parametrize(("stores", "is_kept", "held_mib"), [(3, False, 100), (3, True, 300), (9, True, 512)])
-def test_reserve_adds_up_the_working_space_that_stores_keep(
+@pytest.mark.parametrize(
+    ("stores", "is_kept", "held_mib"), [(1, False, 100), (3, False, 200), (3, True, 300), (9, True, 512)]
+)
+def test_reserve_adds_up_the_working_space_that_stores_use_at_once(
     stores: int, is_kept: bool, held_mib: int
 ) -> None:
-    """The pages that LMDB copies for a deletion stay in that group's file, where no other can use them."""
+    """RocksDB compacts two stores at a time.  The pages that LMDB copies stay in their group's file."""
     _, disk = room_with_stores(elected_cluster(), [Usage(0, 100 << 20, keeps_working_bytes=is_kept)] * stores)
     assert held_mib < disk.held >> 20 < held_mib + 16
+
+
+@pytest.mark.parametrize("stores", [0, 1, 2, 3])
+def test_new_store_needs_room_for_what_it_adds_to_the_reserve(stores: int) -> None:
+    usage, cluster = Usage(0, STORE_WORKING_BYTES), elected_cluster()
+    (room, before), (_, after) = (room_with_stores(cluster, [usage] * each) for each in (stores, stores + 1))
+    needed = room.room_for_replica(1 << 30, 0, on_disk=True)
+    assert needed == pytest.approx(after.held - before.held, abs=10 << 20)
+
+
+@pytest.mark.parametrize(
+    ("is_overdrawn", "is_compacting", "hurries"),
+    [(True, True, True), (True, False, False), (False, True, False)],
+)
+def test_compactions_that_draw_on_the_reserve_get_all_speed(
+    is_overdrawn: bool, is_compacting: bool, hurries: bool
+) -> None:
+    cluster = elected_cluster()
+    room, disk = room_with_stores(cluster, [Usage(0, 100 << 20, is_compacting=is_compacting)])
+    disk.space = disk.held - is_overdrawn * (10 << 20)
+    room.measure()
+    pacer = cluster.nodes[1].context.pacer
+    assert pacer.hurries_compactions == hurries
+    disk.space = 1 << 30
+    room.measure()
+    assert not pacer.hurries_compactions
+
+
+@checks(storage_rules.RESERVE_OUTLASTS_FULL_DISKS)
+@pytest.mark.parametrize("do_end", [True, False])
+def test_checkpoint_waits_for_compactions_that_draw_on_the_reserve(tmp_path: Path, do_end: bool) -> None:
+    """Checkpoints of deletions would otherwise fill the disk, and no compaction could ever end."""
+    with closing(Mixed(path=tmp_path, size=1, engines=("rocksdb",))) as cluster:
+        cluster.elect()
+        node = cluster.nodes[1]
+        replica = node.replicas[1]
+        cluster.call(1, SET, write=True)
+        node.context.pacer.hurries_compactions = True
+        index = replica.applier.applied_index
+        node.snapshots.make(replica)
+        assert not cluster.run(YIELD_MS / 2, until=lambda: replica.disk.durable_index >= index)
+        node.context.pacer.hurries_compactions = not do_end
+        assert cluster.run(100 if do_end else YIELD_MS, until=lambda: replica.disk.durable_index >= index)
 
 
 def test_program_that_fills_the_disk_during_a_checkpoint_leaves_the_space_for_compactions() -> None:

@@ -129,6 +129,15 @@ def test_compactions_are_paced_but_outrun_the_writes(log_rate: int, expected: in
     assert model.pacer.spent_bytes == MIB
 
 
+def test_compactions_are_not_paced_while_the_disk_needs_their_space() -> None:
+    model = Model(harmless=4 * MIB)
+    model.rate()
+    model.pacer.pace_compactions = pace = Mock(return_value=MIB)
+    model.pacer.hurries_compactions = True
+    model.pacer.tick(model.now_ms, {})
+    pace.assert_called_once_with(float("inf"))
+
+
 def test_pacer_follows_a_baseline_that_changes_during_the_work() -> None:
     """More clients come; their latency is not the fault of the work."""
     model = Model()
