@@ -35,6 +35,7 @@ from redraft.storage.snapshot.file_writer import FileWriter
 from redraft.storage.stores.btree import BTreeStore
 from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.storage.stores.rocksdb_compaction import Compactions
+from redraft.storage.wal.file_system import OsFileSystem
 from tests.support.cluster.small_disk import BYTES_MAX, SmallDisk
 
 STORE_CALLS = ("__init__", "write", "copy_to", "delete_ranges", "bulk_load", "finish_bulk_load")
@@ -93,6 +94,16 @@ class Filler:
 
         return wrapped
 
+    def between_attempts(self, call: Callable[..., Any]) -> Callable[..., Any]:
+        """Delay a call that frees space, since an attempt would pass with more room than it was given."""
+
+        @functools.wraps(call)
+        def wrapped(*arguments: Any) -> Any:
+            with self._lock:
+                return call(*arguments)
+
+        return wrapped
+
     def _attempt(self, step: str, run: Callable[[], Any]) -> Any:
         room = self._rooms.get(step, 0)
         self._rooms[step] = room + 1 if room < SINGLE_STEPS else 2 * room
@@ -130,6 +141,7 @@ if __name__ == "__main__":
     for kind, names in CALLS.items():
         for name in names:
             setattr(kind, name, filler.wrap(getattr(kind, name)))
+    OsFileSystem.allocate = filler.between_attempts(OsFileSystem.allocate)  # This resizes the reserve.
     snapshot_receiver.receive_files = receive_files_regardless
     for module in (divisions, checkpoints, snapshot_receiver):
         module.RETRY_MS = RETRY_MS
