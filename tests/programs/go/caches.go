@@ -23,11 +23,15 @@ type cache interface {
 // caches checks that a write through one client always reaches the cache of another.
 func caches[Client cache](s *scenario, clients []Client) {
 	// Each set of keys has one writer, so no later write can hide a missed invalidation.
-	update := func(worker, reader int) error {
+	keysOf := func(worker, reader int) []string {
 		keys := make([]string, keysPerRead)
 		for i := range keys {
 			keys[i] = fmt.Sprintf("%s:%d:%d:%d", s.name, worker, reader, i)
 		}
+		return keys
+	}
+	update := func(worker, reader int) error {
+		keys := keysOf(worker, reader)
 		written, err := clients[(reader+1)%len(clients)].increment(keys)
 		if err != nil {
 			return err
@@ -39,9 +43,15 @@ func caches[Client cache](s *scenario, clients []Client) {
 	}
 	s.check = func() {
 		for reader, client := range clients {
-			before := client.hits()
 			s.eventually("a cache doesn't work in the end", func() error {
-				if err := update(0, reader); err != nil || client.hits() > before {
+				if err := update(0, reader); err != nil {
+					return err
+				}
+				// The update has filled the cache, so this read must come from there.
+				before := client.hits()
+				limited, cancel := context.WithTimeout(ctx, callTimeout)
+				defer cancel()
+				if _, err := client.cached(limited, keysOf(0, reader)); err != nil || client.hits() > before {
 					return err
 				}
 				return fmt.Errorf("client %d has no hits", reader)
