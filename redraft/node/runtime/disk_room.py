@@ -114,8 +114,8 @@ class DiskRoom:
         """The size of the unfinished snapshot file, which the reserve has paid for."""
         self.all_file_bytes = 0
         """The size of the keys in all stores, or in the next snapshots."""
-        self.snapshot_fails = False
-        """Whether the last snapshot found no space.  That may be long ago, so checkpoints ignore it."""
+        self.snapshot_failures = 0
+        """How many snapshots in a row found no space.  That may be long ago, so checkpoints ignore it."""
         self.unstored_until_ms: dict[int, float] = {}
         """Maps each voter that had no space for a snapshot to the time until which the node is short."""
         self.memtable_bytes_max = self._log_bytes_max = UNLIMITED
@@ -218,13 +218,13 @@ class DiskRoom:
         """
         # The file may be about to take the free space, or to release it for another task.
         wait_until(lambda: not self._is_resizing)
+        size = UNLIMITED if size and self.snapshot_failures else size
         to_compactions |= not self._compaction_bytes or (self._is_lending and size == UNLIMITED)
         has_it = self._lends_to_compactions if to_compactions else self._is_lending
         if self._path is None or (has_it and size != UNLIMITED):
             return
         self._has_misjudged |= has_it
         with suppress(OSError):
-            size = UNLIMITED if size and self.snapshot_fails else size
             part = self._engine_bytes - self._compaction_bytes * (not to_compactions)
             if self._store.files.free_bytes(self._path.parent) >= (size or part):
                 return
@@ -283,7 +283,8 @@ class DiskRoom:
         lent = for_engine if lends_all else (for_engine - self._compaction_bytes) * lends
         frees_segment = self._log.shortage_errno() in NO_SPACE or self._has_misjudged
         # The log stops before the engine loses the means to compact it, unless only deletions can help.
-        engine_fails = self.snapshot_fails or self._context.checkpoints_fail
+        # A single failure doesn't show that, because the next attempt gets more of the reserve.
+        engine_fails = self.snapshot_failures > 1 or self._context.checkpoints_fail
         is_stuck = engine_fails or log_files < (LOG_SEGMENTS - 1) * segment
         spared = 0 if is_stuck and self.is_denying() else for_engine
         # How much of its part a store has used is unknown, so a log that lacks its own may take it.

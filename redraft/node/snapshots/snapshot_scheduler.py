@@ -328,9 +328,13 @@ class SnapshotScheduler:
             self._retry_ms = self._context.now_ms() + RETRY_MS
             if (why := error.strerror or str(error)) != self._failure:
                 log.error("group %d: a snapshot could not be written, will retry: %s", group, why)
-            self._failure, room.snapshot_fails = why, error.errno in NO_SPACE
+            self._failure = why
+            if error.errno not in NO_SPACE:
+                room.snapshot_failures = 0
+            elif weight(replica) >= keys_weight:  # Otherwise the reserve was already that of a smaller file.
+                room.snapshot_failures += 1
             return
-        self._failure, room.snapshot_fails = "", False
+        self._failure, room.snapshot_failures = "", 0
         if not self._hosted.has(replica):
             self._store.discard(group, writer.path)
         elif self._store.add(builder.header, writer.path, writer.size):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from contextlib import closing
 from pathlib import Path
@@ -329,7 +330,7 @@ def test_large_reserve_is_held_on_an_ample_disk_and_released_if_writes_fail_ther
         room.measure()
     assert disk.held > snapshot_bytes * 15 // 16
     assert room.all_file_bytes == snapshot_bytes
-    room.snapshot_fails = True
+    room.snapshot_failures = 1
     node.context.scheduler.spawn(room.lend)  # A snapshot's failure says nothing about a later checkpoint.
     cluster.run(100)
     assert disk.held > snapshot_bytes * 15 // 16
@@ -391,6 +392,65 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
             job, done = jobs.pop(0)
             done(job())
     assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (6 << 20, 0)]
+
+
+def room_with_a_snapshot(cluster: Cluster, size: int) -> tuple[DiskRoom, AmpleDisk, SimpleNamespace]:
+    """Return the account, disk and log of a node that denies writes, and has nothing left but its reserve."""
+    disk, node = AmpleDisk(), cluster.nodes[1]
+    disk.space = 1 << 30
+    disk.free_bytes = lambda _directory=None: disk.space - disk.held
+    log = SimpleNamespace(options=WalOptions(4 << 20), disk_bytes=32 << 20, shortage_errno=int)
+    log.free_bytes, log.leave_free = disk.free_bytes, int
+    worker = SimpleNamespace(submit=lambda job, done, **_: done(job()))
+    store = SimpleNamespace(files=disk, newest={1: SimpleNamespace(size=2 * size)}, worker=worker)
+    room = DiskRoom(node.context, log, {1: node.replicas[1]}, store, Path("reserve"))
+    room.is_writing = room.is_denying = lambda: True
+    room.of_siblings, room.changed, room.file_bytes = int, int, lambda _replica: size
+    room.measure()
+    cluster.run(PLENTY_MS)
+    disk.space = disk.held
+    return room, disk, log
+
+
+@checks(storage_rules.RESERVE_OUTLASTS_FULL_DISKS)
+@pytest.mark.parametrize("failures", [0, 1])
+def test_snapshot_that_has_found_no_space_gets_the_part_of_the_log_too(failures: int) -> None:
+    """Writes that were under way have overdrawn the reserve a little, so its own part is too small."""
+    cluster, size = elected_cluster(), 40 << 20
+    room, disk, _ = room_with_a_snapshot(cluster, size)
+    disk.space = disk.held = disk.held - (2 << 20)
+    room.snapshot_failures = failures
+    for _ in range(3):
+        cluster.nodes[1].context.scheduler.spawn(room.lend, 1 << 20)
+        cluster.run(100)
+    assert (disk.free_bytes() >= size) == bool(failures)
+
+
+@pytest.mark.parametrize("failures", [1, 2])
+def test_log_gets_the_space_of_a_snapshot_only_after_the_retry_has_failed(failures: int) -> None:
+    size = 40 << 20
+    room, disk, log = room_with_a_snapshot(elected_cluster(), size)
+    room.snapshot_failures, log.shortage_errno = failures, lambda: errno.ENOSPC
+    for _ in range(5):
+        room.measure()
+        disk.space = disk.held
+    assert (disk.held >= size) == (failures == 1)
+
+
+@pytest.mark.parametrize(("shrinks", "failures"), [(False, 1), (True, 0)])
+def test_failure_of_a_snapshot_counts_unless_its_keys_were_deleted_meanwhile(
+    shrinks: bool, failures: int
+) -> None:
+    cluster = short_cluster()
+    node, files = cluster.nodes[1], cluster.snapshot_files[1]
+    for number in range(3):
+        cluster.call(1, [b"SET", b"%d" % number, bytes(3 << 20)], write=True)
+    files.capacity = 4 << 20
+    node.snapshots.make(node.replicas[1])
+    if shrinks:
+        cluster.ask(1, [b"DEL", b"0"], write=True)
+    assert cluster.run(2000, until=lambda: node.context.measurements.snapshots_failed)
+    assert node.room.snapshot_failures == failures
 
 
 def room_with_stores(cluster: Cluster, usages: list[Usage]) -> tuple[DiskRoom, AmpleDisk]:
