@@ -51,6 +51,8 @@ MEMTABLES_SHARE: Final = 64
 MEMTABLES_BYTES_MIN: Final = 2 << 20
 SHRUNK_SHARE: Final = 64
 """A short node replaces a snapshot if the next one would be smaller by 1/SHRUNK_SHARE."""
+REGROWTH_SEGMENTS: Final = 3
+"""A shrunk snapshot may grow again by this many log segments before it is replaced, even on a short node."""
 KEY_BYTES: Final = 8
 """The bytes that a snapshot takes for each key, beside its name and value."""
 PLENTY_FACTOR: Final = 8
@@ -259,7 +261,7 @@ class DiskRoom:
         segment = options.next_segment_bytes(log_files)
         start = options.first_segment_bytes * (2 + len(self._replicas) // STORES_PER_SEGMENT)
         for_log = min(max(LOG_SEGMENTS * segment - log_files, segment), 2 * segment)
-        engines = _Engines(self, self._replicas, self._snapshot_bytes)
+        engines = _Engines(self, self._replicas, self._snapshot_bytes, REGROWTH_SEGMENTS * segment)
         has_plenty = free > PLENTY_FACTOR * (start + for_log + engines.needed_bytes)
         for_engine = max(engines.needed_bytes - self.written_bytes * (not has_plenty), 0)
         for_engine += start // METADATA_SHARE * engines.has_stores
@@ -327,7 +329,11 @@ class _Engines:
     """The sizes of all replicas' states.  One group at a time writes a snapshot or a checkpoint."""
 
     def __init__(
-        self, room: DiskRoom, replicas: Mapping[int, Replica], snapshot_bytes: Callable[[Replica], int]
+        self,
+        room: DiskRoom,
+        replicas: Mapping[int, Replica],
+        snapshot_bytes: Callable[[Replica], int],
+        regrowth_bytes: int,
     ) -> None:
         self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
         self.has_stores = self.are_compacting = False
@@ -336,7 +342,7 @@ class _Engines:
         for replica in replicas.values():
             if (engine := replica.disk) is None:
                 old, new = snapshot_bytes(replica), room.file_bytes(replica)
-                growth, working = growth + max(new - old, 0), max(working, min(old, new))
+                growth, working = growth + max(new - old, 0), max(working, min(old, new + regrowth_bytes))
                 self.snapshot_bytes += new
                 continue
             usage = engine.store.usage(engine.unstored_bytes)

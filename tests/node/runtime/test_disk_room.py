@@ -394,7 +394,9 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
     assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (6 << 20, 0)]
 
 
-def room_with_a_snapshot(cluster: Cluster, size: int) -> tuple[DiskRoom, AmpleDisk, SimpleNamespace]:
+def room_with_a_snapshot(
+    cluster: Cluster, size: int, next_size: int = 0
+) -> tuple[DiskRoom, AmpleDisk, SimpleNamespace]:
     """Return the account, disk and log of a node that denies writes, and has nothing left but its reserve."""
     disk, node = AmpleDisk(), cluster.nodes[1]
     disk.space = 1 << 30
@@ -402,10 +404,10 @@ def room_with_a_snapshot(cluster: Cluster, size: int) -> tuple[DiskRoom, AmpleDi
     log = SimpleNamespace(options=WalOptions(4 << 20), disk_bytes=32 << 20, shortage_errno=int)
     log.free_bytes, log.leave_free = disk.free_bytes, int
     worker = SimpleNamespace(submit=lambda job, done, **_: done(job()))
-    store = SimpleNamespace(files=disk, newest={1: SimpleNamespace(size=2 * size)}, worker=worker)
+    store = SimpleNamespace(files=disk, newest={1: SimpleNamespace(size=size)}, worker=worker)
     room = DiskRoom(node.context, log, {1: node.replicas[1]}, store, Path("reserve"))
     room.is_writing = room.is_denying = lambda: True
-    room.of_siblings, room.changed, room.file_bytes = int, int, lambda _replica: size
+    room.of_siblings, room.changed, room.file_bytes = int, int, lambda _replica: next_size or size
     room.measure()
     cluster.run(PLENTY_MS)
     disk.space = disk.held
@@ -424,6 +426,15 @@ def test_snapshot_that_has_found_no_space_gets_the_part_of_the_log_too(failures:
         cluster.nodes[1].context.scheduler.spawn(room.lend, 1 << 20)
         cluster.run(100)
     assert (disk.free_bytes() >= size) == bool(failures)
+
+
+@pytest.mark.parametrize(("next_mib", "held_mib"), [(100, 100), (95, 100), (60, 72), (120, 120)])
+def test_reserve_lets_a_shrunk_snapshot_grow_again_by_what_the_log_can_take(
+    next_mib: int, held_mib: int
+) -> None:
+    """Only that snapshot frees the space of deleted keys, and a node that is short alone gets new ones."""
+    _, disk, _ = room_with_a_snapshot(elected_cluster(), 100 << 20, next_mib << 20)
+    assert disk.held >> 20 == held_mib + 12
 
 
 @pytest.mark.parametrize("failures", [1, 2])
