@@ -215,21 +215,23 @@ class DiskRoom:
 
         Without `to_compactions`, the file keeps their share, because another program may take what is free.
         UNLIMITED means that a write has failed.  If it had its part already, it gets the compactions' share
-        too, and after that all but a start's.
+        too, and after that all but a start's.  A snapshot that is retried gets as much if it lacks `size`.
+        After two failures it does so in any case, because a quota hides the lack.
         The file grows again once the node has stopped writing.
         """
         # The file may be about to take the free space, or to release it for another task.
         wait_until(lambda: not self._is_resizing)
-        size = UNLIMITED if size and self.snapshot_failures else size
+        failures = self.snapshot_failures if size else 0
+        size = UNLIMITED if failures > 1 else size
         to_compactions |= not self._compaction_bytes or (self._is_lending and size == UNLIMITED)
         has_it = self._lends_to_compactions if to_compactions else self._is_lending
-        if self._path is None or (has_it and size != UNLIMITED):
+        if self._path is None or (has_it and size != UNLIMITED and not failures):
             return
-        self._has_misjudged |= has_it
         with suppress(OSError):
             part = self._engine_bytes - self._compaction_bytes * (not to_compactions)
             if self._store.files.free_bytes(self._path.parent) >= (size or part):
                 return
+        self._has_misjudged |= has_it
         self._is_lending, self._lends_to_compactions = True, to_compactions
         if (smaller := self._account()) is not None:
             reached("a node writes into its reserve")

@@ -331,6 +331,10 @@ def test_large_reserve_is_held_on_an_ample_disk_and_released_if_writes_fail_ther
     assert disk.held > snapshot_bytes * 15 // 16
     assert room.all_file_bytes == snapshot_bytes
     room.snapshot_failures = 1
+    node.context.scheduler.spawn(room.lend, 1)  # The disk may have been full only for a moment.
+    cluster.run(100)
+    assert disk.held > snapshot_bytes * 15 // 16
+    room.snapshot_failures = 2
     node.context.scheduler.spawn(room.lend)  # A snapshot's failure says nothing about a later checkpoint.
     cluster.run(100)
     assert disk.held > snapshot_bytes * 15 // 16
@@ -423,7 +427,7 @@ def test_snapshot_that_has_found_no_space_gets_the_part_of_the_log_too(failures:
     disk.space = disk.held = disk.held - (2 << 20)
     room.snapshot_failures = failures
     for _ in range(3):
-        cluster.nodes[1].context.scheduler.spawn(room.lend, 1 << 20)
+        cluster.nodes[1].context.scheduler.spawn(room.lend, size)
         cluster.run(100)
     assert (disk.free_bytes() >= size) == bool(failures)
 
