@@ -39,4 +39,4 @@ def test_through_failovers(name: str, is_spread: bool, tmp_path: Path) -> None:
         restart_in_turn(program, servers.cluster)
         program.finish()
     print(*program.notes, sep="\n")
-    assert program.faults == []
+    assert program.faults == [], program.report()

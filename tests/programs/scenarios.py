@@ -64,6 +64,14 @@ class Program:
     def _tail(self) -> str:
         return "\n".join([*self.faults, self._log.read_text(errors="replace")[-4000:]])
 
+    def report(self) -> str:
+        """Return the faults, and the errors that the libraries have reported in the faulty scenarios."""
+        names = tuple({each.split()[0] for each in self.faults})
+        errors = [
+            each for each in self._log.read_text(errors="replace").splitlines() if each.startswith(names)
+        ]
+        return "\n".join([*self.faults, *errors])
+
     def _runs(self) -> bool:
         assert self._process.poll() is None, f"The program has exited.\n{self._tail()}"
         return True

@@ -1,6 +1,7 @@
 package programs;
 
 import java.util.List;
+import redis.clients.jedis.AbstractPipeline;
 import redis.clients.jedis.RedisClusterClient;
 import redis.clients.jedis.Response;
 import redis.clients.jedis.UnifiedJedis;
@@ -33,7 +34,7 @@ record JedisCounter(UnifiedJedis client) implements Counts.Counter {
     }
     List<Response<Long>> replies;
     if (round % 3 == 1 || client instanceof RedisClusterClient) {
-      try (var pipeline = client.pipelined()) {
+      try (var pipeline = pipelined()) {
         replies = keys.stream().map(key -> pipeline.incrBy(key, step)).toList();
       }
     } else {
@@ -43,6 +44,17 @@ record JedisCounter(UnifiedJedis client) implements Counts.Counter {
       }
     }
     return replies.stream().map(Response::get).toList();
+  }
+
+  /**
+   * Jedis 8.0 normally reads from a cluster's nodes in several threads. If one connection breaks, another can
+   * then return to the pool with unread replies, which later commands take for their own.
+   */
+  private AbstractPipeline pipelined() {
+    if (client instanceof RedisClusterClient cluster) {
+      return cluster.pipelined(new SameThread());
+    }
+    return client.pipelined();
   }
 
   @Override
