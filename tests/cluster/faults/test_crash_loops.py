@@ -166,7 +166,8 @@ def test_group_goes_on_without_the_request_that_crashes_all_nodes(tmp_path, redr
 
         def is_archived():
             text = redraft(None, "backup", "verify", full, "--archive", archive)
-            return parse_time(text.split()[-1].rstrip(".")) > moment * 1000
+            result, _, warning = text.partition("Warning:")  # A group may have had no leader at the restart.
+            return not warning and parse_time(result.split()[-1].rstrip(".")) > moment * 1000
 
         eventually(is_archived, what="the archive has the entry")
         for source in ([later], [full, "--archive", archive, "--to", moment]):

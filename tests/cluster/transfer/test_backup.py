@@ -67,7 +67,9 @@ def test_restore_to_the_moment_before_a_flush(tmp_path, capsys):
 
         def is_archived():
             code, text = redraft("backup", "verify", backup, "--archive", archive)
-            return code == 0 and parse_time(text.split()[-1].rstrip(".")) > (moment + 0.1) * 1000
+            if code or "Warning:" in text:  # A group may have had no leader at the restart.
+                return False
+            return parse_time(text.split()[-1].rstrip(".")) > (moment + 0.1) * 1000
 
         wait_until(is_archived, timeout_s=30, what="the archive has that moment")
 
