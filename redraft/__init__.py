@@ -6,4 +6,4 @@ The package contains a pytest plugin.  The marker PYTEST_DONT_REWRITE keeps pyte
 package was imported before pytest started.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"

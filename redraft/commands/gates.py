@@ -397,3 +397,5 @@ DISK_DENIAL: Final[Peers] = RELEASE_0_9
 whole reserve in a file."""
 REPLICA_ROOM_REPORTS: Final[Peers] = RELEASE_0_9
 """A load report says how large a new replica the node would accept."""
+
+# ---- release 0.10 ----

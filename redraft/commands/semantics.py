@@ -21,6 +21,7 @@ RELEASE_0_6: Final = 9
 RELEASE_0_7: Final = 10
 RELEASE_0_8: Final = 11
 RELEASE_0_9: Final = 12
+RELEASE_0_10: Final = 13
 
 RELEASED: Final = (
     RELEASE_0_1,
@@ -32,6 +33,7 @@ RELEASED: Final = (
     RELEASE_0_7,
     RELEASE_0_8,
     RELEASE_0_9,
+    RELEASE_0_10,
 )
 """All semantics versions, oldest first.  No release used the numbers in between."""
 OLDEST: Final = RELEASED[0]

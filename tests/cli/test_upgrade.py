@@ -27,7 +27,7 @@ def balancer(turns, old_release):
     class Node(socketserver.BaseRequestHandler):
         def handle(self):
             number, reader = next(numbers), hiredis.Reader()
-            releases = ["0.9.0" if number == 1 or old_release else "", old_release, old_release]
+            releases = ["0.10.0" if number == 1 or old_release else "", old_release, old_release]
             rows = [NodeRow(at, address=closed, release=each) for at, each in enumerate(releases, 1)]
             while data := self.request.recv(1000):
                 reader.feed(data)
