@@ -1,6 +1,6 @@
 """Tests of compatibility with earlier releases.
 
-This package checks releases 0.1 to 0.8.  Their log entries must give the same replies and digests
+This package checks releases 0.1 to 0.9.  Their log entries must give the same replies and digests
 today, their data directories must open on every engine, and their backups must restore.  Campaigns also run
 their nodes beside today's.  The tests take each release's code from the Git history.
 

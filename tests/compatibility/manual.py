@@ -15,7 +15,7 @@ SKIPPED = {
     "needs containers": r"^(docker|helm|kubectl) |^\S+/containers\.md$",
     "administers the machine": r"^(sudo|systemctl|useradd|chown|ln|cp) |^install .* -o |/etc/default/",
     "installs or builds": r"\b(pip|npm) (install|wheel) |-m venv |bin/activate$|^deploy/|SHA256SUMS",
-    "is for contributors": r"^(pytest|ruff|mypy|python -m|redraft simulate|tests/|bash .ci/)",
+    "is for contributors": r"^((\w+=\S+ )?pytest|ruff|mypy|python -m|redraft simulate|tests/|bash .ci/)",
     "needs another host": r"s3://|^export AWS_",
     "needs two releases": r"^redraft upgrade hold ",
     "needs a terminal": r"^redraft top |--duration 0",

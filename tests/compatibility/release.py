@@ -24,6 +24,7 @@ COMMITS = {
     "0.6": "cdb6ce68",
     "0.7": "f614b333",
     "0.8": "fd545aaa",
+    "0.9": "2964c05b",
 }
 COMMIT = COMMITS["0.1"]
 ROOT = Path(__file__).resolve().parents[2]

@@ -73,7 +73,7 @@ def await_switch(cluster):
     wait_until(lambda: status(cluster, node)["semantics"] == NEWEST, timeout_s=WAIT_S, what="the switch")
 
 
-@pytest.fixture(params=["0.4", "0.5", "0.6", "0.7", "0.8"])
+@pytest.fixture(params=["0.4", "0.5", "0.6", "0.7", "0.8", "0.9"])
 def old(code_of, request):
     release.build(code := code_of(request.param))
     return code

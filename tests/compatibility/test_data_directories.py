@@ -69,6 +69,7 @@ def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) ->
 @pytest.mark.parametrize(
     "name",
     [
+        "0.9-rocksdb-stopped",
         "0.8-rocksdb-stopped",
         "0.7-rocksdb-stopped",
         "0.6-rocksdb-stopped",

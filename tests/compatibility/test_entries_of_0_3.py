@@ -63,7 +63,7 @@ SUBJECTS = {
 NOT_IN_ENTRIES = {b"MULTI", b"EXEC", b"EVAL", b"CLUSTERSCAN"}
 
 
-@pytest.fixture(scope="module", params=["0.3", "0.4", "0.5", "0.6", "0.7", "0.8"])
+@pytest.fixture(scope="module", params=["0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9"])
 def recorder(request: pytest.FixtureRequest, code_of: Callable[[str], Path]) -> Iterator[EntryRecorder]:
     with EntryRecorder(code_of(request.param), request.param) as started:
         yield started

@@ -111,7 +111,7 @@ def test_store_goes_back_and_forth_without_a_snapshot(
 
 
 @EACH_ENGINE
-@pytest.mark.parametrize("number", ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8"])
+@pytest.mark.parametrize("number", ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9"])
 def test_all_nodes_up_and_back_and_up_for_good(
     code_of: Callable[[str], Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: str, engine: str
 ) -> None:
@@ -181,8 +181,8 @@ def test_scripts_count_once_through_an_upgrade(
 
 def test_upgrade_is_held_rolled_back_and_finished(code_of: Callable[[str], Path], tmp_path: Path) -> None:
     """The commands work at a node of either release, and the hold outlasts the rollback."""
-    release.build(code_of("0.8"))
-    with MixedCluster(tmp_path, code_of("0.8")) as cluster:
+    release.build(code_of("0.9"))
+    with MixedCluster(tmp_path, code_of("0.9")) as cluster:
         first, _, last = cluster.nodes
 
         def said(*words: str) -> str:
@@ -205,12 +205,12 @@ def test_upgrade_is_held_rolled_back_and_finished(code_of: Callable[[str], Path]
 
 def test_way_back_after_the_switch_is_a_restore(code_of: Callable[[str], Path], tmp_path: Path) -> None:
     """Today's `restore` writes a backup and an archive of today's semantics into the last release."""
-    release.build(code_of("0.8"))
+    release.build(code_of("0.9"))
     archive, backup = str(tmp_path / "archive"), str(tmp_path / "backup")
     with Cluster(tmp_path / "new", settings={"REDRAFT_ARCHIVE_DIR": archive}) as new:
         new.admin(new.nodes[0], "backup", backup + "-empty").check_returncode()
         with new.client(0, protocol=2) as client:
-            contents.write(client, "0.8")
+            contents.write(client, "0.9")
             written = contents.read(contents.raw(client))
         new.admin(new.nodes[0], "backup", backup).check_returncode()
         for node in new.nodes:
@@ -219,12 +219,12 @@ def test_way_back_after_the_switch_is_a_restore(code_of: Callable[[str], Path], 
         ("one", [backup]),
         ("two", [backup + "-empty", "--archive", archive, "--to", "latest"]),
     ):
-        with MixedCluster(tmp_path / name, code_of("0.8")) as old:
+        with MixedCluster(tmp_path / name, code_of("0.9")) as old:
             restored = old.admin(old.nodes[0], "restore", *words)
             assert restored.returncode == 0, restored.stderr
             with old.client(0, protocol=2) as client:
                 found = contents.read(contents.raw(client), written)
-                contents.check_index(client, "0.8")
+                contents.check_index(client, "0.9")
         assert contents.as_dumped(found) == contents.as_dumped(written)
 
 

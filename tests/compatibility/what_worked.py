@@ -31,7 +31,9 @@ pytestmark = [pytest.mark.live, pytest.mark.timeout(3600)]
 IS_WHOLE = bool(campaign.times())
 RELEASES = list(release.COMMITS)[0 if IS_WHOLE else -2 :]
 SHORT_SCENES = ("new_cluster", "backups", "security")
-EXAMPLES_MIN = {"0.1": 21, "0.2": 72, "0.3": 134, "0.4": 145, "0.5": 147, "0.6": 147, "0.7": 145, "0.8": 147}
+EXAMPLES_MIN = {
+    "0.1": 21, "0.2": 72, "0.3": 134, "0.4": 145, "0.5": 147, "0.6": 147, "0.7": 145, "0.8": 147, "0.9": 123,
+}  # fmt: skip
 """How many examples of each manual the campaign must run."""
 SHORT_EXAMPLES_MIN = 50
 EXAMPLE_FLOOR_S, REQUEST_FLOOR_S, SMALL_NODE_FLOOR_S = 3.0, 0.03, 0.5

@@ -70,6 +70,11 @@ WAYS_TO_END = {
     "0.8-btree-stopped": ("0.8", "btree", "stop"),
     "0.8-rocksdb-stopped": ("0.8", "rocksdb", "stop"),
     "0.8-rocksdb-killed": ("0.8", "rocksdb", "kill"),
+    "0.9-hash-killed": ("0.9", "hash", "kill"),
+    "0.9-hash-stopped": ("0.9", "hash", "stop"),
+    "0.9-btree-stopped": ("0.9", "btree", "stop"),
+    "0.9-rocksdb-stopped": ("0.9", "rocksdb", "stop"),
+    "0.9-rocksdb-killed": ("0.9", "rocksdb", "kill"),
 }
 WITH_BACKUP = (
     "0.2-hash-stopped",
@@ -80,6 +85,8 @@ WITH_BACKUP = (
     "0.7-hash-stopped",
     "0.8-hash-stopped",
     "0.8-rocksdb-stopped",
+    "0.9-hash-stopped",
+    "0.9-rocksdb-stopped",
 )
 """These also have a backup that lacks the last write, and the log archive that has it.
 
