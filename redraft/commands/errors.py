@@ -36,6 +36,9 @@ TOO_LONG: Final = b"ERR string exceeds maximum allowed size (proto-max-bulk-len)
 OVER_MEMORY: Final = b"OOM command not allowed when used memory > 'maxmemory'."
 FULL_INDEXES: Final = b"OOM command not allowed while the search indexes fill their share of 'memory_budget'."
 LOADING: Final = b"LOADING The standby is loading the data of its source"
+SWITCHED_OVER: Final = (
+    b"MASTERDOWN This cluster is outdated, because it was switched to its standby: connect to the new primary"
+)
 ROLE_CHANGED: Final = b"TRYAGAIN The cluster's role has changed meanwhile. Not executed"
 READ_ONLY: Final = b"READONLY You can't write against a read only replica."
 CROSSSLOT: Final = b"CROSSSLOT Keys in request don't hash to the same slot"
@@ -93,9 +96,9 @@ NOT_EXECUTED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN", b"-MISCONF", b"-OOM")
 
 SERVER_CODES: Final = frozenset((
     b"BUSY", b"BUSYGROUP", b"BUSYKEY", b"CLUSTERDOWN", b"CROSSSLOT", b"DENIED", b"ERR", b"EXECABORT", b"GONE",
-    b"INVALIDOBJ", b"IOERR", b"LOADING", b"MISCONF", b"MOVED", b"NOAUTH", b"NOGROUP", b"NOMASTERLINK",
-    b"NOPERM", b"NOPROTO", b"NOQUORUM", b"NOSCRIPT", b"NOTBUSY", b"NOTOWNER", b"OOM", b"READONLY", b"TIMEOUT",
-    b"TRYAGAIN", b"UNBLOCKED", b"WRONGPASS", b"WRONGTYPE",
+    b"INVALIDOBJ", b"IOERR", b"LOADING", b"MASTERDOWN", b"MISCONF", b"MOVED", b"NOAUTH", b"NOGROUP",
+    b"NOMASTERLINK", b"NOPERM", b"NOPROTO", b"NOQUORUM", b"NOSCRIPT", b"NOTBUSY", b"NOTOWNER", b"OOM",
+    b"READONLY", b"TIMEOUT", b"TRYAGAIN", b"UNBLOCKED", b"WRONGPASS", b"WRONGTYPE",
 ))  # fmt: skip
 """The codes of the server's own errors, as opposed to those that scripts invent."""
 

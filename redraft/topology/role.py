@@ -41,6 +41,11 @@ class ClusterRole(msgspec.Struct, frozen=True, omit_defaults=True):
     def name(self) -> str:
         return "standby" if self.is_standby else "primary"
 
+    @property
+    def is_retired(self) -> bool:
+        """Whether a switch has replaced this primary, so that its data may be outdated."""
+        return self.owner == RETIRED
+
     def may_write(self, owner: str) -> bool:
         """Return whether a connection may write.  `owner` is the standby owner it attached as, or ""."""
         return owner == (self.owner if self.is_standby else "")

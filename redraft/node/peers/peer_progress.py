@@ -98,13 +98,17 @@ class PeerProgress:
         indexes[TOPOLOGY_GROUP] = min(indexes[TOPOLOGY_GROUP], self._adopted_index())
         config = self._context.config
         port = config.sentinel_replica_port if config.sentinel_port else 0
+        shift = config.announced.client_port - config.port
+        if not config.plain_ports and config.tls_ports is not None:
+            shift = config.tls_ports.announced.client_port - config.tls_port
         return ProgressReply(
             indexes,
             config.sentinel_port,
-            port and port + config.announced.client_port - config.port,
+            port and port + shift,
             self.index_states(),
             is_staying=not self._is_in_force(self._announced_ms),
             has_reserved_stop=self.has_reserved_stop,
+            port_shift=shift,
         )
 
     def _send_commit_indexes(self) -> None:

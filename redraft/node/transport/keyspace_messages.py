@@ -107,6 +107,8 @@ class ProgressReply(msgspec.Struct, array_like=True):
     """Whether the sender has announced no wish to stop.  Releases before 0.9 omit and ignore this field."""
     has_reserved_stop: bool = False
     """Whether the sender may stop at any moment.  Releases before 0.9 omit and ignore this field."""
+    port_shift: int = 0
+    """The announced Sentinel ports minus the real ones.  Releases before 0.10 omit and ignore this field."""
 
 
 class SplitQuestion(msgspec.Struct, array_like=True):

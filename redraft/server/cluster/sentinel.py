@@ -11,15 +11,20 @@ explicitly, and is otherwise advertised with its client port.
 
 The processes of a machine share these ports, so a Sentinel instance is really a machine.  Each machine is
 listed once, under its first process, and is up while any of its processes answers.
+
+Replies and events name the addresses of the client's `Audience`, as cluster replies do.  The announced
+Sentinel ports keep their offsets from the announced client port.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
 from redraft.base.address import Audience
 from redraft.base.apply_format import TOPOLOGY_VOTERS_MAX
+from redraft.base.limits import PORT_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.errors import subcommand_syntax, unknown_command, wrong_arity
 from redraft.commands.gates import SENTINEL_REPLICA_PORTS
@@ -56,6 +61,12 @@ _HELP: Final = (
 )
 
 
+def _shown_port(port: int, ports: ProgressReply, audience: Audience) -> int:
+    """Return the number by which an audience reaches one of a peer's two Sentinel ports."""
+    announced = port + ports.port_shift
+    return announced if audience is not Audience.DIRECT and 0 < announced <= PORT_MAX else port
+
+
 class SentinelReplicaPort(ClientPort):
     """A client port that reports the replica role to Sentinel clients, but still accepts writes."""
 
@@ -70,11 +81,12 @@ class SentinelPort(ClientPort):
     def __init__(self, node: NodeApi, leaders: KnownLeaders) -> None:
         super().__init__(leaders, node.config.proto_max_bulk_len)
         self._node = node
-        self.channels = Channels()
+        self.channels: defaultdict[Audience, Channels] = defaultdict(Channels)
         self._last_leader: Member | None = None
         # The ports that each node last reported, even if it is down.
         self._ports: dict[int, ProgressReply] = {}
-        self._announced: dict[str, bool] = {}  # Maps each instance, as events name it, to whether it is up.
+        # Maps each instance, as the events for an audience name it, to whether it is up.
+        self._announced: dict[Audience, dict[str, bool]] = {}
         self._members: Sequence[Member] = ()
         self._processes: dict[int, list[Member]] = {}
 
@@ -101,9 +113,18 @@ class SentinelPort(ClientPort):
         return self._last_leader or self._own
 
     @property
-    def master_address(self) -> tuple[str, str]:
-        """The host and port of the master.  During an election, this is the previous master."""
-        return self._address(self._master)
+    def _audiences(self) -> tuple[Audience, ...]:
+        """The audiences that this port's clients can belong to."""
+        config = self._node.config
+        if not config.plain_ports:
+            return (Audience.TLS,)
+        return (
+            (Audience.ANNOUNCED, Audience.DIRECT) if config.announce_to == "host" else (Audience.ANNOUNCED,)
+        )
+
+    def master_address(self, audience: Audience) -> tuple[str, str]:
+        """Return the host and port of the master.  During an election, this is the previous master."""
+        return self._address(self._master, audience)
 
     @property
     def names_client_ports(self) -> bool:
@@ -114,7 +135,8 @@ class SentinelPort(ClientPort):
         """Publish Sentinel events for nodes that have changed, and ask new nodes for their ports."""
         if self._node.config.sentinel_port:
             self._update()
-            self.channels.changed.clear()  # Subscriptions to Sentinel channels aren't sent to peers.
+            for channels in self.channels.values():
+                channels.changed.clear()  # Subscriptions to Sentinel channels aren't sent to peers.
             if len(self._ports) < len(self._node.members):
                 self.ask_for_ports()
 
@@ -128,33 +150,36 @@ class SentinelPort(ClientPort):
         node, old = self._node, self._master
         known = self._ports | node.progress.replies
         self._ports = {each.node_id: known[each.node_id] for each in node.members if each.node_id in known}
-        self._announce_instances()
+        for audience in self._audiences:
+            self._announce_instances(audience)
         self._last_leader = self._leader() or self._last_leader
         if self._master.node_id != old.node_id:
-            words = (self._node.config.sentinel_master_name, *self._address(old), *self.master_address)
-            self._publish("+switch-master", " ".join(words))
-            self._announce_instances()
+            for audience in self._audiences:
+                addresses = (*self._address(old, audience), *self.master_address(audience))
+                message = " ".join((node.config.sentinel_master_name, *addresses))
+                self._publish("+switch-master", message, audience)
+                self._announce_instances(audience)
 
-    def _announce_instances(self) -> None:
+    def _announce_instances(self, audience: Audience) -> None:
         """Publish events for instances that have appeared, gone down or come back.
 
         A replica's name ends with its master's name, so all replicas are announced again after a switch.
         """
-        master = " ".join((self._node.config.sentinel_master_name, *self.master_address))
+        master = " ".join((self._node.config.sentinel_master_name, *self.master_address(audience)))
         instances = {f"master {master}": self._answers(self._master)}
-        for each in (*self._replicas(), *self._other_sentinels()):
+        for each in (*self._replicas(audience), *self._other_sentinels(audience)):
             name = f"{each['role-reported']} {each['name']} {each['ip']} {each['port']} @ {master}"
             instances[name] = "s_down" not in each["flags"]
-        before, self._announced = self._announced, instances
+        before, self._announced[audience] = self._announced.get(audience, {}), instances
         for name, answers in instances.items():
             role = name.partition(" ")[0]
             if name not in before and role != "master":
-                self._publish(f"+{role}", name)
+                self._publish(f"+{role}", name, audience)
             if answers != before.get(name, True):
-                self._publish("-sdown" if answers else "+sdown", name)
+                self._publish("-sdown" if answers else "+sdown", name, audience)
 
-    def _publish(self, event: str, message: str) -> None:
-        self.channels.publish(event.encode(), message.encode())
+    def _publish(self, event: str, message: str, audience: Audience) -> None:
+        self.channels[audience].publish(event.encode(), message.encode())
 
     def _leader(self) -> Member | None:
         leader = self._node.reachability.leader_of(TOPOLOGY_GROUP)
@@ -179,8 +204,7 @@ class SentinelPort(ClientPort):
     def _answers(self, member: Member) -> bool:
         return self._contact(member).answers
 
-    def _address(self, member: Member) -> tuple[str, str]:
-        audience = Audience.ANNOUNCED if self._node.config.plain_ports else Audience.TLS
+    def _address(self, member: Member, audience: Audience) -> tuple[str, str]:
         shown = endpoints(member, self.leaders.tls_ports, audience)
         return shown.host, str(shown.client_port)
 
@@ -189,7 +213,7 @@ class SentinelPort(ClientPort):
         if words[0].lower() not in _ALLOWED:
             raise CommandError(unknown_command(words))
 
-    def execute(self, words: list[bytes]) -> Value:
+    def execute(self, words: list[bytes], audience: Audience) -> Value:
         """Execute INFO, ROLE or SENTINEL as a Sentinel would.  May raise CommandError."""
         name = self._node.config.sentinel_master_name
         self._update()
@@ -197,7 +221,7 @@ class SentinelPort(ClientPort):
             case [b"role"], _:
                 return ["sentinel", [name]]
             case [b"info", *_], _:
-                return self._info()
+                return self._info(audience)
             case [_], _:
                 raise CommandError(wrong_arity(b"sentinel"))
             case [_, b"help"], []:
@@ -205,28 +229,28 @@ class SentinelPort(ClientPort):
             case [_, b"myid"], []:
                 return self._own.hex_id
             case [_, b"masters"], []:
-                return [self._describe_master()]
+                return [self._describe_master(audience)]
             case [_, b"get-master-addr-by-name"], [asked]:
-                return self.master_address if asked == name.encode() else None
+                return self.master_address(audience) if asked == name.encode() else None
             case [_, b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum"], [asked] if (
                 asked != name.encode()
             ):
                 raise CommandError("ERR No such master with that name")
             case [_, b"master"], [_]:
-                return self._describe_master()
+                return self._describe_master(audience)
             case [_, b"replicas" | b"slaves"], [_]:
-                return self._replicas()
+                return self._replicas(audience)
             case [_, b"sentinels"], [_]:
-                return self._other_sentinels()
+                return self._other_sentinels(audience)
             case [_, b"ckquorum"], [_]:
                 if self._leader() is None:
                     raise CommandError("NOQUORUM This node knows of no leader with a quorum")
-                usable = sum(each["flags"] == "sentinel" for each in self._other_sentinels())
+                usable = sum(each["flags"] == "sentinel" for each in self._other_sentinels(audience))
                 return Status(f"OK {usable + 1} usable Sentinels")
         raise CommandError(subcommand_syntax(words[0].upper(), words[1]))
 
-    def _describe(self, member: Member, role: str, *, port: int = 0) -> dict[str, str]:
-        host, client_port = self._address(member)
+    def _describe(self, member: Member, role: str, audience: Audience, *, port: int = 0) -> dict[str, str]:
+        host, client_port = self._address(member, audience)
         contact = self._contact(member)
         return {
             "name": f"{host}:{port or client_port}",
@@ -239,20 +263,22 @@ class SentinelPort(ClientPort):
             **({} if contact.answers else {"s-down-time": str(int(contact.silent_ms))}),
         }
 
-    def _describe_master(self) -> dict[str, str]:
+    def _describe_master(self, audience: Audience) -> dict[str, str]:
         count = len(self._machines())
-        return self._describe(self._master, "master") | {
+        return self._describe(self._master, "master", audience) | {
             "name": self._node.config.sentinel_master_name,
             "config-epoch": str(self._node.cluster.epoch),
-            "num-slaves": str(len(self._replicas())),
-            "num-other-sentinels": str(len(self._other_sentinels())),
+            "num-slaves": str(len(self._replicas(audience))),
+            "num-other-sentinels": str(len(self._other_sentinels(audience))),
             "quorum": str(min(count, TOPOLOGY_VOTERS_MAX) // 2 + 1),
         }
 
-    def _replicas(self) -> list[dict[str, str]]:
-        host, master_port = self.master_address
+    def _replicas(self, audience: Audience) -> list[dict[str, str]]:
+        host, master_port = self.master_address(audience)
         return [
-            self._describe(each, "slave", port=port)
+            self._describe(
+                each, "slave", audience, port=port and _shown_port(port - ports.port_shift, ports, audience)
+            )
             | {
                 "master-link-status": "ok" if self._answers(each) else "err",
                 "master-host": host,
@@ -263,9 +289,9 @@ class SentinelPort(ClientPort):
             if (port := ports.sentinel_replica_port) or self.names_client_ports
         ]
 
-    def _other_sentinels(self) -> list[dict[str, str]]:
+    def _other_sentinels(self, audience: Audience) -> list[dict[str, str]]:
         return [
-            self._describe(each, "sentinel", port=ports.sentinel_port)
+            self._describe(each, "sentinel", audience, port=_shown_port(ports.sentinel_port, ports, audience))
             for each, ports in self._machines_but(self._own)
             if ports.sentinel_port
         ]
@@ -279,12 +305,12 @@ class SentinelPort(ClientPort):
         best = max(known, key=self._is_usable, default=0)
         return self._ports.get(best, _NO_PORTS)
 
-    def _info(self) -> Text:
-        shown = self._describe_master()
+    def _info(self, audience: Audience) -> Text:
+        shown = self._describe_master(audience)
         return Text(
             f"# Server\r\nredis_version:{versions(self._node.semantics).redis}\r\nredis_mode:sentinel\r\n\r\n"
             f"# Sentinel\r\nsentinel_masters:1\r\nsentinel_tilt:0\r\nmaster0:name={shown['name']},"
             f"status={'ok' if self._answers(self._master) else 'sdown'},"
             f"address={shown['ip']}:{shown['port']},"
-            f"slaves={shown['num-slaves']},sentinels={len(self._other_sentinels()) + 1}\r\n"
+            f"slaves={shown['num-slaves']},sentinels={len(self._other_sentinels(audience)) + 1}\r\n"
         )

@@ -13,7 +13,7 @@ from typing import Final
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import Denial, Reason, User, command_of
-from redraft.commands.errors import LOADING, READ_ONLY, exec_aborted
+from redraft.commands.errors import LOADING, READ_ONLY, SWITCHED_OVER, exec_aborted
 from redraft.commands.table.all_commands import COMMAND_IDS, ids_of
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.access.logins import NO_LOGIN
@@ -21,7 +21,7 @@ from redraft.server.clients.waiting import BlockedOn, Postponed, Wait, keep_wait
 from redraft.server.cluster import sentinel
 from redraft.server.node_commands.connection import check_auth, credentials
 from redraft.server.protocol.resp_encoder import encode
-from redraft.server.sessions import authentication
+from redraft.server.sessions import authentication, standby
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
 from redraft.topology.users import DEFAULT_USER
@@ -61,7 +61,9 @@ def check(connection: Session, request: bytes, number: int) -> bytes | Postponed
             needs_login = connection.user is None and not authentication.is_open_sentinel(connection)
             if words[0].lower() in sentinel.OWN_COMMANDS:  # Any user may ask where to connect.
                 instead = _check_login(connection, [b"PING"]) if needs_login else None
-                return instead or encode(front.sentinel_port.execute(words), connection.proto)
+                return instead or encode(
+                    front.sentinel_port.execute(words, connection.audience), connection.proto
+                )
             if connection.user is None and not needs_login and command_of(words).open_on_sentinel:
                 return None
         if (connection.user is None or number in LOGINS) and (instead := _check_login(connection, words)):
@@ -157,6 +159,8 @@ def _waits_for_role(connection: Session, words: list[bytes]) -> bool:
         raise CommandError(READ_ONLY)
     if connection.is_fenced and connection.front.node.role.is_loading and any(row.uses_data for row in rows):
         raise CommandError(LOADING)
+    if any(standby.is_outdated(connection, row) for row in rows):
+        raise CommandError(SWITCHED_OVER)
     return connection.front.node.drains_writes and any(row.uses_data for row in rows)
 
 

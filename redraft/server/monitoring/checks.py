@@ -43,6 +43,7 @@ SURVEY_MS: Final = 750.0
 """The time limit for a survey of replica progress.  Up to half is spent waiting for first answers."""
 LINKING_MS: Final = 5000.0
 """How long a newly started node looks for its peers before it concludes that a group has no majority."""
+_RETIRED: Final = "the cluster was switched to its standby, and serves no keys"
 
 
 class Survey:
@@ -185,6 +186,8 @@ class Checks:
         """Return why this node can't serve all keys, or "" if it can."""
         if self._node.context.stop_announced:
             return "the node is stopping"
+        if self._node.context.role.is_retired:
+            return _RETIRED
         for group, _node_id, report in self._node.crash_loops.listing():
             if not self._node.api.has_leader(group):
                 return describe(group, report)
@@ -216,6 +219,8 @@ class Checks:
         node = self._node
         if node.context.stop_announced:
             return "the node is stopping"
+        if node.context.role.is_retired:
+            return _RETIRED
         if not any(self._may_serve(group) for group in node.gateways if group != TOPOLOGY_GROUP):
             return "the node is cut off: it reaches neither the leader nor a majority of any group"
         if not node.users.acl.is_open and not self._may_serve(TOPOLOGY_GROUP):

@@ -57,7 +57,7 @@ _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
         lambda front: front.node.role.is_standby and front.node.role.is_loading,
     ),
     "switched_over": (
-        "it refuses writes because of a switch to the standby",
+        "it refuses writes because of a switch to the standby, and reads once that is final",
         lambda front: front.node.role.is_standby and front.node.role.owner in {FENCED, RETIRED},
     ),
     # This node refuses nothing itself, but the cluster that its clients mean gets none of their requests.

@@ -2,11 +2,31 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from redraft.base.resp import error
-from redraft.commands.errors import READ_ONLY
+from redraft.commands.command import Command
+from redraft.commands.errors import READ_ONLY, SWITCHED_OVER
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.sessions.session import Services, Session
+
+_ALSO_OUTDATED: Final = frozenset((
+    b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"function|dump", b"function|list", b"psubscribe",
+    b"psync", b"publish", b"spublish", b"ssubscribe", b"subscribe", b"sync",
+))  # fmt: skip
+"""The commands without keys that show a retired primary's data, or would miss the new primary's clients."""
+_READING: Final = (BlockedOn.GROUPS, BlockedOn.SCRIPT, BlockedOn.KEYS, BlockedOn.WAKEUP, BlockedOn.BURST)
+
+
+def is_outdated(connection: Session, row: Command) -> bool:
+    """Return whether a command must fail because a switch has retired the cluster."""
+    return _is_left_behind(connection) and (row.uses_data or row.name in _ALSO_OUTDATED)
+
+
+def _is_left_behind(connection: Session) -> bool:
+    front = connection.front
+    return front.node.role.is_retired and connection.is_fenced and connection.port is not front.sentinel_port
 
 
 def update_role(front: Services) -> None:
@@ -19,21 +39,34 @@ def update_role(front: Services) -> None:
     if not (was_draining or front.node.drains_writes or role.loads != old.loads):
         return
     front.pause.update()
+    if retires := role.is_retired and not old.is_retired:
+        front.tracking.invalidate_all()
     for connection in list(front.connections.values()):
         blocked = front.blocked_clients.of(connection)
         if blocked is not None and blocked.command.written:
             blocked.end(error(READ_ONLY))
+        elif blocked is not None and retires:
+            blocked.end(error(SWITCHED_OVER))
         connection.was_fenced_in_flight = connection.is_fenced
         # Close the client, because the rest of its pipeline wouldn't be checked again, or its read might see
-        # half-loaded data.
-        if connection.unfinished or (role.loads != old.loads and _may_be_reading(connection)):
+        # half-loaded or outdated data.
+        if (
+            connection.unfinished
+            or (role.loads != old.loads and _may_be_reading(connection))
+            or (retires and _is_left_behind(connection) and _awaits_data(connection))
+        ):
             connection.close()
+
+
+def _awaits_data(connection: Session) -> bool:
+    """Return whether a client has passed its checks, and would get old data or silence from now on."""
+    return (
+        _may_be_reading(connection)
+        or connection.subscriptions is not None
+        or connection.blocked_on is BlockedOn.SYNC
+    )
 
 
 def _may_be_reading(connection: Session) -> bool:
     is_administering = connection.last_command == COMMAND_IDS[b"redraft"] and not connection.rest_of_scan
-    return (
-        connection.is_fenced
-        and connection.blocked_on in (BlockedOn.GROUPS, BlockedOn.SCRIPT, BlockedOn.KEYS)
-        and not is_administering
-    )
+    return connection.is_fenced and connection.blocked_on in _READING and not is_administering

@@ -54,7 +54,9 @@ def count(connection: Session, kind: ChannelKind) -> int:
 
 def _channels_of(connection: Session) -> Channels:
     front = connection.front
-    return front.sentinel_port.channels if connection.port is front.sentinel_port else front.channels
+    if connection.port is front.sentinel_port:
+        return front.sentinel_port.channels[connection.audience]
+    return front.channels
 
 
 def in_slices(connection: Session, size: int, change: Callable[[slice], None], start: int = 0) -> None:

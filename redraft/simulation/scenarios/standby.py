@@ -144,6 +144,24 @@ def read_behind_loading(stage: Stage) -> None:
 
 
 @scenario(PATIENT, is_swept=False)
+def read_behind_retirement(stage: Stage) -> None:
+    """A node that has missed a whole planned switch gets a read after it."""
+    key = names_in_each_group(stage.cluster, b"outdated", 1)[0]
+    _expect(_call(stage, 3, b"SET", key, b"old"), b"+OK", "the last write")
+    stage.hold(Match(AppendEntries, receiver=3, group=TOPOLOGY_GROUP))
+    stage.isolate(3)
+    _change(stage, b"BEGIN", b"fenced", b"standby")
+    _change(stage, b"BEGIN", b"retired", b"standby")
+    answers = _send(stage, 3, b"", [b"GET", key])
+    stage.reconnect()
+    stage.until(lambda: answers, "the end of the read")
+    Checker.REPLIES.require(b"old" not in answers[0], "a client has read a retired primary's data")
+    _expect(_call(stage, 3, b"GET", key), b"-MASTERDOWN", "a later read")
+    stage.release()
+    _change(stage, b"PROMOTE")
+
+
+@scenario(PATIENT, is_swept=False)
 def standby_holds_its_clocks(stage: Stage) -> None:
     """A standby's keys must not expire before AT or PROMOTE, even across a full restart and a split."""
     keys = names_in_each_group(stage.cluster, b"held", 2)

@@ -2,8 +2,8 @@
 
 In a planned switch, at most one cluster accepts writes, and no acknowledged write is lost.  First the source
 is FENCED, which stops its writes.  The standby then catches up to log indexes read after the fence, the
-source is RETIRED, and the standby is promoted.  Each step is safe to repeat.  Retiring and cancelling both
-require that the source is still FENCED, so only one of them can succeed.
+source is RETIRED, which stops its reads, and the standby is promoted.  Each step is safe to repeat.  Retiring
+and cancelling both require that the source is still FENCED, so only one of them can succeed.
 
 Either cluster may have lost its disks since an earlier run, so the roles prove nothing about the data.  A run
 says that no write was lost only if it has compared the promoted standby's position with the source's logs.
@@ -59,7 +59,7 @@ def switch(source: Client, standby: Client, say: Callable[[str], None]) -> str:
     else:
         verdict = "The standby was already promoted, so this run could not check that it has the last writes."
     _forget_position(standby)
-    return f"{verdict} The old primary refuses writes."
+    return f"{verdict} The old primary refuses reads and writes."
 
 
 def _retire(

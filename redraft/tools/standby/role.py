@@ -6,7 +6,7 @@
     BEGIN owner source [previous]   Make the cluster a standby with this owner, replacing `previous`.  Other
                                     clients' writes and blocked pops get -READONLY.
     RETIRE source [group index ...] BEGIN for the owner RETIRED after FENCED, which also stores where the last
-                                    writes are.  New in 0.6.
+                                    writes are.  New in 0.6.  Reads then get -MASTERDOWN.
     ATTACH owner                    Let this connection read and write, until a takeover or a promotion.
     LOADING owner                   Fail other clients' reads and backups with -LOADING, and close connections
                                     that have a read in flight.

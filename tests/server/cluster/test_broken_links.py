@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from redraft.base.address import Address
+from redraft.base.address import Address, Audience
 from redraft.cli.client.status_view import print_report
 from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_7, RELEASE_0_8
 from redraft.node.control.cluster_stats import ClusterStats
@@ -120,7 +120,7 @@ def test_sentinel_reports_a_cut_off_replica_as_down(stuck):
     for front in stuck.fronts.values():
         front.node.founding_semantics = 0  # Such a cluster lists replicas that have no port of their own.
         name = front.config.sentinel_master_name.encode()
-        replicas = front.sentinel_port.execute([b"sentinel", b"replicas", name])
+        replicas = front.sentinel_port.execute([b"sentinel", b"replicas", name], Audience.ANNOUNCED)
         assert {each["port"]: "s_down" in each["flags"] for each in replicas} == {"7001": True, "7002": False}
 
 

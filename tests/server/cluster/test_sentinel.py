@@ -8,13 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from redraft.base.address import Address
+from redraft.base.address import Address, AnnouncedAddress
 from redraft.base.configuration.config_loader import load_config
 from redraft.commands.semantics import NEWEST, RELEASE_0_3
 from tests.support.cluster.ports import HOST, free_client_port
 from tests.support.server.harness import Site
 from tests.support.server.sentinel import instances
-from tests.support.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster, WaitingClient
 
 ADDRESS = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
 
@@ -41,6 +41,31 @@ def test_replicas_are_named_with_a_port_that_says_slave(served):
     assert "replica" in replica.call("HELLO")
     assert (plain.call("ROLE")[0], plain.call("MSET", "a", 1, "b", 2)) == ("master", "OK")
     assert replica.call("MGET", "a", "b") == ["1", "2"]
+
+
+def test_announced_addresses_go_only_to_the_host():
+    with ServedCluster(sentinel_port=26379, sentinel_replica_port=9379, announce_to="host") as served:
+        for number, front in served.fronts.items():
+            told = AnnouncedAddress("published", front.config.port + number)
+            front.reconfigure(replace(front.config, announce=told))
+        served.run(1200)
+        master = served.cluster.leader(0)
+        asked, other = sorted(served.fronts.keys() - {master})
+        served.front = front = served.fronts[asked]
+        inside, outside = (WaitingClient(served, front.sentinel_port, at) for at in ("", "192.0.2.7:5000"))
+        for client, shift in ((inside, 1), (outside, 0)):
+            served.clients.append(client)
+            for kind, port, nodes in (
+                ("REPLICAS", 9379, (asked, other)),
+                ("SENTINELS", 26379, (master, other)),
+            ):
+                shown = sorted(int(each["port"]) for each in instances(client, kind))
+                assert shown == sorted(port + shift * node for node in nodes)
+            client.call("SUBSCRIBE", "+slave")
+        served.cluster.paused.add(master)
+        served.run(3000)
+        assert {each[2].split()[3] == "9379" for each in inside.messages()} == {False}
+        assert {each[2].split()[3] == "9379" for each in outside.messages()} == {True}
 
 
 def test_the_default_replica_port_gives_way_to_another_port():

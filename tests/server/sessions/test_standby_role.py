@@ -5,9 +5,12 @@ import json
 import pytest
 
 from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
+from redraft.base.checks import Check
 from redraft.node.runtime.questions import send
 from redraft.node.transport.keyspace_messages import Hold
+from redraft.server.monitoring.checks import Checks
 from redraft.server.sessions.standby import update_role
+from redraft.topology.role import FENCED
 from tests.rules import checks, cluster_rules
 from tests.support.backup.site import Site
 from tests.support.node.cluster_in_memory import Link
@@ -122,6 +125,53 @@ def test_loading_hides_the_data_until_the_first_instant(site):
     site.back_up()
     site.ship()
     assert site.restored() == site.restored(None) == {"a": "1", "b": "1"}
+
+
+def reasons(site):
+    verdicts = []
+    for check in (Check.CLUSTER, Check.NODE):
+        health = Checks(site.cluster.nodes[1])
+        health.note_applied_log()
+        health.ask(check, verdicts.append)
+    site.run(1000)
+    return [each.reason for each in verdicts]
+
+
+def test_a_retired_primary_serves_nothing_until_it_follows_again(site):
+    admin, clients = site.client(), [site.client(2), site.client(port="replica_port")]
+    reads = (
+        "GET a", "DBSIZE", "SCAN 0", "EVAL return 0", "FT._LIST", "FUNCTION LIST", "SUBSCRIBE a",
+        "PUBLISH a 1", "CLUSTER COUNTKEYSINSLOT 1", "SYNC", "PSYNC ? -1",
+    )  # fmt: skip
+    standby(admin, "BEGIN", FENCED, "west")
+    assert clients[0].call("GET", "a") == "1"
+    standby(admin, "RETIRE", "west")
+    site.restart(3)
+    for client in (*clients, site.client(3)):
+        assert {code(client.call(*words.split())) for words in reads} == {"MASTERDOWN"}
+        client.send(request("PING") + request("GET", "a") * 2)
+        assert [code(client.next()) for _ in range(3)] == [None, "MASTERDOWN", "MASTERDOWN"]
+    assert ["switched to its standby" in reason for reason in reasons(site)] == [True, True]
+    site.back_up()
+    assert site.restored(None) == {"a": "1", "b": "1"}
+    begin(site)
+    assert clients[0].call("GET", "a") == "1"
+    assert reasons(site) == ["", ""]
+
+
+def test_retirement_reaches_the_clients_that_only_wait(site):
+    queued, blocked, subscriber, caching = (site.client(2, proto=3) for _ in range(4))
+    assert [queued.call("MULTI"), queued.call("GET", "a")] == ["OK", "QUEUED"]
+    blocked.post("XREAD", "BLOCK", 0, "STREAMS", "stream", 0)
+    subscriber.call("SUBSCRIBE", "news")
+    assert [caching.call("CLIENT", "TRACKING", "ON"), caching.call("GET", "a")] == ["OK", "1"]
+    standby(site.client(), "BEGIN", FENCED, "west")
+    assert not subscriber.connection.closed
+    standby(site.client(), "RETIRE", "west")
+    assert "MASTERDOWN" in str(queued.call("EXEC"))
+    assert code(blocked.next()) == "MASTERDOWN"
+    assert subscriber.connection.closed
+    assert ["invalidate", None] in caching.messages()
 
 
 @checks(cluster_rules.STANDBY_CLOCK_FOLLOWS_DATA)

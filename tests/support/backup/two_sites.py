@@ -20,6 +20,7 @@ from redraft.tools.standby import comparison, feed, following, patient_client, p
 from redraft.tools.standby.role import role_of
 from redraft.tools.transfer.reporter import SILENT
 from redraft.tools.transfer.scan_import import differ, read_keys
+from redraft.topology.role import RETIRED
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.server.served_cluster import ServedCluster
 
@@ -144,13 +145,18 @@ class _Site(ServedCluster):
         self.tool.close()
 
     def records(self):
-        return {
+        if is_retired := self.role.owner == RETIRED:  # Only the placeholder owner may still read.
+            self.do(f"REDRAFT STANDBY ATTACH {RETIRED}")
+        records = {
             (database, key): record
             for database in (2, 1, 0)
             for _, keys in self.tool.scan(database)
             for found in read_keys(self.tool, database, keys)
             for key, record in found.items()
         }
+        if is_retired:
+            self.tool.close()
+        return records
 
 
 class _Socket:

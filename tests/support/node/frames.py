@@ -173,8 +173,8 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
     (
         65535,
-        ProgressReply({1: 2}, 3, 4, {5: 6}, is_staying=True),
-        "11:4 56 00 65535:2 96 81 01 02 03 04 81 05 06 c3 c2",
+        ProgressReply({1: 2}, 3, 4, {5: 6}, is_staying=True, port_shift=7),
+        "12:4 56 00 65535:2 97 81 01 02 03 04 81 05 06 c3 c2 07",
     ),
     (
         7,

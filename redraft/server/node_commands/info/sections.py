@@ -163,7 +163,7 @@ def _replication(connection: Requester) -> Fields:
     leaders = front.leaders
     fields: Fields = {"role": connection.port.reported_role}
     if connection.port is front.sentinel_replica_port:
-        host, port = front.sentinel_port.master_address
+        host, port = front.sentinel_port.master_address(connection.audience)
         fields |= {"master_host": host, "master_port": port, "master_link_status": "up", "slave_read_only": 0}
     elif connection.port.role != "master":
         master = next((leaders.acting_leader(group) for group in leaders.followed), None)
