@@ -333,6 +333,16 @@ class Command:
         return self.changes_data or "readonly" in self.flags or self.has_movable_keys
 
     @property
+    def needs_current_cluster(self) -> bool:
+        """Whether the command would show outdated data, or miss other clients, on a retired primary.
+
+        The subcommands of REDRAFT are exempt, because backups and the replicator need them there.
+        """
+        reaches_keys = self.fixed_database is not None and not self.name.startswith(b"redraft|")
+        is_shared = self.group in {"pubsub", "scripting"} and "allow_busy" not in self.flags
+        return self.uses_data or reaches_keys or is_shared
+
+    @property
     def denied_on_oom(self) -> bool:
         """Whether the command may need more memory for keys (Redis's flag `denyoom`)."""
         return "denyoom" in self.flags

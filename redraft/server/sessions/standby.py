@@ -11,17 +11,12 @@ from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.sessions.session import Services, Session
 
-_ALSO_OUTDATED: Final = frozenset((
-    b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"function|dump", b"function|list", b"psubscribe",
-    b"psync", b"publish", b"spublish", b"ssubscribe", b"subscribe", b"sync",
-))  # fmt: skip
-"""The commands without keys that show a retired primary's data, or would miss the new primary's clients."""
 _READING: Final = (BlockedOn.GROUPS, BlockedOn.SCRIPT, BlockedOn.KEYS, BlockedOn.WAKEUP, BlockedOn.BURST)
 
 
 def is_outdated(connection: Session, row: Command) -> bool:
     """Return whether a command must fail because a switch has retired the cluster."""
-    return _is_left_behind(connection) and (row.uses_data or row.name in _ALSO_OUTDATED)
+    return _is_left_behind(connection) and row.needs_current_cluster
 
 
 def _is_left_behind(connection: Session) -> bool:
