@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 
-from redraft.base.configuration.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE, RESTRICTED
 from redraft.base.configuration.setting_types import NAMES, WORDS, Setting
 from redraft.base.configuration.settings import COMMON_SETTINGS, SETTING_BY_NAME, settings_by_heading
 
@@ -47,6 +47,11 @@ OTHERS = """\
 ## Other settings of Redis
 
 `CONFIG` recognizes every setting of Redis 8.8 and Valkey 9.1, so that tools written for them keep working.
+
+### Restricted settings
+
+Another value of these settings would change a result, who gets in, or what clients are told. `CONFIG SET`
+refuses it, and so does a node that finds it in a `redis.conf` or a variable.
 """
 
 
@@ -59,7 +64,7 @@ def configuration_page() -> str:
         if common := [f"`{name}`" for name in COMMON_SETTINGS if SETTING_BY_NAME[name].section == heading]:
             parts.append(f"See also the [common settings](#common-settings): {', '.join(common)}.\n")
         parts.append("\n".join(table) + "\n")
-    parts.append(OTHERS)
+    parts += [OTHERS, _restrictions()]
     for title, text, names in (
         (
             "Ignored settings",
@@ -78,6 +83,16 @@ def configuration_page() -> str:
     ):
         parts.append(f"### {title}\n\n{text}\n\n" + ", ".join(f"`{name}`" for name in sorted(names)) + "\n")
     return "\n".join(parts)
+
+
+def _restrictions() -> str:
+    by_advice: dict[str, list[str]] = {}
+    for name, only in RESTRICTED.items():
+        by_advice.setdefault(only.advice, []).append(f"`{name} {only.value or chr(34) * 2}`")
+    rows = [
+        f"| {', '.join(names)} | {advice[0].upper()}{advice[1:]}. |" for advice, names in by_advice.items()
+    ]
+    return "\n".join(["| Accepted value | Reason or alternative |", "| --- | --- |", *rows, ""])
 
 
 def _row(setting: Setting) -> str:

@@ -65,6 +65,7 @@ SUBCOMMANDS = {
 COMMON_COMMANDS = ("local", "server", "status", "top", "ping", "node", "slots", "backup", "restore", "import")
 _USE_AT = "Instead of redis-cli's -h, -p and -u, commands that connect to a node take --at HOST:PORT."
 _USE_ASKPASS = "Other users could read a password here: use --askpass, --password-file or REDRAFT_PASSWORD."
+_USE_IMPORT = "A node doesn't load Redis's files: start it, and copy their data with `redraft import`."
 _FLAG_HINTS = {
     "-h": _USE_AT,
     "-p": _USE_AT,
@@ -74,6 +75,9 @@ _FLAG_HINTS = {
     "--pass": _USE_ASKPASS,
     "--requirepass": "Other users could read a password here: use --requirepass-file or REDRAFT_REQUIREPASS.",
     "--appendonly": "Leave it out: redraft always logs and syncs every write.",
+    "--dbfilename": _USE_IMPORT,
+    "--appenddirname": _USE_IMPORT,
+    "--appendfilename": _USE_IMPORT,
     "--daemonize": "redraft stays in the foreground: end the line with &, or use a service manager.",
     "--bind": "Only `redraft server` takes --bind. `redraft local` listens on 127.0.0.1.",
 }

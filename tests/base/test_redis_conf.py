@@ -11,6 +11,7 @@ import redis
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.config_loader import load_config
 from redraft.base.configuration.config_rewrite import rewrite_config
+from redraft.base.configuration.redis_conf_syntax import quoted
 from redraft.base.errors import ConfigError
 from redraft.commands.acl.rules import describe, hash_password
 from redraft.node.control.acl_file import configured_users
@@ -32,7 +33,7 @@ maxmemory 2GB
 hash-max-ziplist-entries 7
 requirepass "a \\"b\\x21 #é"
 client-output-buffer-limit pubsub 1mb 2kb 3 replica 0 0 0
-of-a-later-release 1
+search-workers 4
 locality 'zone=a'
 include conf.d/*.conf
 """
@@ -48,14 +49,13 @@ def test_redis_conf_is_used_or_named(tmp_path: Path, encoding: str, newline: str
     """Also after CONFIG REWRITE, whose values override those of included files."""
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "conf.d" / "a.conf").write_text("timeout 9")
-    (tmp_path / "dump.rdb").touch()
     config = load(tmp_path, USUAL, encoding, newline)
     assert (str(config.listen), config.maxmemory, config.timeout) == ("127.0.0.1:7000", 2 << 30, 9)
     assert (config.dir, config.logfile) == (tmp_path / "redraft-data", tmp_path / "redis.log")
     assert (config.requirepass, config.locality) == ('a "b! #é', "zone=a")
     assert (config.hash_max_listpack_entries, config.pubsub_output_buffer_soft_limit) == (7, 2048)
     assert config.save == (900, 1, 60, 5)
-    for word in ("daemonize", "hz", "of-a-later-release", "limit replica", "dump.rdb", "one address"):
+    for word in ("daemonize", "hz", "search-workers", "limit replica", "one address"):
         assert word in " ".join(config.notes)
 
     changes = {
@@ -80,7 +80,10 @@ def test_redis_conf_is_used_or_named(tmp_path: Path, encoding: str, newline: str
         "tls-ciphersuites A", "requirepas hunter2", "requirepass\xa0hunter2", "requirepass = hunter2",
         'requirepass "hunter2', 'requirepass " "', "requirepass hunter2 # old", "hunter2", "port x",
         "bind 127.0.0.1 # 0.0.0.0", 'bind ""', "include {0}/redis.conf",
-        "client-output-buffer-limit normal 1",
+        "client-output-buffer-limit normal 1", "of-a-later-release 1", "bind 127.0.0.1 192.0.2.1",
+        "bind 127.0.0.1 -192.0.2.1", "proto-max-bulk-len 1gb", "databases 5000", "enable-debug-command local",
+        "min-slaves-to-write 1", "acl-pubsub-default allchannels", "locale-collate en_US.UTF-8",
+        "cluster-enabled yes", "replica-priority 0", "bf-error-rate 0.001", "search-on-timeout return",
     ],
 )  # fmt: skip
 def test_redis_conf_refuses_what_it_must_not_drop(tmp_path: Path, line: str) -> None:
@@ -114,7 +117,10 @@ def test_toml_is_read_under_any_name(tmp_path: Path) -> None:
 @pytest.mark.parametrize("kind", redis_server.KINDS)
 @pytest.mark.parametrize("in_acl_file", [False, True])
 def test_files_that_a_real_server_wrote_are_taken(tmp_path: Path, kind: str, in_acl_file: bool) -> None:
-    """After CONFIG REWRITE and ACL SAVE; the users may do what they could there."""
+    """After CONFIG REWRITE and ACL SAVE; the users may do what they could there.
+
+    So is a file with all its defaults, which fails for a setting that is in no table.
+    """
     (tmp_path / "users.acl").touch()
     (tmp_path / "redis.conf").write_text("tcp-backlog 65536\n" + "aclfile users.acl\n" * in_acl_file)
     [port] = free_ports(1)
@@ -123,6 +129,7 @@ def test_files_that_a_real_server_wrote_are_taken(tmp_path: Path, kind: str, in_
         try:
             assert any(b"Ready to accept" in line for line in process.stdout)
             with redis.Redis(HOST, port, protocol=2) as client:
+                defaults = client.config_get("*")
                 client.execute_command("ACL SETUSER app on >secret ~a* +@read (~b* +get)")
                 if kind != redis_server.REDIS_7:
                     client.execute_command(
@@ -131,7 +138,7 @@ def test_files_that_a_real_server_wrote_are_taken(tmp_path: Path, kind: str, in_
                         else "ACL SETUSER app -@array"
                     )
                 client.config_set("maxmemory", "1gb", "maxmemory-clients", "5%")
-                client.config_set("client-query-buffer-limit", "256mb", "proto-max-bulk-len", "1gb")
+                client.config_set("client-query-buffer-limit", "256mb")
                 client.config_rewrite()
                 if in_acl_file:
                     client.acl_save()
@@ -139,10 +146,18 @@ def test_files_that_a_real_server_wrote_are_taken(tmp_path: Path, kind: str, in_
             process.kill()
     config = load_config(file=tmp_path / "redis.conf")
     assert (config.clients_bytes_max, config.client_query_buffer_limit) == ((1 << 30) // 20, 256 << 20)
-    assert sum("is lowered to its maximum" in note for note in config.notes) == 2
+    assert sum("is lowered to its maximum" in note for note in config.notes) == 1
     users = configured_users(config)
     assert users[b"app"].password_hashes == (hash_password(b"secret"),)
     assert describe(users[b"app"]).endswith(b" (~b* resetchannels -@all +get)")
+    lines = (f"{name} {value or quoted('')}" for name, value in defaults.items())
+    load(tmp_path, "\n".join(lines).replace("{", "{{").replace("}", "}}"))
+
+
+def test_variables_get_the_verdicts_of_directives() -> None:
+    assert load_config(environ={"REDRAFT_LUA_TIME_LIMIT": "7"}).busy_reply_threshold == 7
+    with pytest.raises(ConfigError, match="REDRAFT_MIN_REPLICAS_TO_WRITE can only be 0"):
+        load_config(environ={"REDRAFT_MIN_REPLICAS_TO_WRITE": "1"})
 
 
 def test_user_lines_open_nothing_that_was_closed(tmp_path: Path) -> None:

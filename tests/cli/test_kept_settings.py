@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -21,9 +23,10 @@ from redraft.base.configuration.config_loader import load_config
 from redraft.base.errors import DirectoryError
 from redraft.base.limits import MIB
 from redraft.base.system_memory import SystemMemory
+from redraft.cli.main import run
 from redraft.cli.serve import kept_settings
 from redraft.cli.serve.child_process import NODE_COMMAND
-from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine
+from redraft.cli.serve.kept_settings import check_conversion, check_left_out, check_redis_data, stored_engine
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.node.memory.memory_budget import PROCESS_BYTES
 from redraft.node.startup.data_directory import DataDirectory
@@ -32,6 +35,7 @@ from redraft.node.startup.set_aside import set_aside
 from redraft.raft.entry import Entry
 from redraft.replica.apply import Applier
 from redraft.replica.crash_marker import ENTRY, GROUP_BITS, MARKER_BYTES, CrashMarker, Incident
+from tests.support.transfer.real_redis import running
 
 KEYS = 40
 
@@ -249,3 +253,49 @@ def test_archive_settings_that_are_left_out_get_a_warning(
     kept, ended = caplog.messages
     assert kept.startswith("archive_recipients was a b, and is not set now: the archive stays encrypted")
     assert ended == "archive_dir was archive, and is not set now: this node no longer archives its log"
+
+
+@pytest.mark.parametrize(
+    ("file", "conf", "flags", "environ"),
+    [
+        ("dump.rdb", "", {}, {}),
+        ("old/a.rdb", "dir old\ndbfilename a.rdb", {}, {}),
+        ("old/dump.rdb", "dir old", {"dir": "new"}, {}),
+        ("old/b/c.manifest", "dir old\nappenddirname b\nappendfilename c", {}, {}),
+        ("old/appendonly.aof", "", {"dir": "old"}, {}),
+        ("old/a.rdb", "", {}, {"REDRAFT_DIR": "old", "REDRAFT_DBFILENAME": "a.rdb"}),
+    ],
+)
+def test_no_empty_cluster_is_founded_beside_the_data_of_redis(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str, conf: str, flags: dict, environ: dict
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("redis.conf").write_text(conf)
+    config = load_config(flags, file=Path("redis.conf") if conf else None, environ=environ)
+    check_redis_data(config)
+    Path(file).parent.mkdir(parents=True, exist_ok=True)
+    Path(file).write_text("data")
+    with pytest.raises(DirectoryError, match=re.escape(f"redraft import {tmp_path / file} --at")):
+        check_redis_data(config)
+    check_redis_data(config.changed(start_empty=True))
+    check_redis_data(config.changed(join="127.0.0.1:7000"))
+    record(tmp_path / "member")
+    config = config.changed(dir=tmp_path / "member")
+    check_redis_data(config)
+
+
+@pytest.mark.slow
+def test_the_steps_in_the_refusal_copy_the_newest_data_of_redis(tmp_path: Path) -> None:
+    with running(tmp_path, "--appendonly", "yes") as old:
+        old.call("SAVE")
+        old.call("SET", "invoice", 1000)
+    before = files_in(tmp_path)
+    refused = subprocess.run(
+        [*NODE_COMMAND, f"--dir={tmp_path}"], capture_output=True, text=True, check=False
+    )
+    assert (refused.returncode, files_in(tmp_path)) == (1, before)
+    flags = re.search(r"again with (.*)", refused.stderr)[1].replace("and, from now on, with", "").split()
+    *command, _address = shlex.split(re.search(r"redraft (import .*)", refused.stderr)[1])
+    with serving(tmp_path, *flags) as client:
+        assert run([*command, f"127.0.0.1:{client.get_connection_kwargs()['port']}"]) == 0
+        assert client.incr("invoice") == 1001

@@ -57,6 +57,8 @@ class Config(Settings):
     """The configuration file, if there is one."""
     user_lines: tuple[Directive, ...] = dataclasses.field(default=(), compare=False, repr=False)
     """The `user` lines of a redis.conf."""
+    redis_files: tuple[Path, ...] = dataclasses.field(default=(), compare=False, repr=False)
+    """The files in which Redis would keep its data under the same configuration."""
     notes: tuple[str, ...] = dataclasses.field(default=(), compare=False)
     """Warnings about redis.conf directives that have no effect here, or behave differently than in Redis."""
     entry_settings: EntrySettings = dataclasses.field(init=False)

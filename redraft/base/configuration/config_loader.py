@@ -1,8 +1,8 @@
 """Loads the configuration from defaults, a file, REDRAFT_* variables and flags, in rising priority.
 
 An unknown key in a TOML file is an error, so that a typo can't silently select a default.  Unknown variables
-only cause a warning (`unknown_variables`), because other programs share the environment.  The variables that
-Kubernetes sets for Services are ignored.
+only cause a warning (`unknown_variables`), because other programs share the environment, unless they name a
+setting of Redis that would have an effect.  The variables that Kubernetes sets for Services are ignored.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from redraft.base.address import Address, join_host_port, parse_address
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.redis_conf import redis_conf_settings
 from redraft.base.configuration.redis_conf_syntax import Directive, directives_in, is_redis_conf
+from redraft.base.configuration.redis_settings import ALIASES, DATA_FILES, IMMUTABLE, refusal
 from redraft.base.configuration.setting_types import as_text
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.configuration.toml_errors import explain_toml_error
@@ -64,11 +65,12 @@ def read_settings(
         file = Path(environ["REDRAFT_CONFIG"])
     variables = environ.keys() - service_variables(environ)
     given = {name: value for name, value in (flags or {}).items() if value is not None}
-    values = {each.name: environ[each.variable] for each in SETTINGS if each.variable in variables} | given
+    values = _from_variables({name: environ[name] for name in sorted(variables)}) | given
     is_contained = SETTING_BY_NAME["container"].read(values.get("container", False))
     host = ALL_INTERFACES if is_contained else DEFAULT_LISTEN.host
     in_file, notes, user_lines = _read_file(file, host) if file is not None else ({}, (), ())
     bind_in_file, port_in_file = (in_file.pop(name, None) for name in LISTEN_PARTS)
+    redis_files = _take_redis_files(in_file, values)
     read = {name: SETTING_BY_NAME[name].read(value) for name, value in (in_file | values).items()}
     if read.get("archive_dir") and read.get("archive_recipients") == ():
         # An empty text is what a failed lookup of the key leaves, whereas TOML's [] is written on purpose.
@@ -100,7 +102,38 @@ def read_settings(
         file=file.absolute() if file else None,
         notes=notes,
         user_lines=user_lines,
+        redis_files=redis_files,
     )
+
+
+def _setting_of(variable: str) -> str:
+    """Return the name that Redis would have for a REDRAFT_* variable's setting."""
+    name = variable.removeprefix("REDRAFT_").lower().replace("_", "-")
+    return ALIASES.get(name, name) if variable.startswith("REDRAFT_") and variable.isupper() else ""
+
+
+def _from_variables(environ: Mapping[str, str]) -> dict[str, object]:
+    """Return the settings and DATA_FILES that variables set, also under aliases.  May raise ConfigError."""
+    values: dict[str, object] = {}
+    for variable, value in environ.items():
+        if reason := refusal(name := _setting_of(variable), value):
+            raise ConfigError(f"{variable} {reason}. Remove the variable.")
+        if name in DATA_FILES or name.replace("-", "_") in SETTING_BY_NAME:
+            values[name.replace("-", "_")] = value
+    return values | {each.name: environ[each.variable] for each in SETTINGS if each.variable in environ}
+
+
+def _take_redis_files(in_file: dict[str, object], overrides: dict[str, object]) -> tuple[Path, ...]:
+    """Remove the DATA_FILES from both, and return where Redis would have its data, the AOF first.
+
+    Redis's `dir` is the data directory or, if that has its default name, also the directory above it.
+    """
+    rdb, folder, aof = (str(overrides.pop(name, in_file.pop(name, IMMUTABLE[name]))) for name in DATA_FILES)
+    setting = SETTING_BY_NAME["dir"]
+    own = setting.read(overrides.get("dir", in_file.get("dir", setting.default)))
+    in_file_dir = setting.read(in_file.get("dir", own))
+    directories = (own, *(each.parent for each in (own, in_file_dir) if each.name == setting.default.name))
+    return tuple(each / name for each in directories for name in (f"{folder}/{aof}.manifest", aof, rdb))
 
 
 def _with_parts(listen: Address, bind: object, port: object) -> Address:
@@ -197,8 +230,11 @@ def read_text(path: Path, what: str, *, keep_mark: bool = False) -> str:
 
 def unknown_variables(environ: Mapping[str, str]) -> list[str]:
     """Return the REDRAFT_* variables that are not settings."""
-    known = OTHER_VARIABLES | {each.variable for each in SETTINGS} | service_variables(environ)
-    return sorted(name for name in environ if name.startswith("REDRAFT_") and name not in known)
+    others = {name for name in environ if name.startswith("REDRAFT_")} - service_variables(environ)
+    known = {*DATA_FILES, *SETTING_BY_NAME}
+    return sorted(
+        name for name in others - OTHER_VARIABLES if _setting_of(name).replace("-", "_") not in known
+    )
 
 
 def settings_in_file(path: Path) -> dict[str, object]:

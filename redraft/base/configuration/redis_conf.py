@@ -1,13 +1,12 @@
 """Translates the directives of a redis.conf into redraft's settings.
 
-Invariant: every directive is applied, reported in a warning, or rejected.  A directive is rejected if
-ignoring it would weaken access control, or make the node appear to be a kind of server that it is not.
+Invariant: every directive is applied, rejected, or named in a warning.  Only those that
+`redraft.base.configuration.redis_settings` lists as harmless get a mere warning.
 """
 
 from __future__ import annotations
 
 import difflib
-import os
 import re
 from collections.abc import Iterable
 from contextlib import suppress
@@ -16,43 +15,38 @@ from typing import Final
 
 from redraft.base.address import Address
 from redraft.base.configuration.redis_conf_syntax import Directive
-from redraft.base.configuration.redis_settings import ALIASES, BUFFER_LIMITS, FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.redis_settings import (
+    ALIASES,
+    BUFFER_LIMITS,
+    DATA_FILES,
+    FILE_ONLY,
+    FIXED,
+    IGNORED,
+    IMMUTABLE,
+    RESTRICTED,
+    refusal,
+)
 from redraft.base.configuration.setting_types import (
-    COUNT,
     NAMES,
     OPTIONAL_DIRECTORY,
     OPTIONAL_PATH,
     PERCENTILES,
     SAVE_POINTS,
-    SIZE,
     Setting,
     local_path,
 )
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import ConfigError
 
-_REFUSED: Final = {
-    "rename-command": "deny the command with an ACL rule instead, such as `user default ... -flushall`",
-    "replicaof": "use `cluster` or `join` to replicate, or `redraft import` to copy data from Redis",
-    "loadmodule": "no modules can be loaded; JSON and Bloom filters are built in",
-    "sentinel": "set `sentinel-port` to serve Sentinel clients from every node",
-    "tls-ciphersuites": "TLS 1.3 uses the cipher suites in OpenSSL's configuration",
-}
-_SECURITY_DIRECTIVES: Final = (
-    "requirepass", "aclfile", "protected-mode", "rename-command", "include", "user", "unixsocketperm",
-    "tls-port", "tls-cluster", "tls-replication", "tls-protocols", "tls-ciphers", "audit-log",
-)  # fmt: skip
-"""The security directives.  An unknown name that resembles one of them is rejected as a typo."""
 _NO_EFFECT_HINTS: Final = {
     "daemonize": "the node stays in the foreground",
-    "min-replicas-to-write": "a write needs a majority of its group, and a single node is its own majority",
     "masterauth": "nodes authenticate each other with cluster-secret-file",
-    "cluster-enabled": "cluster clients use the primary and replica ports",
-    "cluster-announce-ip": "set announce instead",
-    "cluster-announce-hostname": "set announce instead",
-    "availability-zone": "set locality zone=NAME instead",
     "syslog-enabled": "messages go to logfile or stderr",
 }
+_LOWERED: Final = ("maxclients", "maxmemory_samples", "tcp_backlog")
+"""The settings that Redis or the kernel also lower, so that a value above redraft's maximum is no error."""
+_OPTIONAL_IPV6: Final = ("-::1", "-::*", "-::")
+"""The addresses of `bind` that the stock files add where they are available.  Clients fall back to IPv4."""
 _WILDCARDS: Final = {"*": "0.0.0.0", "::*": "::"}  # noqa: S104 - what the file asks for
 _BUNDLED_MODULE: Final = re.compile(r"(.*/)?(redisbloom|redisearch|rejson|redistimeseries)\.so")
 """The modules that Redis 8's packages load by default, whether or not they are used."""
@@ -62,7 +56,7 @@ _BUFFER_LIMIT: Final = "client-output-buffer-limit"
 def redis_conf_settings(
     directives: Iterable[Directive], default_host: str
 ) -> tuple[dict[str, object], tuple[str, ...]]:
-    """Translate redis.conf directives into (settings by name, warnings).  May raise ConfigError."""
+    """Translate directives into (settings and DATA_FILES by name, warnings).  May raise ConfigError."""
     lines: dict[str, Directive] = {}
     notes: list[str] = []
     for directive in directives:
@@ -76,10 +70,6 @@ def redis_conf_settings(
             continue
         for each in _buffer_limits(directive) if directive.name == _BUFFER_LIMIT else [directive]:
             lines[ALIASES.get(each.name, each.name)] = each  # The last occurrence wins.
-    if "enable-debug-command" in lines and _text(lines["enable-debug-command"]).lower() == "local":
-        notes.append(
-            f"{lines.pop('enable-debug-command').place}: enable-debug-command local is treated as no"
-        )
     values: dict[str, object] = {
         setting.name: _value(_within_limits(lines.pop(name), setting, notes), setting)
         for name in list(lines)
@@ -88,7 +78,9 @@ def redis_conf_settings(
     replication = lines.pop("tls-replication", None)
     if replication is not None and _value(replication, SETTING_BY_NAME["tls_cluster"]).lower() == "yes":
         values["tls_cluster"] = "yes"
-    notes += _set_address(values, lines, default_host) + _set_paths(values, lines)
+    notes += _set_address(values, lines, default_host)
+    _set_paths(values)
+    values |= {name: _text(lines.pop(name)) for name in DATA_FILES if name in lines}
     return values, (*notes, *_unused(lines))
 
 
@@ -113,8 +105,8 @@ def _value(line: Directive, setting: Setting) -> str:
 
 
 def _within_limits(line: Directive, setting: Setting, notes: list[str]) -> Directive:
-    """Clamp a directive's size or count to redraft's maximum, adding a warning if it was higher."""
-    if setting.high is None or setting.kind not in (COUNT, SIZE):
+    """Clamp a directive in _LOWERED to redraft's maximum, adding a warning if it was higher."""
+    if setting.high is None or setting.name not in _LOWERED:
         return line
     with suppress(ValueError):
         if setting.kind.parse(_text(line)) > setting.high:
@@ -151,60 +143,39 @@ def _set_address(values: dict[str, object], lines: dict[str, Directive], default
         values["listen"] = address = Address(default_host, port)
         note = f"the file has no bind, so the node listens on {default_host}, not on all interfaces"
         return [] if address.is_wildcard else [note]
-    hosts = [word.removeprefix("-") for word in bind.words]
-    if not all(re.fullmatch(r"[\w.:%*-]+", host) for host in hosts):
-        raise ConfigError(f"{bind.place}: bind takes addresses, separated by spaces.")
-    addresses = [Address(_WILDCARDS.get(host, host), port) for host in hosts]
-    values["listen"] = chosen = min(addresses, key=lambda address: address.is_loopback)
-    return [f"{bind.place}: a node binds only one address: using {chosen.host}"] if len(hosts) > 1 else []
+    needed = [word for word in bind.words if word not in _OPTIONAL_IPV6] or bind.words
+    host = needed[0].removeprefix("-")
+    if len(set(needed)) > 1 or not re.fullmatch(r"[\w.:%*-]+", host):
+        raise ConfigError(
+            f"{bind.place}: a node binds only one address: keep the one that clients use, or write `bind *`."
+        )
+    values["listen"] = Address(_WILDCARDS.get(host, host), port)
+    return [f"{bind.place}: a node binds only one address: using {host}"] if needed != bind.words else []
 
 
-def _set_paths(values: dict[str, object], lines: dict[str, Directive]) -> list[str]:
-    """Resolve paths relative to `dir`, as Redis does, and return warnings about Redis's data files.
-
-    The node keeps its own data in a subdirectory, so those files are neither loaded nor changed.
-    """
+def _set_paths(values: dict[str, object]) -> None:
+    """Resolve paths relative to `dir`, as Redis does.  The node keeps its own data in a subdirectory."""
     directory = Path(str(values.get("dir", "")))
     for name, value in values.items():
         if SETTING_BY_NAME[name].kind in (OPTIONAL_PATH, OPTIONAL_DIRECTORY) and value:
             values[name] = directory / local_path(str(value))
     values["dir"] = directory / SETTING_BY_NAME["dir"].default
-    files = [
-        directory / (_text(lines[name]) if name in lines else IMMUTABLE[name])
-        for name in ("dbfilename", "appenddirname", "appendfilename")
-    ]
-    return [
-        f"the data in {file} is not loaded: use `redraft import` to copy it"
-        for file in files
-        if os.access(file, os.F_OK)
-    ]
 
 
 def _unused(lines: dict[str, Directive]) -> list[str]:
-    """Return warnings for unused directives.  Raise ConfigError for any that is unsafe to ignore."""
+    """Return warnings for unused directives.  Raise ConfigError for any that is not known to be harmless."""
     notes, others = [], []
-    known = {
-        *FIXED,
-        *IGNORED,
-        *IMMUTABLE,
-        *_REFUSED,
-        *_NO_EFFECT_HINTS,
-        "bind",
-        "port",
-        f"{_BUFFER_LIMIT} replica",
-    }
+    known = {*FIXED, *IGNORED, *IMMUTABLE, *RESTRICTED, "bind", "port", f"{_BUFFER_LIMIT} replica"}
     for name, line in lines.items():
-        is_off = _text(line).lower() in ("", "no", "0", "no one")
-        if name in _REFUSED and not is_off:
-            raise ConfigError(
-                f"{line.place}: {line.name} is not supported, and is not safe to ignore: {_REFUSED[name]}."
-            )
-        if name in _NO_EFFECT_HINTS and not is_off:
+        if name in _NO_EFFECT_HINTS and _text(line).lower() not in ("", "no"):
             notes.append(f"{line.place}: {name} has no effect: {_NO_EFFECT_HINTS[name]}")
-        elif name in known or name.replace("-", "_") in known:
+        elif name in known or name.replace("-", "_") in known or FILE_ONLY.fullmatch(name):
             others.append(line.name)
-        elif close := difflib.get_close_matches(name, _SECURITY_DIRECTIVES, n=1, cutoff=0.8):
-            raise ConfigError(f"{line.place}: {name} is not a setting: did you mean {close[0]}?")
         else:
-            notes.append(f"{line.place}: {name} is unknown and has no effect")
+            names = {*known, "include", "user", *(each.replace("_", "-") for each in SETTING_BY_NAME)}
+            close = difflib.get_close_matches(name, sorted(names), n=1, cutoff=0.8)
+            hint = f"did you mean {close[0]}?" if close else "remove it, if you can do without its effect."
+            raise ConfigError(f"{line.place}: {name} is not a setting of redraft: {hint}")
+        if reason := refusal(name, _text(line)):
+            raise ConfigError(f"{line.place}: {line.name} {reason}. Remove the line.")
     return [*notes, f"these Redis settings have no effect: {', '.join(others)}"] if others else notes

@@ -351,6 +351,13 @@ class Settings(SecuritySettings):
         low=1,
         high=VOTERS_MAX,
     )
+    start_empty: bool = setting(
+        False,
+        YES_OR_NO,
+        CLUSTER,
+        """Start a new, empty cluster although [Redis's data](../operating/running.md#the-data-of-redis) is in
+        `dir`.""",
+    )
     restore_from: Path | str | None = setting(
         None,
         OPTIONAL_DIRECTORY_OR_URL,

@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Collection
 from typing import Final
 
-from redraft.base.configuration.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.redis_settings import ALIASES, FIXED, IGNORED, IMMUTABLE, RESTRICTED
 from redraft.base.configuration.settings import SETTINGS
 
 _LINE: Final = re.compile(r"""\s*["']?([\w-]+)["']?(\s*[=:]|\s|$)\s*(.*?)\s*""")
@@ -32,7 +32,7 @@ def explain_toml_error(text: str, error: tomllib.TOMLDecodeError, names: Collect
     key, separator, value = found.groups() if (found := _LINE.fullmatch(line)) else ("", "", "")
     name, advice = key.replace("-", "_").lower(), "" if "=" in separator else f" {_OF_REDIS}"
     if name not in names:
-        if any(key.lower() in each for each in (ALIASES, FIXED, IGNORED, IMMUTABLE)):
+        if any(key.lower() in each for each in (ALIASES, FIXED, IGNORED, IMMUTABLE, RESTRICTED)):
             return f"line {number} has {key}, which only a redis.conf can set: remove it. {_OF_REDIS}"
         return f'{error}. Write each setting as name = "value".'
     if "overwrite" in str(error):

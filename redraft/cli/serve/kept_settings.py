@@ -1,25 +1,35 @@
 """Compares a start's settings with those of the last start, so that a slip changes no stored data.
 
-Everything here happens before the node opens its directory.  A start that is refused changes nothing.
+The checks happen before the node opens its directory.  A start that is refused changes nothing.
 """
 
 from __future__ import annotations
 
+import json
 import logging
+import os
+import shlex
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from redraft.base.configuration.config import Config
-from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import DirectoryError, RedraftError
 from redraft.base.system_memory import system_memory
 from redraft.base.units import format_size
+from redraft.commands.gates import SPREAD_LAYOUT
+from redraft.node.control.topology_client import TopologyClient
 from redraft.node.hosting.engine_conversion import engine_with_stores, snapshot_bytes, stored_sizes
 from redraft.node.hosting.quorum_recovery import replayed_bytes
 from redraft.node.memory.memory_budget import PROCESS_BYTES
+from redraft.node.node import Node
+from redraft.node.runtime.scheduler import wait_until
 from redraft.node.startup.data_directory import (
     DataDirectory,
     explaining_errors,
@@ -27,14 +37,16 @@ from redraft.node.startup.data_directory import (
     locked,
     may_be_member,
 )
-from redraft.node.startup.directory_layout import DAMAGED, ENGINE, FORMER, LOG, SNAPSHOTS
+from redraft.node.startup.directory_layout import DAMAGED, ENGINE, FORMER, IDENTITY, LOG, SNAPSHOTS
 from redraft.node.startup.identity_file import last_identity
 from redraft.node.startup.initial_cluster import known_members_of
 from redraft.node.startup.machine_directory import process_directories
 from redraft.node.startup.shadow import ShadowFiles, shadow
 from redraft.storage.snapshot.store import SUFFIX, SnapshotStore
-from redraft.storage.snapshot.worker import Worker
+from redraft.storage.snapshot.worker import Worker, ignore
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
+from redraft.topology.records import Topology
+from redraft.topology.state import ChangeSettings
 
 _IF_LEFT_OUT: Final = {
     "archive_dir": "this node no longer archives its log",
@@ -44,17 +56,55 @@ _IF_LEFT_OUT: Final = {
 }
 """Maps the settings whose absence deserves a warning to its consequence."""
 _KEPT: Final = ("engine", *_IF_LEFT_OUT)
+_CLUSTER_WIDE: Final = "cluster_wide"
+"""The entry of the kept settings that has the configured values of the cluster-wide ones, as JSON."""
 
 log = logging.getLogger("redraft.server")
 
 
 def kept_settings(config: Config) -> dict[str, str]:
     """Return the settings that the next start compares with its own, except those at their defaults."""
+    cluster_wide = _unless_default(config, (each.name for each in SETTINGS if each.cluster_wide))
+    return _unless_default(config, _KEPT) | {_CLUSTER_WIDE: json.dumps(cluster_wide)}
+
+
+def _unless_default(config: Config, names: Iterable[str]) -> dict[str, str]:
     return {
         name: SETTING_BY_NAME[name].show(value)
-        for name in _KEPT
+        for name in names
         if (value := getattr(config, name)) != SETTING_BY_NAME[name].default
     }
+
+
+def record_settings(config: Config, directory: DataDirectory, topology: Topology) -> dict[str, str]:
+    """Save a start's settings, and return the changed ones that a value from CONFIG SET would override.
+
+    Those count as changed at every start, until `store_changed` has replaced the cluster's values.
+    """
+    kept, last = kept_settings(config), (directory.identity.settings or {}).get(_CLUSTER_WIDE)
+    before, now = json.loads(last or kept[_CLUSTER_WIDE]), json.loads(kept[_CLUSTER_WIDE])
+    changed = {
+        name: setting.show(getattr(config, name))
+        for name, text in (topology.settings or {}).items()
+        if before.get(name) != now.get(name)
+        and (setting := SETTING_BY_NAME.get(name)) is not None
+        and setting.read(text) != getattr(config, name)
+    }
+    if changed:
+        kept[_CLUSTER_WIDE] = json.dumps(before)
+    directory.update(settings=kept, stored_bytes=msgspec.UNSET)
+    return changed
+
+
+def store_changed(node: Node, config: Config, directory: DataDirectory, changed: dict[str, str]) -> None:
+    """Make the settings from `record_settings` the cluster's, as CONFIG SET does.  Run it as a task."""
+    wait_until(lambda: node.context.semantics >= SPREAD_LAYOUT)
+    TopologyClient(node.context, node.requests.submit).insist(
+        ChangeSettings(tuple(changed.items())),
+        lambda: changed.items() <= (node.topology.current.settings or {}).items(),
+    )
+    log.info("the configuration has changed %s for the whole cluster", ", ".join(changed))
+    node.submit_save(partial(directory.update, settings=kept_settings(config)), ignore)
 
 
 def stored_engine(path: Path) -> str:
@@ -97,6 +147,43 @@ def check_left_out(config: Config, named: Mapping[str, Any]) -> None:
     for name, consequence in _IF_LEFT_OUT.items():
         if name in left_out:
             log.warning("%s was %s, and is not set now: %s", name, left_out[name], consequence)
+
+
+def check_redis_data(config: Config) -> None:
+    """Raise DirectoryError if the node would found an empty cluster where Redis would load its data."""
+    files = [each for each in config.redis_files if os.path.isfile(each) and os.path.getsize(each)]
+    if not files or config.start_empty or config.join is not None or config.restore_from is not None:
+        return
+    if any(map(_has_member, process_directories(config.dir).values())) or _predecessors(config.dir):
+        return
+    newest, *others = sorted(dict.fromkeys(map(Path.absolute, files)), key=_written_at, reverse=True)
+    also = f" (and a copy that seems older in {others[0]})" if others else ""
+    again = "REDRAFT_START_EMPTY=yes" if config.container else "--start-empty yes"
+    if any(each.is_relative_to(config.dir) for each in files):  # A data directory can't hold other files.
+        own = shlex.quote(str(config.dir.absolute() / SETTING_BY_NAME["dir"].default))
+        again += f" and, from now on, with {'REDRAFT_DIR=' if config.container else '--dir '}{own}"
+    at = config.own_address.client
+    if not config.plain_ports and config.tls_port:
+        at = f"{config.own_address._replace(port=config.tls_port).client} --tls"
+    raise DirectoryError(
+        f"Redis has data in {newest}{also}. A node doesn't load it, and would serve an empty database. To "
+        "copy the data, keep the applications away, and:\n"
+        f"1. Start the node again with {again}\n"
+        f"2. While it runs, run {'in its container' if config.container else 'on its machine'}: "
+        f"redraft import {shlex.quote(str(newest))} --at {at}\n"
+        "Redis's files stay as they are. If you don't need their data, leave out step 2."
+    )
+
+
+def _has_member(path: Path) -> bool:
+    """Return whether a directory is a member's.  `may_be_member` says so too if it only has other files."""
+    return may_be_member(path) and (os.path.exists(path / IDENTITY) or os.path.isdir(path / LOG))
+
+
+def _written_at(path: Path) -> float:
+    """Return when Redis last wrote to a file, or to one of the append-only files that a manifest lists."""
+    parts = path.parent.glob(f"{path.stem}.*") if path.suffix == ".manifest" else ()
+    return max(map(os.path.getmtime, (path, *parts)))
 
 
 def check_conversion(config: Config) -> None:

@@ -29,7 +29,13 @@ from redraft.base.limits import PORT_MAX
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.options import SectionedCommand, help_all_option, setting_flags
 from redraft.cli.serve.free_ports import describe_ports, with_free_ports
-from redraft.cli.serve.kept_settings import check_conversion, check_left_out, stored_engine, stored_recipients
+from redraft.cli.serve.kept_settings import (
+    check_conversion,
+    check_left_out,
+    check_redis_data,
+    stored_engine,
+    stored_recipients,
+)
 from redraft.cli.serve.lifetimes import background_tasks, until_stdin_closes
 from redraft.cli.serve.local_directory import SHAPE_FILE
 from redraft.cli.serve.logs import reopen_log_file, start_logging
@@ -111,6 +117,7 @@ def server(
             raise DirectoryError(
                 f"{config.dir} is a directory of `redraft local`: use that command, or choose another --dir."
             )
+        check_redis_data(config)
         _check_archive(config)
         check_left_out(config, named)
         if not config.processes:

@@ -17,10 +17,13 @@ from redraft.base.configuration.config_rewrite import rewrite_config
 from redraft.base.configuration.redis_settings import (
     ALIASES,
     BUFFER_LIMITS,
+    DIRECTIVES,
     FIXED,
     HIDDEN,
     IGNORED,
     IMMUTABLE,
+    RESTRICTED,
+    refusal,
 )
 from redraft.base.configuration.setting_types import SIZE
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
@@ -67,7 +70,8 @@ _ELSEWHERE = frozenset((*BUFFER_LIMITS["normal"], *BUFFER_LIMITS["pubsub"], "lis
 def parameters(connection: Session) -> dict[str, str]:
     """Return all CONFIG GET parameters, with their values as text."""
     config = connection.front.config
-    shown = FIXED | IMMUTABLE | IGNORED | connection.front.ignored_settings
+    shown = {name: only.value for name, only in RESTRICTED.items() if name not in DIRECTIVES}
+    shown |= FIXED | IMMUTABLE | IGNORED | connection.front.ignored_settings
     shown |= {"tls-key-file-pass": "", "tls-client-key-file-pass": ""}  # Passphrases are never shown.
     for setting in SETTINGS:
         if setting.name in _ELSEWHERE or setting.secret:
@@ -180,9 +184,17 @@ def _parse(connection: Session, args: list[bytes]) -> tuple[dict[str, object], d
         if name in IGNORED or name in FIXED:
             _check_ignored(name, value)
             ignored |= {name: value} if value != shown[name] else {}
+        elif name in RESTRICTED:
+            if value != shown[name] and (reason := refusal(name, value) or _varying(name, shown[name])):
+                raise _failed(given, f"it {reason}")
         else:
             changes |= _changes(name, value, shown[name])
     return changes, ignored
+
+
+def _varying(name: str, now: str) -> str:
+    """Return why a RESTRICTED setting can't return to its default, if redraft's own settings decide it."""
+    return "" if now == RESTRICTED[name].value else f"can't be changed: {RESTRICTED[name].advice}"
 
 
 def _check_ignored(name: str, value: str) -> None:

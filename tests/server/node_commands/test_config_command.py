@@ -6,7 +6,7 @@ import pytest
 
 from redraft.accel.words import split_request
 from redraft.base.configuration.config_loader import load_config
-from redraft.base.configuration.redis_settings import FIXED, IGNORED, IMMUTABLE
+from redraft.base.configuration.redis_settings import FIXED, IGNORED, IMMUTABLE, RESTRICTED
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.commands.semantics import OLDEST
 from tests.support.server.harness import Site
@@ -33,7 +33,16 @@ def test_every_name_of_redis_8_and_valkey_9_is_known(site, newer_server):
 def test_no_setting_is_also_among_the_names_without_effect():
     """CONFIG SET would ignore it."""
     ours = {name.replace("_", "-") for name in SETTING_BY_NAME}
-    assert ours & {*IGNORED, *FIXED, *IMMUTABLE} == set()
+    names = [*ours, *IGNORED, *FIXED, *IMMUTABLE, *RESTRICTED]
+    assert len(names) == len(set(names))
+
+
+def test_a_value_that_would_change_a_result_is_refused(site):
+    client = site.client()
+    for name in RESTRICTED:
+        assert client.ask("CONFIG", "SET", name, "0.5").startswith(b"-ERR"), name
+    assert b"always needs a majority" in client.ask("CONFIG", "SET", "min-slaves-to-write", "1")
+    assert client.ask("CONFIG", "SET", "locale-collate", "C", "replica-priority", "10") == b"+OK\r\n"
 
 
 def test_no_setting_turns_durability_off(site):
