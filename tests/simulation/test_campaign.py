@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
@@ -41,18 +42,27 @@ def first_failure(subject, count):
     return next((each for each in results if isinstance(each, Failure)), None)
 
 
-def test_consecutive_seeds_search_in_every_way_and_play_every_scenario(monkeypatch):
+def test_consecutive_seeds_search_in_every_way():
     assert len({type(make_run(seed, RunOptions())) for seed in range(777, 777 + len(ROUND))}) == len(Way)
-    swept, played = set(), set()
+
+
+def test_first_seeds_play_every_scenario_once_and_later_ones_sweep_them(monkeypatch):
+    swept, played = [], []
     monkeypatch.setattr(
-        Sweep, "_play_undisturbed", lambda _sweep, scenario, *_rest: played.add(scenario.name)
+        Sweep, "_play_undisturbed", lambda _sweep, scenario, *_rest: played.append(scenario.name)
     )
-    monkeypatch.setattr(Sweep, "_sweep", lambda _sweep, scenario, _total: swept.add(scenario.name))
-    for seed in range(777, 1077):
-        if ROUND[seed % len(ROUND)] is Way.SWEEP:
-            make_run(seed, RunOptions()).execute()
-    assert swept == {name for name, scenario in SCENARIOS.items() if scenario.is_swept}
-    assert played == SCENARIOS.keys() - swept
+    monkeypatch.setattr(Sweep, "_sweep", lambda _sweep, scenario, _total: swept.append(scenario.name))
+    monkeypatch.setattr(gc, "collect", lambda _generation: 0)
+
+    def run(seeds):
+        for seed in seeds:
+            if ROUND[seed % len(ROUND)] is Way.SWEEP:
+                make_run(seed, RunOptions()).execute()
+
+    run(range(1, 20))
+    assert (sorted(played), swept) == (sorted(SCENARIOS), [])
+    run(range(20, 600))
+    assert set(swept) == {name for name, scenario in SCENARIOS.items() if scenario.is_swept}
 
 
 @pytest.mark.slow

@@ -4,6 +4,9 @@ A scenario first plays undisturbed, which lists its points (`redraft.simulation.
 then plays it again with the same seed, and injects one fault at one of these points.  The script ends there,
 because what it expects no longer holds.  Clients use the cluster while it copes, more faults may hit steps
 that only the first has brought about, and the trial ends with all checks.
+
+Consecutive samples go through the scenarios in rounds.  The first few of a round only play every scenario
+undisturbed, because that finds the most bugs for its time.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from math import inf
+from math import ceil, inf
 from typing import NamedTuple
 
 from redraft.simulation.faults.points import Point
@@ -21,9 +24,9 @@ from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Scenario, Stage
 from redraft.simulation.world.violations import Checker, ViolationError
 
-SCENARIOS_PER_SEED = 5
-UNSWEPT_PER_SEED = 2
-"""How many of the scenarios that can't be swept a seed plays undisturbed."""
+SCENARIOS_PER_SEED = 3
+PLAYING_SEEDS = 3
+"""The number of samples at the start of a round that share the undisturbed plays."""
 TRIAL_EVENTS = 1600
 """The number of events after which a seed's trials in one scenario end."""
 PLAYS_MAX = 4
@@ -115,7 +118,7 @@ class Trial(Stage):
 class Sweep:
     """Trials of every fault at every point of one scenario, or a sample of them in the next few scenarios.
 
-    `of` is the scenario's name, or the serial number of the sample.
+    `of` is the scenario's name, or the serial number of the sample, counted from 1.
     """
 
     def __init__(self, seed: int, of: str | int, trace: Trace = None) -> None:
@@ -124,16 +127,18 @@ class Sweep:
     def execute(self) -> Summary:
         total = Summary(self._seed)
         if isinstance(self._of, str):
-            scenarios = [SCENARIOS[self._of]]
+            self._sweep(SCENARIOS[self._of], total)
+            return total
+        scenarios = [each for _name, each in sorted(SCENARIOS.items())]
+        swept = [each for each in scenarios if each.is_swept]
+        turn = (self._of - 1) % (PLAYING_SEEDS + (sweeping := ceil(len(swept) / SCENARIOS_PER_SEED)))
+        if turn < PLAYING_SEEDS:
+            for scenario in scenarios[turn::PLAYING_SEEDS]:
+                self._play_undisturbed(scenario, total, self._seed)
+                gc.collect(0)  # A campaign turns the collector off during a seed.
         else:
-            swept = [each for _name, each in sorted(SCENARIOS.items()) if each.is_swept]
-            first = self._of * SCENARIOS_PER_SEED
-            scenarios = [swept[at % len(swept)] for at in range(first, first + SCENARIOS_PER_SEED)]
-            others = [each for _name, each in sorted(SCENARIOS.items()) if not each.is_swept]
-            for at in range(self._of * UNSWEPT_PER_SEED, (self._of + 1) * UNSWEPT_PER_SEED):
-                self._play_undisturbed(others[at % len(others)], total, self._seed)
-        for scenario in scenarios:
-            self._sweep(scenario, total)
+            for scenario in swept[turn - PLAYING_SEEDS :: sweeping]:
+                self._sweep(scenario, total)
         return total
 
     def _play_undisturbed(self, scenario: Scenario, total: Summary, seed: int) -> Trial:
@@ -155,7 +160,7 @@ class Sweep:
         for strike in sorted(every) if is_whole else _drawn(plain.rng_of(scenario.name), plain.strikes):
             total.add(Trial(plain.seed, scenario, self._trace, strike, plain.strikes).execute())
             total.counts["trial"] += 1
-            gc.collect(0)  # A campaign turns the collector off during a seed.
+            gc.collect(0)
             if total.events >= end and not is_whole:
                 break
 
