@@ -157,8 +157,9 @@ def _under_way(cluster: Cluster, topology: Topology) -> Iterator[str]:
         node = process.node
         if node.topology.current.epoch != topology.epoch or not node.ready:
             yield f"node {process.number} is not ready, or has an old topology"
-        if node.health.is_full:  # A failed checkpoint is retried only after a pause.
-            yield f"node {process.number} has not noticed that its disk has space"
+        # A failed checkpoint is retried only after a pause.
+        if node.health.is_full or node.heartbeat.is_any_short():
+            yield f"node {process.number} has not noticed that the disks have space"
         if node.api.clients.waiting or not node.api.transactions.idle:
             yield f"node {process.number} still works on requests or transactions"
     placements = {group.group_id: set(group.voters) for group in topology.groups}

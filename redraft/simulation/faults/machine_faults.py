@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -23,13 +23,18 @@ from redraft.simulation.world.clock import EPOCH_MS
 from redraft.simulation.world.disk import BOUNDLESS, CALLS, FailingCalls, SimulatedFileSystem
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Machine, Process
-from redraft.simulation.world.node_files import LOG_END, LOG_OPTIONS, SNAPSHOTS, segments_on
+from redraft.simulation.world.node_files import LOG_END, LOG_OPTIONS, RESERVE, SNAPSHOTS, segments_on
 from redraft.simulation.world.offline import change_engine
 from redraft.storage.wal.durable_mark import read_mark
 from redraft.storage.wal.file_system import EXHAUSTED
 
 FULL_BYTES = 8 << 10
 """The most free space that is left on a disk that is made full."""
+TAKEN_BYTES = (0, 0, 20 << 10, 80 << 10, 80 << 10)
+"""How much of their reserves short disks may lack.  The most is more than a log segment."""
+FREEZES_MS = (40, 150, 270, 270, 450)
+FROZEN_MS_MAX = 250
+"""No freeze begins after this much in all, because a group needs a hundred times as long to make it up."""
 CRASH_EFFECTS_MAX = 40
 """The most side effects (file operations, messages and replies) before a scheduled crash happens."""
 JOB_EFFECTS_MAX = 12
@@ -218,7 +223,36 @@ class MachineFaults:
                     self.jump_all_clocks(rng.choice(JUMPS_MS))
                 self.keep_clocks_jumping(rng)
 
-        self._context.cluster.events.after(rng.randrange(3000 * MS), jump)
+        self._context.cluster.events.after(rng.randrange(rng.choice((500, 3000)) * MS), jump)
+
+    def freeze(self, process: Process, duration_ms: int) -> None:
+        """Stop a virtual machine together with its monotonic clock.  Its wall clock is corrected at once."""
+        cluster, clock = self._context.cluster, process.machine.clock
+        since_ms = clock.now_ms()
+
+        def thaw() -> None:
+            if process.alive and process.paused:
+                cluster.frozen_ms += clock.now_ms() - since_ms
+                clock.go_back_to(since_ms)
+                self._resume_now(process)
+
+        process.paused = process.main_thread.stopped = True
+        cluster.trace_event(process.number, "is frozen")
+        cluster.events.after(duration_ms * MS, thaw)
+
+    def keep_freezing(self, rng: random.Random) -> None:
+        """Freeze a machine now and then, until the faults end."""
+        context, duration_ms = self._context, rng.choice(FREEZES_MS)
+
+        def freeze() -> None:
+            if context.active and context.cluster.frozen_ms < FROZEN_MS_MAX:
+                process = context.cluster.machines[context.victim()].process
+                if process is not None and not process.is_away:
+                    self.freeze(process, duration_ms)
+                    context.schedule((duration_ms - 5,), partial(context.probe, process.number))
+                context.schedule((duration_ms,), partial(self.keep_freezing, rng))
+
+        context.cluster.events.after(rng.randrange(500 * MS), freeze)
 
     def skew_groups(self) -> None:
         """Put the clock of one group ahead of the others."""
@@ -242,7 +276,7 @@ class MachineFaults:
 
     # ---- disks ----
 
-    def disk_full(self, number: int = 0) -> None:
+    def disk_full(self, number: int = 0, durations_ms: Sequence[int] = (100, 500, 1500)) -> None:
         """Fill a disk for a while."""
         number = number or self._context.victim()
         files = self._context.cluster.machines[number].files
@@ -253,7 +287,26 @@ class MachineFaults:
             self._context.cluster.trace_event(number, "disk has space again")
             files.capacity = BOUNDLESS
 
-        self._context.schedule((100, 500, 1500), end)
+        self._context.schedule(durations_ms, end)
+
+    def keep_disks_short(self, rng: random.Random) -> None:
+        """Leave most or all nodes only their reserves now and then, until the faults end.
+
+        Another program may also have taken a part of each reserve, as it can while a node restarts.
+        """
+
+        def run_short() -> None:
+            if not self._context.active:
+                return
+            machines, taken = self._context.cluster.usable_machines, rng.choice(TAKEN_BYTES)
+            for machine in rng.sample(machines, max(1, len(machines) - rng.choice((0, 0, 1)))):
+                if taken and (held := machine.files.content(str(RESERVE))):
+                    machine.files.overwrite(str(RESERVE), held[taken:])
+                self.disk_full(machine.number, (duration_ms,))
+            self._context.schedule((duration_ms,), partial(self.keep_disks_short, rng))
+
+        duration_ms = rng.choice((100, 200, 500))
+        self._context.cluster.events.after(rng.randrange(500 * MS), run_short)
 
     def cramp_receiver(self, _sender: int, number: int, _group: int, message: object) -> None:
         """Watch a message, and now and then leave too little room beside the stores for a snapshot."""

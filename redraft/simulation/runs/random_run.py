@@ -18,7 +18,7 @@ from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.commands.semantics import RELEASED
 from redraft.simulation.faults.aim import Aim
 from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
-from redraft.simulation.faults.rare_outcomes import SITES
+from redraft.simulation.faults.rare_outcomes import DEFERRING_SITES, SITES
 from redraft.simulation.faults.slot_migrations import SlotMigrations
 from redraft.simulation.runs import ages
 from redraft.simulation.runs.rotation import Rotation
@@ -52,6 +52,7 @@ FEATURES = {
     "adaptive layout": (1, 6),
     "backups": (3, 5),
     "change streams": (1, 2),
+    "deferred writes": (1, 3),
     "delegation": (4, 5),
     "diagnostics": (1, 3),
     "differing settings": (1, 3),
@@ -61,7 +62,9 @@ FEATURES = {
     "expiring fields": (2, 5),
     "faults at random times": (2, 5),
     "flushes": (1, 6),
+    "frozen clocks": (1, 4),
     "full outboxes": (1, 4),
+    "gathered slots": (1, 2),
     "lfu": (1, 5),
     "listings": (2, 5),
     "logins": (1, 4),
@@ -70,10 +73,11 @@ FEATURES = {
     "mixed writes": (7, 8),
     "old nodes": (1, 4),
     "old pipelines": (1, 5),
-    "ordered pipelines": (1, 2),
+    "ordered pipelines": (1, 3),
     "outage": (1, 2),
     "overload": (1, 3),
     "queues": (1, 3),
+    "short disks": (1, 3),
     "skewed groups": (1, 2),
     "splits": (1, 3),
     "values": (2, 3),
@@ -167,9 +171,12 @@ class RandomRun(Run):
     ) -> None:
         self._rng, self._steps = random.Random(seed), options.steps
         self.kind, self._turns = _kind_of(Rotation(seed if serial is None else serial), options)
-        self._read_mode = {"read_mode": "local"} if options.local_reads else {}
         self._is_timed = self.kind in {Kind.BUSY, Kind.LONG}
         """Whether the run checks how long things take, which rules out whatever delays them."""
+        self._freezes = self._has("frozen clocks") and not (self._is_timed or options.local_reads)
+        self._read_mode = {"read_mode": "local"} if options.local_reads else {}
+        if self._freezes:  # Leases rely on clocks that run.
+            self._read_mode = {"read_mode": "index"}
         self._age = None if self._is_timed else self._turns.turn("age", AGES)
         shape = self._with_features(self._with_clocks(self._shape(options)))
         super().__init__(seed, shape, trace)
@@ -211,10 +218,14 @@ class RandomRun(Run):
         if kind is Kind.RACES and self._has("lfu"):  # No memory is limited, so nothing is evicted.
             settings["maxmemory_policy"] = "allkeys-lfu"
         has_disks = self._age is ages.after_discard or (self._has("disk engines") and kind not in NO_CHANGES)
+        is_gathered = self._has("gathered slots")
+        settings["ordered_pipelines"] = self._has("ordered pipelines") and not is_gathered
         return Shape(
             nodes,
             groups,
-            settings | self._read_mode | {"ordered_pipelines": self._has("ordered pipelines")},
+            settings | self._read_mode,
+            is_gathered=is_gathered,
+            clocks_freeze=self._freezes,
             old_nodes=[number for number in range(1, nodes + 1) if is_mixed and rng.random() < 0.6],
             old_semantics=turns.turn("release", OLD_RELEASES),
             front_ends=front_ends,
@@ -258,8 +269,9 @@ class RandomRun(Run):
             may_be_refused = kind is Kind.RACES and not (shape.changes or shape.old_nodes)
             small = [each for each in FAMILIES if turns.has(each, *share)]
             small += [each for each in LIMITS if may_be_refused and turns.has(each, 1, 3)]
-            sites = [each for each in SITES if turns.has(each, *sites_share)]
-            shape = replace(shape, scaled_down=small, rare_outcomes=sites)
+            deferring = DEFERRING_SITES if has("deferred writes") else ()
+            sites = [each for each in SITES if each in deferring or turns.has(each, *sites_share)]
+            shape = replace(shape, scaled_down=small, rare_outcomes=sites, short_disks=has("short disks"))
         is_small = shape.groups > 1 and shape.nodes == shape.settings["replication_factor"] > 2
         may_adapt = is_small and kind not in {Kind.BUSY, Kind.CACHES, Kind.CHANGES} and not self._age
         return replace(
@@ -274,7 +286,7 @@ class RandomRun(Run):
     def _draw_own_settings(self, process: Process) -> None:
         """Give a process other settings than its peers and its predecessor, as a rolling change does."""
         process.machine.settings = _own_settings(self._own_rng)
-        if self._read_mode and self._own_rng.random() < LOCAL_SHARE:
+        if self._freezes or (self._read_mode and self._own_rng.random() < LOCAL_SHARE):
             process.machine.settings |= self._read_mode
         self.cluster.trace_event(process.number, f"has the settings {process.machine.settings}")
 
@@ -414,7 +426,7 @@ class RandomRun(Run):
             [of.write_combined, of.write],
             [*[of.write_watched] * 3, partial(of.mix, of.write_all_watched)],
         ]
-        kinds: list[TransactionKind] = [of.append, of.read, of.read, of.read_one]
+        kinds: list[TransactionKind] = [of.append, of.read, of.read, of.read_one, of.use_in_order]
         if self.shape.all_slots:
             kinds += [of.count_all, of.delete_all]
         else:
@@ -423,7 +435,7 @@ class RandomRun(Run):
                 [of.watch_expiring] * 3,
                 [of.combine_expiring] * 3,
                 [of.write_with_long_reply, of.write],
-                [of.send_pipeline, of.append_in_order],
+                [of.send_pipeline, of.use_in_order],
                 [
                     of.write_watched if "watch history" in self.shape.scaled_down else of.watch_untouched,
                     of.write,
@@ -438,6 +450,10 @@ class RandomRun(Run):
     def _start_faults(self) -> None:
         if self.shape.clocks_jump:
             self.faults.machines.keep_clocks_jumping(self.rng_of("jumps"))
+        if self.shape.clocks_freeze:
+            self.faults.machines.keep_freezing(self.rng_of("freezes"))
+        if self.shape.short_disks:
+            self.faults.machines.keep_disks_short(self.rng_of("short disks"))
         rng, cluster, faults = self.rng_of("steps"), self.cluster, self.faults
         if self.kind not in ACROSS_GROUPS or self._has("faults at random times"):
             faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)

@@ -20,7 +20,7 @@ from redraft.commands import semantics
 from redraft.node.hosting import transfer_directories
 from redraft.node.keys import change_delivery, change_feed
 from redraft.node.requests import thrifty
-from redraft.node.runtime import cluster_time, overload
+from redraft.node.runtime import cluster_time, disk_room, overload
 from redraft.node.snapshots import snapshot_receiver
 from redraft.replica.state import change_capture, change_streams
 from redraft.simulation.checkers import leftovers, progress
@@ -37,6 +37,7 @@ from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
 from redraft.simulation.checkers.logins import Logins
 from redraft.simulation.checkers.moved_slots import MovedSlots
+from redraft.simulation.checkers.ordering import Ordering
 from redraft.simulation.checkers.power_cuts import PowerCuts
 from redraft.simulation.checkers.probes import ProbedQueues
 from redraft.simulation.checkers.read_sets import ReadSets
@@ -112,6 +113,8 @@ class Shape:
     """Whether batches are mixed transactions.  If not, they have the branches of an unfinished upgrade."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
+    is_gathered: bool = False
+    """Whether all groups but the first begin with a single slot, as they do with default settings."""
     lists_keys: bool = False
     """Whether the groups own all slots in any case, so that clients can list keys beside other workloads."""
     one_tag: bool = True
@@ -122,6 +125,8 @@ class Shape:
     busy_max_s: float = BUSY_MAX_S
     disk_engines: float = 0.0
     """The fraction of machines that use a disk engine."""
+    short_disks: bool = False
+    """Whether nodes keep a reserve, and now and then have no other space."""
     fills_disks: bool = False
     """Whether nodes keep a reserve, and the run ends with `redraft.simulation.workloads.full_disks`."""
     long_operations: bool = False
@@ -146,6 +151,8 @@ class Shape:
     run is checked against true time."""
     clocks_jump: bool = False
     """Whether all wall clocks jump together now and then.  A jump is then recorded sooner."""
+    clocks_freeze: bool = False
+    """Whether machines are frozen together with their monotonic clocks.  Leases don't survive that."""
     rare_outcomes: Collection[str] = ()
     """The sites of `redraft.simulation.faults.rare_outcomes` that are turned on."""
 
@@ -195,6 +202,7 @@ class Run(ABC):
             nodes=shape.nodes,
             groups=shape.groups,
             all_slots=shape.all_slots or shape.lists_keys,
+            is_gathered=shape.is_gathered,
             disk_engines=shape.disk_engines,
             wrong_clocks=shape.wrong_clocks,
             settings=settings,
@@ -202,19 +210,22 @@ class Run(ABC):
         )
         cluster.trace_event(0, f"seed {seed}: {shape}")
         cluster.has_front_ends = shape.front_ends or shape.changes
-        cluster.has_reserves = shape.fills_disks
+        cluster.has_reserves = shape.short_disks or shape.fills_disks
         cluster.reads_all, cluster.busy_max_s = shape.only_busy, shape.busy_max_s
         for number in shape.old_nodes:
             cluster.machines[number].semantics = cluster.founding_semantics = shape.old_semantics
         self.clients = Clients(cluster, self.rng_of("clients"))
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
-        self.transactions = Transactions(cluster, self.rng_of("transactions"), one_tag=shape.one_tag)
+        ordering = Ordering(cluster)
+        self.transactions = Transactions(
+            cluster, ordering, self.rng_of("transactions"), one_tag=shape.one_tag
+        )
         self.races = Races(cluster, self.rng_of("races"))
         self._applies = FirstApplies()
         self.changes = ChangeStreams(
             cluster, self.rng_of("changes"), all_slots=shape.all_slots, overflows=bool(shape.outbox_bytes)
         )
-        self.pipelines = Pipelines(cluster, self._applies, self.changes, self.rng_of("pipelines"))
+        self.pipelines = Pipelines(cluster, self._applies, self.changes, ordering, self.rng_of("pipelines"))
         MovedSlots(self._applies)
         self._commits = AtomicCommit(self._applies)
         fates = SharedFates(cluster, self.pipelines.companions_of)
@@ -334,6 +345,8 @@ class Run(ABC):
                 stack.enter_context(replaced(module, KEEP_MS=leftovers.KEEP_MS))
             if self.shape.clocks_jump:
                 stack.enter_context(replaced(cluster_time, STEP_LASTS_MS=500))
+            if self.shape.short_disks:
+                stack.enter_context(replaced(disk_room, PLENTY_MS=0.0))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
             if not self.shape.mixes_writes:
@@ -380,6 +393,7 @@ class Run(ABC):
         if self.shape.adaptive:
             self.layouts.settle()
             self._converge()
+        self.true_time.settle()
         self.queues.drain()
         self.caches.settle()
         self.feeds.settle()

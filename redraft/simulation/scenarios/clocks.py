@@ -79,12 +79,8 @@ def leader_is_frozen(stage: Stage) -> None:
     """A leader stands still with its monotonic clock, too briefly for an election.  Later it hands over."""
     stage.expiry_times.start(mean_ms=50)
     stage.wait(1000)
-    stage.pause(1)
-    stage.wait(FROZEN_MS)
-    stage.cluster.machines[1].clock.stand_still(FROZEN_MS)
-    stage.cluster.frozen_ms += FROZEN_MS
-    stage.process(1).resume()
-    stage.wait(1000)
+    stage.faults.machines.freeze(stage.process(1), FROZEN_MS)
+    stage.wait(FROZEN_MS + 1000)
     stage.transfer(2)
     stage.wait(1000)
 

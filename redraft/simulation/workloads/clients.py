@@ -19,7 +19,7 @@ from typing import TypeVar
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.replica.request import Request
-from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.workloads.single_commands import names_in_group, tags_of_group
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -210,13 +210,11 @@ class Clients:
         self._writes_paused_until_us = max(self._writes_paused_until_us, events.now_us + duration_ms * MS)
 
     def _owned(self, group: int, prefix: str, count: int) -> list[bytes]:
-        group_of_slot, kind = self._cluster.map.group_of_slot, prefix.encode()
+        kind = prefix.encode()
         if self._two_slots:
             two = tags_of_group(self._cluster, group)
             return [b"%s%d%s" % (kind, number, two[number % 2]) for number in range(count)]
-        names = (b"%s%d" % (kind, number) for number in range(1_000_000))
-        owned = (name for name in names if group_of_slot[key_slot(name)] == group)
-        return [next(owned) for _ in range(count)]
+        return names_in_group(self._cluster, group, kind + b"%d", count)
 
     def _record_deletions(self, keys: list[bytes]) -> None:
         """Record two initial deletions per key, or the checker would assume that nil is written once."""

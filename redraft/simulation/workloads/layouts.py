@@ -33,7 +33,7 @@ from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.violations import Checker
-from redraft.topology.records import Gathering, Topology
+from redraft.topology.records import Topology
 from redraft.topology.slots import slot_count
 
 REPORT_MS: Final = 40
@@ -90,7 +90,7 @@ class Layouts:
         self._node: int | None = None
         """The node that appears to have all clients, or CLUSTER_CLIENTS, or None for no load."""
         self._is_changing = False
-        self._state = Gathering()
+        self._state = cluster.founding.gathering
         self._epoch = 0
 
     def start(self, *, mean_ms: int) -> None:

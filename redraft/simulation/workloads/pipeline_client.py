@@ -41,7 +41,7 @@ from redraft.tools.consistency.history import Outcome
 FORMS = (
     *("plain", "plain", "multi", "watch and multi", "script", "script", "script", "script in multi"),
     *("loop", "loop in multi", "message", "message in multi", "aside", "aside in multi", "large edit"),
-    *("malformed", "malformed in multi", "abandoned", "detour in multi"),
+    *("malformed", "malformed in multi", "abandoned", "detour in multi", "mark", "mark"),
 )
 OLD_FORMS = ("plain", "multi", "watch and multi", "message", "message in multi", "abandoned", "script")
 CLUSTER_FORMS = tuple(each for each in FORMS if not each.startswith(("loop", "detour")))
@@ -253,7 +253,11 @@ class PipelineClient:
         rng, loop, mark = self._rng, None, None
         if form in {"message", "aside", "malformed", "large edit"}:
             commands = [self._draw_extra(form)]
+        elif form == "mark" and self._mark_tags:
+            mark = self._new_mark(position)
+            commands = [[b"SET", mark[0], b"%d" % mark[1]]]
         elif not form.startswith("loop"):
+            form = "plain" if form == "mark" else form
             commands = list(
                 map(self._filled, rng.choices(templates, k=1 if form == "plain" else rng.randint(1, 3)))
             )
@@ -262,10 +266,9 @@ class PipelineClient:
                 commands += [[b"EXISTS", self.keys[0]]] * self.is_cluster_client  # It routes the script.
             if form != "plain" and templates is not self._reads:
                 commands += [[b"INCR", rng.choice(self._counters)]] if self._counters else []
-                if tags := self._mark_tags:
-                    key = b"%b%b%d%b" % (MARK, self._prefix, position, tags[position % len(tags)])
-                    mark = key, next(self._numbers)
-                    commands.append([b"SET", key, b"%d" % mark[1]])
+                if self._mark_tags:
+                    mark = self._new_mark(position)
+                    commands.append([b"SET", mark[0], b"%d" % mark[1]])
         else:
             lists_keys = self._may_list and rng.random() < LISTING_SHARE
             if not lists_keys and (creation := self._loops.creation(self.model, self._numbers)):
@@ -286,6 +289,10 @@ class PipelineClient:
         sent = [[b"WATCH", rng.choice(self.keys)], *sent] if form.startswith("watch") else sent
         self.note_companions(sent, names_all_keys=loop is None)
         return Operation(form, commands, sent, loop, mark)
+
+    def _new_mark(self, position: int) -> tuple[bytes, int]:
+        tag = self._mark_tags[position % len(self._mark_tags)]
+        return b"%b%b%d%b" % (MARK, self._prefix, position, tag), next(self._numbers)
 
     def _with_detour(self, commands: Commands) -> Commands:
         """Let a block use the other protocol or another database for a while."""

@@ -4,9 +4,9 @@ The clients' blocks and scripts increment counters that all share, which causes 
 may see the same value.  Other clients block on their keys, or watch or cache them (`watchers`).  A change
 stream that has no break must have exactly the entries that a client's model gives for its keys.
 
-Some clients also *mark* their blocks and scripts, each in a key of its own.  Meanwhile an observer reads two
-marks at once, and causes conflicts by adding 0 to them.  If either operation keeps its place in the pipeline,
-the later mark must not appear without the earlier.
+Some clients also *mark* their operations, each in a key of its own.  Meanwhile an observer reads the marks,
+and causes conflicts by adding 0 to some.  A later mark must not appear without an earlier one, unless
+`redraft.simulation.checkers.ordering` allows that.  A script keeps its place in any case.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from __future__ import annotations
 import random
 from collections import Counter
 from functools import partial
-from itertools import count, islice
+from itertools import combinations, count, islice
 
 from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
+from redraft.commands.reply import array
 from redraft.commands.semantics import NEWEST
 from redraft.simulation.checkers.change_history import ChangeHistory
+from redraft.simulation.checkers.ordering import KeepsOrder, Ordering
 from redraft.simulation.checkers.progress import ANSWERED_MS
 from redraft.simulation.workloads.change_streams import ChangeStreams
 from redraft.simulation.workloads.clients import outcome_of
@@ -60,11 +62,17 @@ NEIGHBORS_SHARE, MIGRATING_SHARE = 0.1, 0.6
 PERMISSIONS = (b"+@all -flushall", b"+@all -append -sadd -rpush -hset -zadd -incrby -xadd")
 """The rules between which the restricted user is switched."""
 DELETED_SHARE = 0.1
+OBSERVED_MARKS_MAX = 8
 
 
 class Pipelines:
     def __init__(
-        self, cluster: Cluster, applies: FirstApplies, changes: ChangeStreams, rng: random.Random
+        self,
+        cluster: Cluster,
+        applies: FirstApplies,
+        changes: ChangeStreams,
+        ordering: Ordering,
+        rng: random.Random,
     ) -> None:
         self.counts = Counter[str]()
         self._unanswered = 0
@@ -76,7 +84,7 @@ class Pipelines:
         self._connections: dict[PipelineClient, tuple[Process, str, Session]] = {}
         self._numbers, self._ledger = count(10), Ledger()
         self._watchers = Watchers(cluster, applies, rng, self.counts)
-        self._changes = changes
+        self._changes, self._ordering = changes, ordering
         self._recorded: list[tuple[PipelineClient, ChangeHistory, int]] = []
         """The clients whose keys a rule records, each with the stream's breaks before its first command."""
         self._overtaken: list[tuple[Operation, Operation]] = []
@@ -224,7 +232,7 @@ class Pipelines:
         if turns and client.is_restricted:
             self._set_permissions()
         marked = [each for each in operations if each.mark]
-        self._observe(client, marked)
+        self._observe(client, marked, self._ordering.of_pipeline(process))
 
     def _port_for(self, client: PipelineClient, process: Process) -> str:
         if not client.is_cluster_client:
@@ -250,29 +258,42 @@ class Pipelines:
             watcher.session.close()
         pause()
 
-    def _observe(self, client: PipelineClient, marked: list[Operation]) -> None:
-        """Keep reading two marks of a pipeline until `marked` is empty."""
+    def _observe(self, client: PipelineClient, marked: list[Operation], keeps_order: KeepsOrder) -> None:
+        """Keep reading some marks of a pipeline until `marked` is empty: at once, or the last one first."""
         rng, cluster = self._rng, self._cluster
         if len(marked) < 2 or not (self._active and (alive := self._upgraded())):
             return
-        earlier, later = (marked[at] for at in sorted(rng.sample(range(len(marked)), 2)))
-        marks = dict(each.mark for each in (earlier, later) if each.mark)
-        is_ordered = cluster.config.ordered_pipelines or "script" in earlier.form + later.form
-        session = rng.choice(alive).server.session()
+        way, process = rng.choice((b"INCRBY", b"MGET", b"GET")), rng.choice(alive)
+        size = 2 if way == b"INCRBY" else min(len(marked), OBSERVED_MARKS_MAX)
+        chosen = [marked[at] for at in sorted(rng.sample(range(len(marked)), size), reverse=True)]
+        marks = dict(each.mark for each in chosen if each.mark)
+        session, reads_in_order = process.server.session(), self._ordering.of_pipeline(process)
 
         def answered(replies: list[bytes] | None) -> None:
             self._unanswered -= 1
             (session.close if client.selection else session.release)()
-            if replies and outcome_of(replies[-1]) is Outcome.OK:
+            own = replies[-size if way == b"GET" else -1 :] if replies else []
+            if own and all(outcome_of(each) is Outcome.OK for each in own):
                 self.counts["pipeline_observed"] += 1
-                values = zip(words_in(replies[-1]), marks.values(), strict=True)
-                if is_ordered and [int(got or 0) >= least for got, least in values] == [False, True]:
-                    self._overtaken.append((earlier, later))
-            cluster.events.after(rng.randrange(10 * MS), partial(self._observe, client, marked))
+                values = zip(marks.items(), words_in(array(own)), strict=True)
+                seen = {key for (key, least), got in values if int(got or 0) >= least}
+                for (key, later), (other, earlier) in combinations(zip(marks, chosen, strict=True), 2):
+                    if (
+                        key in seen
+                        and other not in seen
+                        and ("script" in earlier.form + later.form or keeps_order(other, key))
+                        and (way != b"GET" or reads_in_order(key, other))
+                    ):
+                        self._overtaken.append((earlier, later))
+            cluster.events.after(rng.randrange(10 * MS), partial(self._observe, client, marked, keeps_order))
 
         self._unanswered += 1
-        rival = [[b"MULTI"], *([b"INCRBY", key, b"0"] for key in marks), [b"EXEC"]]
-        session.send([*client.selection, *rng.choice((rival, [[b"MGET", *marks]]))], answered)
+        commands = {
+            b"INCRBY": [[b"MULTI"], *([way, key, b"0"] for key in marks), [b"EXEC"]],
+            b"MGET": [[way, *marks]],
+            b"GET": [[way, key] for key in marks],
+        }
+        session.send([*client.selection, *commands[way]], answered)
 
     # ---- the end ----
 

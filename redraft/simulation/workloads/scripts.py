@@ -18,7 +18,7 @@ local function encode(value)
   if type(value) == "number" then return ":" .. value .. "\r\n" end
   if type(value) == "string" then return "$" .. #value .. "\r\n" .. value .. "\r\n" end
   if value.ok then return "+" .. value.ok .. "\r\n" end
-  if value.err and value.err:find("^OOM") then error(value) end
+  if value.err and (value.err:find("^OOM") or value.err:find("^MISCONF")) then error(value) end
   if value.err then return "-" .. value.err .. "\r\n" end
   for at, item in ipairs(value) do value[at] = encode(item) end
   return "*" .. #value .. "\r\n" .. table.concat(value)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
+from functools import cache
+from itertools import count, islice
 
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import whole
@@ -11,6 +12,7 @@ from redraft.base.resp import encode_request
 from redraft.replica.request import Request
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.machine import Process
+from redraft.topology.slots import SlotRanges, slots_in
 
 
 class _Command(Request):
@@ -42,23 +44,24 @@ def read_at_leader(cluster: Cluster, args: list[bytes]) -> bytes:
     return whole(applier.read(encode_request(args), [(1, 2)], applier.clock_ms)[0])
 
 
+@cache
+def _names_in(slots: SlotRanges, form: bytes, wanted: int) -> tuple[bytes, ...]:
+    """The result is cached, because a name in a single slot takes thousands of tries."""
+    owned, names = slots_in(slots), (form % number for number in count())
+    return tuple(islice((name for name in names if key_slot(name) in owned), wanted))
+
+
+def names_in_group(cluster: Cluster, group: int, form: bytes, wanted: int) -> list[bytes]:
+    """Return the first names that map to a group's initial slots, of those that `form` makes of a number."""
+    return list(_names_in(cluster.map.group(group).slots, form, wanted))
+
+
 def tags_of_group(cluster: Cluster, group: int) -> list[bytes]:
     """Return two hash tags, including their braces, that map to a group's initial slots."""
-    tags = (b"{%d}" % number for number in range(1_000_000))
-    return list(islice((tag for tag in tags if cluster.map.group_of_slot[key_slot(tag)] == group), 2))
+    return names_in_group(cluster, group, b"{%d}", 2)
 
 
-def names_in_each_group(cluster: Cluster, stem: bytes, count: int) -> list[bytes]:
-    """Return the names of `count` keys of each group."""
-    owners = cluster.map.group_of_slot
-    wanted = {group.group_id: count for group in cluster.map.groups}
-    names = []
-    for number in range(1_000_000):
-        name = b"%b%d" % (stem, number)
-        group = owners[key_slot(name)]
-        if wanted.get(group):
-            wanted[group] -= 1
-            names.append(name)
-            if not any(wanted.values()):
-                break
-    return names
+def names_in_each_group(cluster: Cluster, stem: bytes, wanted: int) -> list[bytes]:
+    """Return the names of `wanted` keys of each group, in the order of their numbers."""
+    found = (names_in_group(cluster, group.group_id, stem + b"%d", wanted) for group in cluster.map.groups)
+    return sorted((name for own in found for name in own), key=lambda name: int(name[len(stem) :]))

@@ -58,6 +58,9 @@ class TimedLocks:
         def answered(replies: list[bytes]) -> None:
             (reply,) = replies
             call.end = (events.now_us + process.machine.clock.ahead_us) / SECOND
+            call.start -= (
+                self._cluster.frozen_ms / 1000
+            )  # A lock that follows a freeze may end that much early.
             call.outcome = outcome_of(reply)
             if call.is_ok and self._true_time.protects_locks:
                 call.replies = [None if reply in NIL else reply.split()[-1].decode()]

@@ -1,6 +1,7 @@
 """A transaction workload: clients append to lists in all groups, and read several lists atomically.
 
-All commands go through the front end, and the history must be strictly serializable.
+All commands go through the front end, and the history must be strictly serializable, in an order that
+agrees with that of each pipeline.
 
 MSET writes only new keys, which the checker treats as lists of one element.  MGET and KEYS read them.
 Transactions that share locks have checks of their own (`shared_collections`).
@@ -22,6 +23,7 @@ from itertools import islice
 from redraft.accel.words import split_request
 from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, WATCH_BY_KEY
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ONE, bulk, integer
+from redraft.simulation.checkers.ordering import Ordering
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import Scripts
 from redraft.simulation.workloads.shared_collections import SharedCollections
@@ -50,6 +52,8 @@ LONG_REPLY_BYTES = 150_000
 """The size of a long reply: over twice the size at which the C code hands a transaction over to Python."""
 COMBINED_READS = 4
 """The number of times that a client reads the union of its expiring sets."""
+ASIDES = ("PING", "PUBLISH unheard 0", "EVAL return 0", "EXISTS {} {}", "DEL no{} no{}")
+"""Commands that change how the rest of their pipeline is executed."""
 
 Kind = Callable[[Process, Sequence[bytes]], None]
 """A function that starts one kind of transaction, given a node and the lists to use."""
@@ -60,7 +64,7 @@ Reads = tuple[Read, ...]
 class Transactions:
     """The lists of a run, the clients that use them, and the history.  Each kind of client is a method."""
 
-    def __init__(self, cluster: Cluster, rng: random.Random, *, one_tag: bool) -> None:
+    def __init__(self, cluster: Cluster, ordering: Ordering, rng: random.Random, *, one_tag: bool) -> None:
         self.history: list[ObservedTransaction] = []
         self.names = [
             b"%d%b" % (at, tags_of_group(cluster, group.group_id)[0 if one_tag else at])
@@ -74,7 +78,7 @@ class Transactions:
         """The fraction of transactions that are sent as Lua scripts."""
         self.think_ms: Sequence[int] = THINK_MS
         self.protocols: Sequence[int] = (2,)
-        self._cluster = cluster
+        self._cluster, self._ordering = cluster, ordering
         self._rng = rng
         self._active = True
         self._scripts = Scripts(rng)
@@ -85,7 +89,6 @@ class Transactions:
         """Maps the number of each FLUSHALL transaction to the list contents that it deleted."""
         self._strings: dict[bytes, str] = {}
         """Maps each key that was sent in an MSET to that transaction's number."""
-        self._ordered: list[tuple[Append, Append]] = []
         self._collections = SharedCollections(self.names[::LISTS_PER_GROUP], rng)
 
     def _now(self) -> int:
@@ -389,27 +392,42 @@ class Transactions:
         self.unanswered += 1
         process.server.call(commands, answered)
 
-    def append_in_order(self, process: Process, names: Sequence[bytes]) -> None:
-        """Append to two lists in a pipeline.  With `ordered_pipelines`, no read may see only the second."""
-        first, start = len(self.history), self._now()
-        appends = [Append(name.decode(), str(number)) for number, name in enumerate(names[:2], first)]
-        self.history += [ObservedTransaction((each,), start) for each in appends]
+    def use_in_order(self, process: Process, names: Sequence[bytes]) -> None:
+        """Pipeline reads and appends, each of which is a command or a block on one list."""
+        rng, start, keeps_order = self._rng, self._now(), self._ordering.of_pipeline(process)
+        writes_share, blocks_share = rng.choice((0.0, 0.5, 1.0)), rng.choice((0.0, 0.3))
+        commands: list[list[bytes]] = []
+        sent: list[tuple[int, bytes, int]] = []
+        """Each operation's position in the history, its list, and the position of its reply."""
+        for name in [*names, *rng.choices(names, k=rng.randrange(3))]:
+            number, writes = len(self.history), rng.random() < writes_share
+            self.history.append(ObservedTransaction((Append(name.decode(), str(number)),) * writes, start))
+            own = [[b"RPUSH", name, b"%d" % number]] if writes else _ranges([name])
+            commands += [[b"MULTI"], *own, [b"EXEC"]] if rng.random() < blocks_share else own
+            sent.append((number, name, len(commands) - 1))
+            if rng.random() < 0.15:
+                commands.append(rng.choice(ASIDES).format(*map(bytes.decode, names)).encode().split())
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
-            outcomes = list(map(outcome_of, replies or ()))
-            for at, outcome in enumerate(outcomes):
-                if outcome is not Outcome.UNKNOWN:
-                    self.history[first + at] = ObservedTransaction(
-                        (appends[at],), start, self._now(), outcome
+            executed: dict[int, bytes] = {}
+            for number, name, at in sent:
+                operations, outcome = (
+                    self.history[number].operations,
+                    outcome_of(replies[at] if replies else None),
+                )
+                if replies and outcome is Outcome.OK:
+                    got = items_of(replies[at]) if commands[at] == [b"EXEC"] else [replies[at]]
+                    follows = tuple(each for each, other in executed.items() if keeps_order(other, name))
+                    self.history[number] = ObservedTransaction(
+                        operations or self._reads([name], got), start, self._now(), outcome, follows
                     )
-            if outcomes == [Outcome.OK] * 2 and self._cluster.config.ordered_pipelines:
-                self._ordered.append((appends[0], appends[1]))
+                    executed[number] = name
+                elif outcome is Outcome.FAILED:
+                    self.history[number] = ObservedTransaction(operations, start, self._now(), outcome)
 
         self.unanswered += 1
-        process.server.call(
-            [[b"RPUSH", each.key.encode(), each.value.encode()] for each in appends], answered
-        )
+        process.server.call(commands, answered)
 
     # ---- shared locks ----
 
@@ -534,12 +552,7 @@ class Transactions:
             self._get_anywhere(list(self._strings))
 
     def check(self) -> None:
-        """Raise ViolationError if the history is not strictly serializable, or a pipeline was reordered."""
-        for transaction in self.history if self._ordered else ():
-            reads = {each.key: each.values for each in transaction.operations if isinstance(each, Read)}
-            for first, second in self._ordered:
-                if first.key in reads and second.value in reads.get(second.key, ()):
-                    Checker.REPLIES.require(first.value in reads[first.key], f"{second} came before {first}")
+        """Raise ViolationError if the history is not strictly serializable."""
         anomaly = find_anomaly(self.history)
         Checker.SERIALIZABILITY.require(
             anomaly is None, f"the transactions are not strictly serializable: {anomaly}"

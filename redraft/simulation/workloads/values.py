@@ -2,8 +2,8 @@
 
 The model is a keyspace that is never replicated, stored or moved.  A *pair* is two keys of one type, with one
 write at a time, which the model executes first.  The cluster must give the same reply, and a read must show
-the pair as it was at some time during the read.  A refused write is repeated.  After an unknown outcome, the
-pair is only read, and a new one takes its place.
+the pair as it was at some time during the read.  A refused write must not show, and is repeated.  After an
+unknown outcome, the pair is only read, and a new one takes its place.
 
 The keys of a pair share a slot, and may be in different databases.  With front ends, some pairs are instead
 in any two slots, and are written by transactions and scripts too.
@@ -294,7 +294,8 @@ class Values:
                 if reply.startswith((b"-TIMEOUT", *REFUSALS)):
                     continue
                 found, at = _meaning(words, reply), pair.reads.index(words)
-                allowed = [version[at] for version in pair.versions[oldest:]]
+                end = len(pair.versions) - (pair.refused is not None and not pair.is_busy)
+                allowed = [version[at] for version in pair.versions[oldest:end]]
                 Checker.VALUES.require(found in allowed, f"{words} shows {found}, which is none of {allowed}")
                 pair.oldest = max(pair.oldest, oldest + allowed.index(found))
 

@@ -44,9 +44,9 @@ class SimulatedClock:
     def busy_ms(self) -> float:
         return self.worked_ms
 
-    def stand_still(self, duration_ms: float) -> None:
-        """Take back monotonic time that has passed while nobody read the clock, as in a frozen machine."""
-        self._base_ms -= duration_ms
+    def go_back_to(self, now_ms: float) -> None:
+        """Take back monotonic time that has passed while no process read it, as in a frozen machine."""
+        self._base_ms, self._since_us = now_ms, self._events.now_us
 
     def drift(self, rate: float) -> None:
         """Change the rate of the monotonic clock."""

@@ -14,11 +14,14 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
 
+from msgspec import structs
+
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.base.address import Address
 from redraft.base.configuration.config import Config
 from redraft.commands import semantics
 from redraft.node.node import Node
+from redraft.node.startup.initial_cluster import gathered_slots
 from redraft.node.transport.handshake import Purpose, RefusalKind
 from redraft.simulation.world.clock import DRIFT, SimulatedClock
 from redraft.simulation.world.event_queue import MS, EventQueue
@@ -27,7 +30,7 @@ from redraft.simulation.world.machine import Machine, Process
 from redraft.simulation.world.network import Endpoint, Network
 from redraft.simulation.world.trace import Trace
 from redraft.topology.cluster_map import ClusterMap, Member, initial_map
-from redraft.topology.records import Topology
+from redraft.topology.records import Gathering, Topology
 from redraft.topology.slots import owner_table
 from redraft.topology.state import initial_topology
 
@@ -48,8 +51,8 @@ class Cluster:
     """A simulated cluster whose nodes are numbered from 1.
 
     `settings` apply to every node, and the controller is off unless they turn it on.  With `all_slots`, every
-    slot has an owner, as commands like FLUSHALL require.  `disk_engines` is the fraction of machines that use
-    a disk engine.
+    slot has an owner, as commands like FLUSHALL require.  With `is_gathered`, all groups but the first have a
+    single slot.  `disk_engines` is the fraction of machines that use a disk engine.
     """
 
     def __init__(
@@ -59,6 +62,7 @@ class Cluster:
         nodes: int,
         groups: int,
         all_slots: bool = False,
+        is_gathered: bool = False,
         wrong_clocks: Mapping[int, float] | None = None,
         disk_engines: float = 0.0,
         settings: dict[str, Any] | None = None,
@@ -117,14 +121,17 @@ class Cluster:
             groups=groups,
             replication_factor=self.config.replication_factor,
         )
-        self.map = whole if all_slots else _few_slots(whole)
+        self.map, self._is_gathered = _laid_out(whole, all_slots, is_gathered), is_gathered
         self.machines = {number: self._machine(number, member_at(number)) for number in numbers}
         self._dialing: set[tuple[int, int]] = set()
 
     @cached_property
     def founding(self) -> Topology:
         """The cluster's initial topology, before the topology group has applied any entry."""
-        return initial_topology(self.map, self.config.replication_factor)
+        topology = initial_topology(self.map, self.config.replication_factor)
+        if self._is_gathered:
+            topology = structs.replace(topology, stored_gathering=Gathering(home=1))
+        return topology
 
     def _machine(self, number: int, member: Member) -> Machine:
         rng = random.Random(self.rng.getrandbits(64))
@@ -354,10 +361,11 @@ def member_at(number: int) -> Member:
     )
 
 
-def _few_slots(whole: ClusterMap) -> ClusterMap:
-    """Leave most slots unowned, for speed: a run creates hundreds of keyspaces, at a cost per slot."""
-    groups = tuple(
-        replace(group, slots=((group.slots[0][0], group.slots[0][0] + SLOTS - 1),)) for group in whole.groups
-    )
+def _laid_out(whole: ClusterMap, all_slots: bool, is_gathered: bool) -> ClusterMap:
+    """Most slots are left unowned if possible, because a run creates many keyspaces, at a cost per slot."""
+    owned = gathered_slots(len(whole.groups)) if is_gathered else [each.slots for each in whole.groups]
+    if not all_slots:
+        owned = [((low, min(high, low + SLOTS - 1)),) for (low, high), *_others in owned]
+    groups = tuple(replace(group, slots=slots) for group, slots in zip(whole.groups, owned, strict=True))
     owners = owner_table([(group.group_id, group.slots) for group in groups])
     return replace(whole, groups=groups, group_of_slot=owners)

@@ -8,7 +8,7 @@ Transaction B then depends on transaction A in these cases:
     ww    B appended to a key right after A
     wr    B read what A wrote
     rw    B wrote a value that A's read did not see yet
-    time  B began after A ended
+    time  B began after A ended, or follows A in a pipeline
 
 A dependency cycle is an anomaly, named after the weakest kinds of dependency that form it:
 
@@ -60,6 +60,8 @@ class ObservedTransaction:
     start: float
     end: float = float("inf")
     outcome: Outcome = Outcome.UNKNOWN
+    follows: tuple[int, ...] = ()
+    """The positions in the history of those that must have taken effect earlier, although they overlap."""
 
 
 class Dependency(Enum):
@@ -212,6 +214,8 @@ def _add_time(edges: Edges, transactions: list[ObservedTransaction]) -> None:
         before = bisect_left(ended, (transaction.start, -1))
         if before and transaction.outcome is not Outcome.FAILED:
             edges[-before].setdefault(number, Dependency.TIME)
+        for earlier in transaction.follows:
+            edges[earlier].setdefault(number, Dependency.TIME)
 
 
 def _shortest_cycle(graph: dict[int, list[int]], start: int) -> list[int]:

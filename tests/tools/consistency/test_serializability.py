@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict
+from dataclasses import replace
 
 import pytest
 
@@ -115,3 +116,11 @@ def test_checker_decides_generated_histories() -> None:
         assert find_anomaly(_execute(random.Random(seed), 200, torn=False)) is None, f"seed {seed}"
         detected += find_anomaly(_execute(random.Random(seed), 200, torn=True)) is not None
     assert detected >= 5
+
+
+def test_transaction_must_not_overtake_one_that_it_follows_in_a_pipeline() -> None:
+    first, second, reader = history("0-9 x+1 \n 0-9 y+1 \n 0-9 x= y=1")
+    assert find_anomaly([first, second, reader]) is None
+    anomaly = find_anomaly([first, replace(second, follows=(0,)), reader])
+    assert anomaly is not None
+    assert anomaly.name == "G-real-time"

@@ -35,7 +35,7 @@ from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.transactions import versioned_hash
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.batching.quorums import Quorums, SharedCommit
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs import pending_jobs
@@ -63,6 +63,18 @@ def _all_keys(_rng: random.Random, _among: Method, _contended: ContendedKeys, ke
 
 def _forget_voters(_rng: random.Random, _review: Method, quorums: Quorums) -> None:
     quorums._names, quorums.differ = {}, True
+
+
+def _refuse_company(
+    _rng: random.Random,
+    admit: Method,
+    commit: SharedCommit,
+    operations: list[Any],
+    *rest: Any,
+    **options: Any,
+) -> Any:
+    """Act as if operations needed other quorums than the earlier ones, and had to wait for a later commit."""
+    return 0 if commit._fates and any(operations) else admit(commit, operations, *rest, **options)
 
 
 def _end_slice(_rng: random.Random, execute: Method, *arguments: object, **options: object) -> Any:
@@ -213,6 +225,7 @@ SITES = {
     "keys are uncontended": Site(ContendedKeys, "among", returns([])),
     "sequencer is crowded": Site(ContendedKeys, "is_crowded", returns(True)),
     "voters are unknown": Site(Quorums, "review", _forget_voters, (1.0,)),
+    "commit takes no more": Site(SharedCommit, "admit", _refuse_company, OFTEN),
     "reply awaits commit": Site(Commit, "may_answer_early", returns(False)),
     "jobs are recalled": Site(Delegation, "is_wanted", returns(False), SELDOM),
     "step joins workspace": Site(JoinedPipeline, "_is_cheaper_alone", returns(False), (1.0,)),
