@@ -355,6 +355,10 @@ class Heartbeat:
         quiet_ms = self._context.now_ms() - self._liveness.peer(peer).busy_ms
         return min(contact.silent_ms, contact.linked_ms, quiet_ms) > SILENT_MS_MAX
 
+    def is_busy(self, peer: int) -> bool:
+        """Return whether a peer has just said that a long operation keeps it from answering."""
+        return peer in self._liveness.busy_peers(self._context.now_ms())
+
     def _patience_ms(self) -> float:
         return self._context.config.heartbeat_ms * (MISSED_MAX + 1)
 

@@ -49,6 +49,7 @@ class PeerQuestions:
         self.answer: Callable[[int, Subject], Result] = unwired
         self.answer_later: dict[type[Subject], Callable[[Any, Callable[[Result], None]], None]] = {}
         """Asynchronous handlers by question type.  Each gets the question and a callback for the result."""
+        self.on_link_up: list[Callable[[int], None]] = []
         self.on_link_down: list[Callable[[int], None]] = []
         """Callbacks that receive a disconnected peer's ID, and drop the state that they keep for its link."""
 
@@ -101,6 +102,10 @@ class PeerQuestions:
         else:
             then({})
 
+    def tell(self, peer: int, subject: Subject) -> None:
+        """Send a peer a small question whose answer doesn't matter, even if the link is congested."""
+        self._links.send(peer, NO_GROUP, PeerQuestion(0, subject))
+
     def _watch(self, number: int, deadline_ms: float, insists: bool) -> None:
         """Keep pinging the peers that haven't answered a question, and give up at its deadline."""
         if (asked := self._asked.get(number)) is None:
@@ -142,6 +147,10 @@ class PeerQuestions:
                 asked.results[peer] = message.result
             if not asked.awaited:
                 self._asked.pop(message.number).then(asked.results)
+
+    def link_up(self, peer: int) -> None:
+        for listener in self.on_link_up:
+            listener(peer)
 
     def link_down(self, peer: int) -> None:
         """Stop waiting for a disconnected peer's answers, and run the `on_link_down` callbacks."""

@@ -8,7 +8,7 @@ A node that has waited for the open publications of all nodes thus has the messa
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
 from math import inf
@@ -17,7 +17,7 @@ from zlib import crc32
 
 from redraft.commands.transaction import Position
 from redraft.node.peers.peer_questions import SILENT_MS_MAX
-from redraft.node.transport.node_messages import Stamp
+from redraft.node.transport.node_messages import Stamp, Topic
 
 ORDER_WAIT_MS: Final = SILENT_MS_MAX
 """The longest that messages wait for one publication or one peer's answer."""
@@ -30,6 +30,15 @@ class Publications:
         self._began_ms: dict[int, float] = {}
         """Maps the numbers of the open publications, in ascending order, to their starting times."""
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
+        self.overdue: set[int] = set()
+        """The publications that are still open, but that nobody waits for."""
+        # The front end sets these (`redraft.server.pubsub.confirmations` and `losses`).
+        self.expect: Callable[[int], None] = lambda _origin: None
+        """Call this with the node of the client before a commit that has messages."""
+        self.lose: Callable[[Collection[Topic] | None], None] = lambda _topics: None
+        """Call this if such a commit has an unknown outcome, with None if its topics are unknown too."""
+        self.take_leave: Callable[[], bool] = lambda: True
+        """Call this repeatedly once a stopping node has no transactions, until it returns True."""
 
     def begin(self) -> int:
         """Begin a publication, and return its number for `end`."""
@@ -39,6 +48,10 @@ class Publications:
 
     def end(self, number: int) -> None:
         """End a publication, unless it has already ended."""
+        self.overdue.discard(number)
+        self._stop_waiting(number)
+
+    def _stop_waiting(self, number: int) -> None:
         self._began_ms.pop(number, None)
         while self._waiting and self._waiting[0][0] < next(iter(self._began_ms), inf):
             last, then = self._waiting.popleft()
@@ -57,7 +70,8 @@ class Publications:
     def end_overdue(self) -> None:
         oldest_ms, began_ms = self._now_ms() - ORDER_WAIT_MS, self._began_ms
         for number in list(takewhile(lambda each: began_ms[each] < oldest_ms, began_ms)):
-            self.end(number)
+            self.overdue.add(number)
+            self._stop_waiting(number)
 
     def after_open(self, then: Callable[[], None]) -> None:
         """Call a function once the publications that are open now have ended."""

@@ -10,13 +10,13 @@ A peer may confirm a subscription although this node hasn't heard of it.  A mess
 for the peers that have answered a later Ping, and is sent to the others.  A peer that has been silent for so
 long that its confirmations time out gets all messages at once, which keeps their order across channels.
 
-There is no acknowledgment and no retry.  A peer that is disconnected or congested misses the message, because
-publishing must never overflow and close a link that Raft depends on.
+There is no retry.  A peer that is disconnected or congested misses the message, because publishing must never
+overflow and close a link that Raft depends on.  `redraft.server.pubsub.confirmations` reports that to it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import groupby
 from math import inf
 from typing import Final
@@ -24,7 +24,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from redraft.base.configuration.config import Config
-from redraft.base.limits import ANSWER_MS_MAX, PUBLISHED_BYTES_MAX, TICK_MS
+from redraft.base.limits import ANSWER_MS_MAX, CHUNK_BYTES, PUBLISHED_BYTES_MAX, TICK_MS
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.kept_messages import KEPT_MS, KeptMessages
@@ -39,9 +39,12 @@ UNHEARD_MS: Final = ANSWER_MS_MAX - 2 * TICK_MS
 """A peer that has answered no Ping of this age may soon confirm subscriptions that are unknown here."""
 
 
-def is_congested(link: PeerLink, config: Config) -> bool:
-    """Return whether a link's send queue is so full that the remaining room is reserved for Raft."""
-    queued = link.queued_bytes
+def is_congested(link: PeerLink, config: Config, size: int = 0) -> bool:
+    """Return whether a link's send queue is so full that the remaining room is reserved for Raft.
+
+    The last quarter is only for messages of a small `size`, so that large ones don't crowd out the others.
+    """
+    queued = link.queued_bytes * 4 // 3 if size > CHUNK_BYTES else link.queued_bytes
     return queued > PUBLISHED_BYTES_MAX or queued > config.peer_queue_bytes_max // 2
 
 
@@ -59,6 +62,8 @@ class Publisher:
         self._arrivals: dict[int, float] = {}
         self._notes_until_ms = 0.0
         self.missed = 0
+        self.on_missed: Callable[[int, Published], None] = lambda _peer, _message: None
+        """Called for each retained message that a congested link can't take."""
         self.take_all: set[int] = set()
         """The peers that receive every message, as a new peer does until it has listed its subscriptions."""
         self._sent_stamps: dict[int, Stamp] = {}
@@ -68,41 +73,49 @@ class Publisher:
     def link_up(self, peer: int) -> None:
         """Send all messages to a newly connected peer, since its subscriptions are not known yet."""
         self.take_all.add(peer)
+        self.kept.take(peer, self.kept.channels())  # The peer gets these in another way, or hears of a loss.
         self._sent_stamps.pop(peer, None)
 
     def link_down(self, peer: int) -> None:
         self.take_all.discard(peer)
+        self._unheard.discard(peer)
         self._sent_stamps.pop(peer, None)
         self._received_stamps.pop(peer, None)
 
-    def publish(self, message: Published, subscribed: Collection[int]) -> None:
-        """Send a published message to peers.  `subscribed` lists the peers with matching subscribers."""
-        links, channel = self._links.by_peer, message.channel
-        peers = self.take_all.union(subscribed) if self.take_all else subscribed
-        others = len(links) - len(peers)
+    def publish(self, message: Published, subscribed: Collection[int]) -> tuple[Sequence[int], Sequence[int]]:
+        """Send a published message to peers.  `subscribed` lists the peers with matching subscribers.
+
+        Of the linked peers that may have subscribers, return those that were sent it, and the others.
+        """
+        links, channel, now_ms = self._links.by_peer, message.channel, self._context.now_ms()
+        if now_ms >= self._reviewed_ms + TICK_MS:
+            self._review_peers(now_ms)
+        is_plain = not (self.take_all or self._unheard)
+        peers = wanted = subscribed if is_plain else self.take_all.union(subscribed, self._unheard)
+        others, size = len(links) - len(peers), len(channel) + len(message.message)
         if others > 0:
-            kept, size = self.kept, len(channel) + len(message.message)
+            kept = self.kept
             # A broadcast must not overtake retained messages of its channel.
             if not kept.has(channel) and self._budget.take(channel, others, size):
                 peers = links
-            else:
-                now_ms = self._context.now_ms()
-                if now_ms >= self._reviewed_ms + TICK_MS:
-                    self._review_peers(now_ms)
-                peers = self._unheard.union(peers) if self._unheard else peers
-                if not kept.add(message, peers, now_ms):
-                    self._send_kept(links)
-                    kept.clear()
-                    peers = links
+            elif not kept.add(message, peers, now_ms):
+                self._send_kept(links)
+                kept.clear()
+                peers = links
             assert peers is not links or not kept.has(channel), "a channel's messages keep their order"
+        reached, missed = [], []
         for peer in peers:
             if (link := links.get(peer)) is None:
                 continue
-            if not is_congested(link, self._context.config):
+            if not is_congested(link, self._context.config, size):
                 sent = self._shortened(peer, message) if type(message) is Ordered else message
                 self._links.send(peer, NO_GROUP, sent)
-            elif peer in subscribed or peer in self.take_all:
-                self.missed += 1
+                if peer in wanted:
+                    reached.append(peer)
+            elif peer in wanted:
+                self.missed += peer in subscribed or peer in self.take_all
+                missed.append(peer)
+        return reached, missed
 
     def _review_peers(self, now_ms: float) -> None:
         """Find the peers that must get all messages for now, and keep the others pinged."""
@@ -110,7 +123,8 @@ class Publisher:
         self._unheard, self._reviewed_ms = set(), now_ms
         for peer in self._links.by_peer:
             heartbeat.watch(peer)
-            if not heartbeat.has_answered_since(peer, now_ms - UNHEARD_MS):
+            is_unheard = not heartbeat.has_answered_since(peer, now_ms - UNHEARD_MS)
+            if is_unheard and (peer in before or not heartbeat.is_busy(peer)):  # A busy one confirms nothing.
                 self._unheard.add(peer)
         self._send_kept(sorted(self._unheard - before))
 
@@ -134,6 +148,8 @@ class Publisher:
             return
         if is_congested(link, self._context.config):
             self.missed += len(found)
+            for _, message in found:
+                self.on_missed(peer, message)
             return
         now_ms = self._context.now_ms()
         for is_ordered, run in groupby(found, lambda each: isinstance(each[1], Ordered)):

@@ -384,6 +384,15 @@ def _encode_packed(message: KeyspaceMessage) -> _Encoded:
     return _PACKED[type(message)], 0, (msgspec.msgpack.encode(message),)
 
 
+def _encode_ordered(message: Ordered) -> _Encoded:
+    """Encode the same bytes as `_encode_packed`, but share a long payload instead of copying it."""
+    payload, pack = message.message, msgspec.msgpack.encode
+    if len(payload) <= JOIN_BYTES_MAX:
+        return _PACKED[Ordered], 0, (pack(message),)
+    head = b"\x96%b\xc6%b" % (pack((message.shard, message.channel))[1:], len(payload).to_bytes(4, "big"))
+    return _PACKED[Ordered], 0, (head, payload, pack((message.connection, message.stamp, message.rank))[1:])
+
+
 def _encode_replies(replies: list[Reply]) -> tuple[int, Sequence[Buffer]]:
     count = len(replies)
     if count > 1 and 0 < len(replies[0]) <= LARGE_REPLY_BYTES and replies.count(replies[0]) == count:
@@ -535,6 +544,7 @@ _ENCODERS: Final[dict[type[Any], Callable[[Any], _Encoded]]] = {
     Published: _encode_published,
     LoadReport: _encode_load_report,
     **dict.fromkeys(_PACKED, _encode_packed),
+    Ordered: _encode_ordered,
 }
 _DECODERS: Final[dict[int, Callable[[Buffer, int, int, int], Message]]] = {
     APPEND_ENTRIES: _decode_append_entries,

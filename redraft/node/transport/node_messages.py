@@ -173,6 +173,10 @@ class CancelWait(msgspec.Struct, frozen=True, gc=False):
     ticket: int
 
 
+Topic: TypeAlias = tuple[bool, bytes]
+"""Whether a channel is a shard channel, and its name."""
+
+
 class Published(msgspec.Struct, frozen=True, gc=False):
     """A client published a message on a channel or shard channel, for the receiver's subscribers."""
 
@@ -190,7 +194,7 @@ class Stamp(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Ordered(Published, array_like=True, frozen=True, gc=False):
-    """A message of a transaction, or a later one of its connection (`server.pubsub.message_order`)."""
+    """A client's message, with what is needed to put it in order (`server.pubsub.message_order`)."""
 
     connection: int
     stamp: Stamp | None

@@ -555,8 +555,16 @@ class Connection:
         self.close_after_reply()
         self.reply(error(text))
 
-    def send_replies(self, replies: Sequence[Reply], rest: Resumable | None = None) -> None:
-        """Send a pipeline's next replies.  If `rest` is given, resume it once the client has read them."""
+    def send_replies(
+        self, replies: Sequence[Reply], rest: Resumable | None = None, *, is_due: bool = False
+    ) -> None:
+        """Send a pipeline's next replies.  If `rest` is given, resume it once the client has read them.
+
+        Unless they are due, they first wait until other nodes have the messages that the client published.
+        """
+        if self.number in self.clients.unconfirmed and not is_due and self.state is not CLOSED:
+            self.hold_replies(replies, rest)
+            return
         if self in self.clients.audit.pending and replies:
             self.clients.audit.finish(self, whole(replies[0]))
         if self._wait is not None:
@@ -683,6 +691,10 @@ class Connection:
     def send_pushed(self) -> None:
         """Send the pushed messages that didn't go out with a reply."""
         pushed = self.pushed
+        # A client's own message follows the reply that is being held.
+        is_held = self.blocked_on is BlockedOn.PEERS and self.number in self.clients.unconfirmed
+        if is_held and pushed.own_at is not None:
+            return
         if pushed.ready:
             data, pushed.ready, pushed.own_at = b"".join(pushed.ready), [], None
             self.clients.counters.bytes_out += len(data)
@@ -729,6 +741,10 @@ class Connection:
 
     def _answered(self, replies: Sequence[Reply], *, is_complete: bool) -> Sequence[Reply]:
         """Record the replies to the commands in flight, and return the data to send, including messages."""
+        raise NotImplementedError
+
+    def hold_replies(self, replies: Sequence[Reply], rest: Resumable | None) -> None:
+        """Block the connection, and send these replies once the client's messages are confirmed."""
         raise NotImplementedError
 
     def on_admitted(self) -> None:

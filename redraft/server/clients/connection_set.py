@@ -6,7 +6,7 @@ turn of the event loop.  This module doesn't know how a connection reads or writ
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Generic, Protocol, TypeVar
 
 from redraft.base.greetings import GreetingLog
@@ -60,6 +60,7 @@ class ConnectionSet(Generic[_Client]):
         self.scheduled: dict[_Client, None] = {}
         self.admission = Admission(node, self.scheduled)
         self.pushed: list[_Client] = []
+        self.unconfirmed: Container[int] = ()  # The ids of the publishers whose replies wait for other nodes.
         self.greetings = GreetingLog()
 
     def schedule(self, connection: _Client) -> None:

@@ -55,11 +55,13 @@ class WaitingMessages:
     def __len__(self) -> int:
         return len(self._messages)
 
-    def add(self, message: Published) -> None:
-        """Queue a message, or drop it if the queue already exceeds PUBLISHED_BYTES_MAX."""
-        if self._bytes <= PUBLISHED_BYTES_MAX:
-            self._messages.append(message)
-            self._bytes += _bytes_of(message)
+    def add(self, message: Published) -> bool:
+        """Queue a message, or return False if the queue already exceeds PUBLISHED_BYTES_MAX."""
+        if self._bytes > PUBLISHED_BYTES_MAX:
+            return False
+        self._messages.append(message)
+        self._bytes += _bytes_of(message)
+        return True
 
     def take(self, count: int) -> list[Value]:
         """Remove the `count` oldest messages, and return them as PUBLISH or SPUBLISH commands."""
@@ -119,9 +121,9 @@ class RdbSync:
         self.messages.pop(connection, None)
 
     def published(self, message: Published) -> None:
-        """Queue a published message for every Redis replica."""
-        for messages in self.messages.values():
-            messages.add(message)
+        """Queue a published message for every Redis replica.  One that has no room for it must start over."""
+        for child in [child for child, messages in self.messages.items() if not messages.add(message)]:
+            child.disconnect("too many messages wait for a Redis replica")
 
     def messages_for(self, connection: Connection) -> WaitingMessages:
         """Return the messages queued for a replica's child process, or an empty queue for other clients."""

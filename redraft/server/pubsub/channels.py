@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Protocol
 
 from redraft.accel.glob import Patterns, matching_texts
 from redraft.base.resp import encode_request
 from redraft.commands.reply import bulk
+from redraft.node.transport.node_messages import Topic
 
 BATCHED_SUBSCRIPTIONS_MAX = 16
 """The most subscriptions for which `publish_many` encodes a batch separately for each subscriber.
@@ -28,6 +29,8 @@ With more subscriptions, it is cheaper to encode each message once.
 """
 KEY_EVENTS_PREFIX = b"__key"
 """The common prefix of the channels for keyspace notifications."""
+_OWN_PREFIXES = (KEY_EVENTS_PREFIX, b"__redis__:")
+"""The prefixes of the channels on which the server itself publishes."""
 
 
 class ChannelKind(IntEnum):
@@ -57,8 +60,15 @@ class Subscriber(Protocol):
     visible_databases: frozenset[int] | None
     """The databases whose keyspace notifications the subscriber may receive, or None for all."""
 
+    @property
+    def port(self) -> object: ...
+
     def push(self, data: bytes) -> None:
         """Deliver an encoded message.  The implementation must not subscribe or unsubscribe."""
+        ...
+
+    def close_after_reply(self) -> None:
+        """Discard all further messages."""
         ...
 
     def close(self) -> None:
@@ -81,6 +91,8 @@ class Channels:
         self.subscribers: dict[ChannelKind, dict[bytes, Subscribers]] = {kind: {} for kind in ChannelKind}
         self.wants_key_events: Callable[[bool], None] | None = None
         """The callback for when the node gains its first or loses its last subscriber to keyspace events."""
+        self.version = 0
+        """A counter that changes with the subscriptions."""
         self._subscriptions = self._for_key_events = 0
         self._patterns: Patterns | None = None
         """A matcher for all subscribed patterns, or None if the next message must rebuild it."""
@@ -108,6 +120,7 @@ class Channels:
     def _note_change(self, kind: ChannelKind, names: dict[bytes, int], change: int) -> None:
         if not names:
             return
+        self.version += 1
         self._subscriptions += change * len(names)
         self.changed[kind].update(names)
         if kind is ChannelKind.PATTERN:
@@ -126,22 +139,22 @@ class Channels:
         """Return the subscribed channels or patterns that might match those of keyspace notifications."""
         return filter(_FOR_KEY_EVENTS[kind].match, self.subscribers[kind])
 
-    def publish(self, channel: bytes, message: bytes) -> int:
-        """Send a message to a channel's subscribers, including patterns, and return their number."""
+    def publish(self, channel: bytes, message: bytes, skipped: Container[object] = ()) -> int:
+        """Send a message to a channel's subscribers, except at the `skipped` ports.  Return their number."""
         subscribers = self.subscribers[ChannelKind.CHANNEL].get(channel)
-        count = _send(subscribers, (b"message", channel, message))
+        count = _send(subscribers, (b"message", channel, message), skipped)
         by_pattern = self.subscribers[ChannelKind.PATTERN]
         if by_pattern:
             for pattern in self._matching(channel):
-                count += _send(by_pattern[pattern], (b"pmessage", pattern, channel, message))
+                count += _send(by_pattern[pattern], (b"pmessage", pattern, channel, message), skipped)
         return count
 
-    def publish_many(self, messages: Sequence[tuple[bytes, bytes]]) -> None:
+    def publish_many(self, messages: Sequence[tuple[bytes, bytes]], skipped: Container[object] = ()) -> None:
         """Publish (channel, message) pairs in order, faster than one by one."""
         by_name, by_pattern = self.subscribers[ChannelKind.CHANNEL], self.subscribers[ChannelKind.PATTERN]
         if len(by_pattern) >= len(messages) or self._subscriptions > BATCHED_SUBSCRIPTIONS_MAX:
             for channel, message in messages:
-                self.publish(channel, message)
+                self.publish(channel, message, skipped)
             return
         channels = list(dict(messages))
         heads: defaultdict[Subscriber, list[tuple[bytes, list[bytes]]]] = defaultdict(list)
@@ -153,9 +166,9 @@ class Channels:
                 for subscriber in subscribers:
                     heads[subscriber].append((b"4\r\n" + bulk(b"pmessage") + bulk(pattern), matching))
         for subscriber, own in heads.items():
-            visible = messages
+            visible = () if subscriber.port in skipped else messages
             if subscriber.visible_databases is not None:
-                visible = [each for each in messages if may_see(subscriber, each[0])]
+                visible = [each for each in visible if may_see(subscriber, each[0])]
             if data := _encode_many(visible, own, subscriber.proto):
                 subscriber.push(data)
 
@@ -183,18 +196,49 @@ class Channels:
         return _send(subscribers, (b"smessage", channel, message))
 
 
+class Receivers:
+    """Finds those who get the messages of certain topics.  `replicas` returns those who get all."""
+
+    def __init__(self, channels: Channels, replicas: Callable[[], Collection[Subscriber]]) -> None:
+        self._channels, self._replicas = channels, replicas
+
+    @property
+    def version(self) -> object:
+        """A value that changes whenever the results of `of` may."""
+        return self._channels.version, *self._replicas()
+
+    @property
+    def exist(self) -> bool:
+        return any(self._channels.subscribers.values()) or bool(self._replicas())
+
+    def of(self, topics: Iterable[Topic] | None) -> Iterator[Subscriber]:
+        """Yield the receivers, some of them repeatedly.  None stands for all topics of clients."""
+        channels = self._channels
+        if topics is None:
+            yield from self._replicas()
+            for by_name in channels.subscribers.values():
+                for name, subscribers in by_name.items():
+                    yield from () if name.startswith(_OWN_PREFIXES) else subscribers
+        for shard, channel in topics or ():
+            yield from self._replicas()
+            for kind, name in channels.names_for(channel, shard=shard):
+                yield from channels.subscribers[kind].get(name, ())
+
+
 def may_see(subscriber: Subscriber, channel: bytes) -> bool:
     """Return False for a channel with the notifications of a database that the subscriber may not use."""
     databases = subscriber.visible_databases
     return databases is None or not (found := _DATABASE.match(channel)) or int(found[1]) in databases
 
 
-def _send(subscribers: Subscribers | None, words: tuple[bytes, ...]) -> int:
+def _send(subscribers: Subscribers | None, words: tuple[bytes, ...], skipped: Container[object] = ()) -> int:
     if not subscribers:
         return 0
     encoded: dict[int, bytes] = {}
     for subscriber in subscribers:
         if subscriber.visible_databases is not None and not may_see(subscriber, words[-2]):
+            continue
+        if skipped and subscriber.port in skipped:
             continue
         proto = subscriber.proto
         if proto not in encoded:

@@ -439,6 +439,8 @@ class ReplicationStream(UnitStream):
             self._messages = messages
         elif sum(len(word) + WORD_BYTES for words in self._messages for word in words) <= PUBLISHED_BYTES_MAX:
             self._messages += messages
+        elif messages:
+            raise StreamError("Too many published messages wait for earlier writes.")
 
 
 class Encoder:

@@ -182,6 +182,9 @@ class PendingDelegation:
                 self._is_recalled = self._recall.is_undecided = True
         answer = self._answered.result()
         if not answer.is_done:
+            # A delegate that is within reach reports the messages of its commit itself.
+            if answer.reply.startswith(b"-TIMEOUT") and self._node.heartbeat.is_silent(self._route.leader):
+                self._node.publications.lose(None)
             return Results([Failed(answer.reply)] * len(self._payload.jobs))
         return Results() if answer.reply == OK else self._decode(answer.reply)
 
