@@ -24,6 +24,7 @@ from redraft.commands.semantics import (
     RELEASE_0_7,
     RELEASE_0_8,
     RELEASE_0_9,
+    RELEASE_0_10,
 )
 
 Replay: TypeAlias = int
@@ -399,3 +400,10 @@ REPLICA_ROOM_REPORTS: Final[Peers] = RELEASE_0_9
 """A load report says how large a new replica the node would accept."""
 
 # ---- release 0.10 ----
+
+ANY_KEY_NAMES: Final[Replay] = RELEASE_0_10
+"""A client's key is listed and recorded even if its name begins like that of an upload."""
+RESERVED_ENTRIES: Final[Peers] = RELEASE_0_10
+"""An entry can reserve what XREAD awaits, and mark a consumer group's entries as threatened by trimming."""
+LASTING_CHANGE_STREAMS: Final[Replay] = RELEASE_0_10
+"""A new rule's first entry removes its stream's expiry time, whatever the stream contains."""

@@ -32,7 +32,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
 from redraft.commands.context import Context
 from redraft.commands.errors import denied
-from redraft.commands.gates import ENDED_CHANGE_STREAMS, LOSSLESS_CHANGE_RULES
+from redraft.commands.gates import ENDED_CHANGE_STREAMS, LASTING_CHANGE_STREAMS, LOSSLESS_CHANGE_RULES
 from redraft.commands.reply import OK, REFUSED, bulk
 from redraft.commands.streams import stream_id
 from redraft.commands.streams.consumer_group import groups_of
@@ -253,6 +253,10 @@ def _deliver(ctx: Context, queue: ChangeQueue, step: Deliver, execute: Execute) 
     if _is_exhausted(stream):
         raise CommandError("ERR The stream's IDs are nearly exhausted")
     keyspace.commit_command()  # The stream may just have expired.
+    if not any(queue.last_id) and ctx.semantics >= LASTING_CHANGE_STREAMS:
+        # The end of an earlier rule may have set an expiry time, even if its entry is gone.
+        _execute_all(ctx, [encode_request([b"PERSIST", key])], execute)
+        stream = Stream.find(ctx, key)
     if len(new := queue.undelivered(batches)) < len(batches):
         reached("a stream is sent changes that it has")
     unix_ms = ctx.to_unix(ctx.now_ms)
@@ -287,14 +291,17 @@ def _end(ctx: Context, key: bytes, ending: Ending, execute: Execute) -> None:
     except CommandError:
         return  # The key has another type, so its readers get an error.
     ctx.keyspace.commit_command()  # The stream may just have expired.
+    expiry = [b"PEXPIRE", key, b"%d" % EXPIRED_STREAM_MS]
     if _is_exhausted(stream) or (stream and _shows_ending(ctx, stream, ending)):
+        if ending.reason == EXPIRED and ctx.semantics >= LASTING_CHANGE_STREAMS:
+            _execute_all(ctx, [encode_request([*expiry, b"NX"])], execute)
         return
     unix_ms, (id_ms, last) = ctx.to_unix(ctx.now_ms), stream_id.unpack(stream.last_id) if stream else (0, 0)
     entries = [] if ending.is_complete and stream else [_gap(b"interrupted", unix_ms)]
     entries.append((b"event", b"end", b"reason", ending.reason, b"time", b"%d" % unix_ms))
     requests = _additions(key, max(id_ms, unix_ms), last, entries)
     if ending.reason == EXPIRED:
-        requests.append(encode_request([b"PEXPIRE", key, b"%d" % EXPIRED_STREAM_MS]))
+        requests.append(encode_request(expiry))
     _execute_all(ctx, requests, execute)
 
 

@@ -431,6 +431,15 @@ def test_a_new_rule_keeps_the_stream_of_an_expired_one(site, client):
     assert (read(), client.call("TTL", STREAM)) == (["end expired", "gap interrupted"], -1)
 
 
+@pytest.mark.parametrize("reading", ["XTRIM {} MAXLEN 0", "XADD {} * own entry"])
+def test_a_new_rule_keeps_an_expiring_stream_that_no_longer_shows_its_end(site, client, reading):
+    Reader(client, "EX", 1)
+    site.run(3000)
+    assert send(client, reading.format(STREAM), f"TTL {STREAM}")[1] > 0
+    Reader(client)
+    assert client.call("TTL", STREAM) == -1
+
+
 def last_events(client, count):
     return [words[1] for _, words in client.call("XREVRANGE", STREAM, "+", "-", "COUNT", count)][::-1]
 
