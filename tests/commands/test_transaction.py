@@ -315,6 +315,18 @@ def test_upload_is_no_change_for_watch_and_no_random_key(group: Group) -> None:
     assert group.read(b"RANDOMKEY") == b"$-1\r\n"
 
 
+def test_a_client_may_have_a_key_with_the_name_of_an_upload(group: Group) -> None:
+    name, other = upload_name(1, 1, 1), upload_name(1, 1, 2)
+    uploads = [[b"REDRAFT", b"UPLOAD", b"%d" % key_slot(b"k"), each, b"0", b"part"] for each in (name, other)]
+    replies = group.apply_words([*uploads, [b"GET", name], [b"SET", name, b"mine"], [b"DEL", other]])
+    assert replies[2:] == [b"$-1\r\n", b"+OK\r\n", b":0\r\n"]
+    for listed in (group.read(b"KEYS", b"*"), group.read(b"RANDOMKEY"), *group.apply("KEYS *")):
+        assert name in listed
+        assert other not in listed
+    group.apply("SWAPDB 0 1")
+    assert group.apply_words([[b"GET", name], [*uploads[0][:4], b"4", b"more"]]) == [b"$-1\r\n", b"+OK\r\n"]
+
+
 def test_upload_that_begins_again_after_its_expiry_frees_its_old_pieces(group: Group) -> None:
     upload = [b"REDRAFT", b"UPLOAD", b"%d" % key_slot(b"k"), upload_name(1, 1, 1), b"0", b"part"]
     for _ in range(2):

@@ -14,6 +14,10 @@ def nothing(*_arguments: object) -> None:
     pass
 
 
+def all_keys(_keyspace: Keyspace, keys: list[bytes]) -> list[bytes]:
+    return keys
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name", "complaint"),
@@ -21,12 +25,12 @@ def nothing(*_arguments: object) -> None:
         (Keyspace, "undo_command", "journal|has failed, but changed"),
         (Keyspace, "has_changed", "WATCH misses"),
         (Keyspace, "free_dropped", "journal"),
-        (eviction, "is_upload", "eviction.py"),
+        (eviction, "without_uploads", "eviction.py"),
     ],
 )
 def test_search_finds_function_that_does_nothing(monkeypatch, owner, name, complaint):
     monkeypatch.setattr(run, "EPISODES", 0)
-    monkeypatch.setattr(owner, name, nothing)
+    monkeypatch.setattr(owner, name, all_keys if owner is eviction else nothing)
     results = (run_seed(seed, Search(Way.STATE)) for seed in range(1, 10))
     failure = next(each for each in results if isinstance(each, Failure))
     assert any(each in failure.what for each in complaint.split("|"))

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import accumulate
 from operator import itemgetter
-from typing import Final
 
 from redraft.base.apply_format import DATABASES_MAX, KEY_OVERHEAD_BYTES, REWRITTEN_BYTES_MAX, VISITS_PER_WRITE
 from redraft.base.databases import MARK, database_of, has_prefix, name_of, prefix_of, split_database
@@ -20,25 +19,27 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.errors import DB_OUT_OF_RANGE, SYNTAX
 from redraft.commands.reply import OK
-from redraft.commands.strings.uploads import is_upload
+from redraft.commands.strings.uploads import without_uploads
 from redraft.storage.keyspace import renaming, slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import runs_of
 
-_HIDDEN_STARTS: Final = frozenset((b"\0", MARK[:1]))
-"""The first bytes of stored keys that database 0 may have to hide: uploads and other databases' keys."""
-
 
 def keys_in(database: int, keys: Iterable[bytes]) -> Iterator[bytes]:
-    """Filter stored keys down to the keys that clients see in a database."""
+    """Filter the stored keys of clients down to those of a database."""
     if prefix := prefix_of(database):
         return (key for key in keys if key.startswith(prefix))
-    return (key for key in keys if key[:1] not in _HIDDEN_STARTS or not (is_upload(key) or has_prefix(key)))
+    return (key for key in keys if not (key.startswith(MARK) and has_prefix(key)))
+
+
+def listed_keys(keyspace: Keyspace, database: int, keys: Iterable[bytes]) -> Iterator[bytes]:
+    """Filter the keys that an engine has listed down to those that clients see in a database."""
+    return keys_in(database, without_uploads(keyspace, keys))
 
 
 def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes]:
     """Iterate over a database's stored keys in a slot.  The slot must not change during the iteration."""
-    return keys_in(database, map(itemgetter(0), keyspace.engine.items(slot)))
+    return listed_keys(keyspace, database, map(itemgetter(0), keyspace.engine.items(slot)))
 
 
 def slots_with_keys(ctx: Context, database: int, first: int = 0) -> Iterator[tuple[int, int]]:
@@ -131,7 +132,7 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
     check_size(ctx, args)
 
     def renamed(keys: Iterable[bytes]) -> dict[bytes, bytes]:
-        stored = sorted(keys)
+        stored = sorted(without_uploads(keyspace, keys))
         return {key: prefix_of(to) + name_of(key) for of, to in others.items() for key in keys_in(of, stored)}
 
     keyspace.notify_flush()

@@ -20,7 +20,7 @@ from redraft.base.databases import PREFIX_BYTES, name_of
 from redraft.base.limits import SLICE_BYTES, SLICE_MEMBERS
 from redraft.commands.collections.long_read import Slices, reply_of
 from redraft.commands.collections.member_reader import MembersGoneError, SlicedReader
-from redraft.commands.generic.database_commands import keys_in
+from redraft.commands.generic.database_commands import listed_keys
 from redraft.commands.reply import array_head, bulk, encode_pieces
 from redraft.storage.engine.interface import POSITION_END, KeyPage, Skips
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -37,7 +37,7 @@ def list_keys(keyspace: Keyspace, slots: list[int], database: int, pattern: byte
     count = 0
     with _Listing(keyspace, slots) as listing:
         while True:
-            names = list(keys_in(database, listing.read()))
+            names = list(listed_keys(keyspace, database, listing.read()))
             if database:
                 names = [key[PREFIX_BYTES:] for key in names]
             if pattern != b"*":
@@ -53,7 +53,7 @@ def nth_key(keyspace: Keyspace, slot: int, database: int, nth: int) -> Slices:
     """Reply with one of a database's keys in a slot, yielding between slices."""
     with _Listing(keyspace, [slot]) as listing:
         while listing.slots:
-            keys = list(keys_in(database, listing.read()))
+            keys = list(listed_keys(keyspace, database, listing.read()))
             if nth < len(keys):
                 return bulk(name_of(keys[nth]))
             nth -= len(keys)

@@ -44,8 +44,8 @@ from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import (
     flushall,
     flushdb,
-    keys_in,
     keys_of_slot,
+    listed_keys,
     occupied_by,
     slots_with_keys,
     swapdb,
@@ -105,7 +105,7 @@ def scan(ctx: Context, args: list[bytes]) -> bytes:
     stored, labels, slot, position = _scan_page(ctx, database, first, start, limit)
     keyspace.budget.spend(len(stored) * SCANNED_STEPS + slot - first)
     name_at = PREFIX_BYTES if database else 0
-    found = list(keys_in(database, stored))
+    found = list(listed_keys(keyspace, database, stored))
     if pattern is not None:
         found = [key for key in found if pattern.match(key, name_at)]
     if type_wanted is not None or keyspace.expiring_count:
@@ -194,7 +194,8 @@ def keys(ctx: Context, args: list[bytes]) -> Reply:
             names += _stored_keys(ctx, database, slot)
     elif not database:
         engine = ctx.keyspace.engine
-        names += keys_in(0, engine.scan_slots(engine.occupied(runs_of(ctx.covered_slots)), 0, UNLIMITED)[0])
+        stored = engine.scan_slots(engine.occupied(runs_of(ctx.covered_slots)), 0, UNLIMITED)[0]
+        names += listed_keys(ctx.keyspace, 0, stored)
     if database:
         names = [key[PREFIX_BYTES:] for key in names]
     return bulk_array(names if args[1] == b"*" else matching_texts(args[1], names))
@@ -225,7 +226,7 @@ def randomkey(ctx: Context, args: list[bytes]) -> Reply:
             if (
                 size > RANKED_MEMBERS_MAX
                 and ctx.semantics >= SAMPLED_RANDOMKEY
-                and (near := list(keys_in(database, _keys_near(ctx, slot))))
+                and (near := list(listed_keys(ctx.keyspace, database, _keys_near(ctx, slot))))
             ):
                 return bulk(name_of(near[ctx.random.below(len(near))]))
             key = next(islice(_stored_keys(ctx, database, slot), chosen, None), None)

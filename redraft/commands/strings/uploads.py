@@ -8,14 +8,14 @@ message has to contain a whole argument, and other clients' commands can run in 
     REDRAFT UPLOADED slot count { position name length }                    discard the uploads
 
 All the command's keys are in `slot`.  Until the command runs, each upload is a long string under a hidden key
-in that slot, so migrations and snapshots include it.  The key expires if its node stops sending, and commands
-such as KEYS omit it (`is_upload`).  Commands such as SET adopt the upload's pieces without copying, and other
-commands receive the reassembled argument.
+in that slot, so migrations and snapshots include it.  The key expires if its node stops sending.  Its name
+belongs to another slot, so no client can reach it, and a client's key may have the same name.  Commands such
+as SET adopt the upload's pieces without copying, and other commands receive the reassembled argument.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from redraft.accel.scan import key_slot
@@ -26,10 +26,13 @@ from redraft.base.resp import CommandError, error
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.errors import UPLOAD_LOST
+from redraft.commands.gates import ANY_KEY_NAMES
 from redraft.commands.reply import OK
 from redraft.commands.strings.long_string import LongString
 from redraft.storage.engine.value_record import LONG_STRING, body_of, collection_id, deadline_of, string_body
 from redraft.storage.keyspace import renaming
+from redraft.storage.keyspace.database_counts import is_upload
+from redraft.storage.keyspace.keyspace import Keyspace
 
 Execute = Callable[[Context, list[bytes]], Reply]
 """A function that executes one command, and undoes its writes if it fails."""
@@ -54,18 +57,24 @@ def counted_upload_name(node_id: int, incarnation: int, numbers: Iterator[int], 
     return next(name for name in names if key_slot(name) != slot)
 
 
-def is_upload(key: bytes) -> bool:
-    """Return whether a key has the prefix of the hidden keys that store partly uploaded arguments."""
-    return key.startswith(UPLOAD_PREFIX)
+def without_uploads(keyspace: Keyspace, keys: Iterable[bytes]) -> Iterator[bytes]:
+    """Filter the names of stored keys, whose slots are unknown, down to those that clients have stored."""
+    goes_by_name = keyspace.writing and keyspace.semantics < ANY_KEY_NAMES
+    return (
+        key
+        for key in keys
+        if not key.startswith(UPLOAD_PREFIX)
+        or (not goes_by_name and keyspace.engine.get(key_slot(key), key) is not None)
+    )
 
 
 def is_stored_upload(slot: int, key: bytes, record: bytes) -> bool:
-    """Return whether a stored key really is an upload, and not a client's key with the same prefix."""
-    if not is_upload(key):
+    """Return whether a stored key is an upload.  Before release 0.9, one could be in its name's slot."""
+    if not key.startswith(UPLOAD_PREFIX):
         return False
     is_numbered = key.removeprefix(UPLOAD_PREFIX).replace(b" ", b"").isdigit()
     is_expiring_string = body_of(record)[0] == LONG_STRING and deadline_of(record) is not None
-    return slot != key_slot(key) or (is_numbered and is_expiring_string)
+    return is_upload(slot, key) or (is_numbered and is_expiring_string)
 
 
 class UploadedValue(bytes):

@@ -31,11 +31,11 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.base.apply_format import UPLOAD_MS
-from redraft.base.databases import MARK, STANDBY_KEY
+from redraft.base.databases import MARK, STANDBY_KEY, UPLOAD_PREFIX
 from redraft.base.errors import CorruptionError
 from redraft.base.files import fsync_path, replace_file
 from redraft.commands.semantics import NEWEST
-from redraft.commands.strings.uploads import is_stored_upload, is_upload
+from redraft.commands.strings.uploads import is_stored_upload
 from redraft.node.hosting.engine_conversion import write_snapshot
 from redraft.node.hosting.replica_loader import align_log
 from redraft.node.startup.bootstrap import Bootstrap
@@ -119,7 +119,7 @@ class FirstState:
         before_ms = None if offset_ms else old.clock_ms + UPLOAD_MS + 1
         for slot in keyspace.slots:
             for key in engine.expiry_queue.keys_of(slot, before_ms):
-                if (offset_ms or is_upload(key)) and (record := engine.get(slot, key)) is not None:
+                if (offset_ms or key.startswith(UPLOAD_PREFIX)) and (record := engine.get(slot, key)):
                     if is_stored_upload(slot, key, record):
                         keyspace.remove(slot, key)
                     else:

@@ -21,18 +21,17 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import encode_bulks
 from redraft.base.apply_format import CAPTURED_BYTES_MAX, CAPTURED_WORD_BYTES, ENCODED_FIELDS_MIN, Format
 from redraft.base.changes import KeyEvent
-from redraft.base.databases import MARK, STANDBY_KEY, database_of, name_of, prefix_of
+from redraft.base.databases import MARK, STANDBY_KEY, UPLOAD_PREFIX, database_of, name_of, prefix_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError
 from redraft.commands.collections.collection import NAME_HASH_BYTES
 from redraft.commands.context import Context
-from redraft.commands.gates import CHANGE_STREAMS, ENDED_CHANGE_STREAMS, LOSSLESS_CHANGE_RULES
+from redraft.commands.gates import ANY_KEY_NAMES, CHANGE_STREAMS, ENDED_CHANGE_STREAMS, LOSSLESS_CHANGE_RULES
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.hashes.fields import Fields as Hash
 from redraft.commands.json.table import JSON_DOCUMENTS
 from redraft.commands.streams.consumer_group import is_only_seen
 from redraft.commands.streams.idempotence import is_only_counted
-from redraft.commands.strings.uploads import is_upload
 from redraft.commands.table.all_commands import ROWS
 from redraft.replica.state.keyspace_events import events_of, written_keys
 from redraft.storage.engine.value_record import (
@@ -171,7 +170,7 @@ class ChangeCapture:
         """Capture a key's change for each rule.  Changes of the rules' own streams would never end."""
         if self.stored_strings:
             self._take_strings()
-        if key == STANDBY_KEY or is_upload(key):
+        if key == STANDBY_KEY or (key.startswith(UPLOAD_PREFIX) and self._keyspace.semantics < ANY_KEY_NAMES):
             return
         if key in self._streams and (record := new or old) and type_of(record) == STREAM:
             return

@@ -18,7 +18,6 @@ from redraft.base.changes import DROPPED, Author, KeyChange, KeyEvent
 from redraft.base.limits import CHANGES_BYTES_MAX
 from redraft.base.prefix_map import PrefixMap
 from redraft.commands.generic.data_types import CLASS_OF
-from redraft.commands.strings.uploads import is_upload
 from redraft.replica.state.keyspace_events import events_of, written_keys
 from redraft.storage.engine.value_record import STRING, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -127,10 +126,9 @@ class ChangeRecorder:
 
     def on_removed(self, event: bytes, key: bytes) -> None:
         """Record that a key has expired or was evicted."""
-        if not is_upload(key):
-            self._take_writes()
-            self._removed.append(key)
-            self._events.append((event, key))
+        self._take_writes()
+        self._removed.append(key)
+        self._events.append((event, key))
 
     def on_fields_expired(self, key: bytes, *, is_new: bool, is_deleted: bool) -> None:
         """Record a removal of expired hash fields, which is an event only if some have newly expired."""

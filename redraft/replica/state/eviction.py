@@ -10,7 +10,6 @@ Otherwise the entry that records an eviction would cause the next one.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from itertools import filterfalse
 from math import ceil
 from operator import itemgetter
 from typing import Final
@@ -18,7 +17,7 @@ from typing import Final
 from redraft.accel.scan import key_slot
 from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import KEY_OVERHEAD_BYTES, Local
-from redraft.commands.strings.uploads import is_upload
+from redraft.commands.strings.uploads import without_uploads
 from redraft.storage.engine.interface import POSITION_END, ScanStart
 from redraft.storage.engine.value_record import deadline_of, has_expiring_fields, memory_bytes
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -128,8 +127,8 @@ def _keys_from(keyspace: Keyspace, cursor: _Cursor, count: int) -> tuple[dict[by
             continue
         engine.load_slots(starts)
         keys, labels, slot, rest = engine.scan_slots(map(itemgetter(0), starts), starts[0][1], left)
-        # The names of uploads don't tell their slots.
-        found.update(each for each in zip(keys, labels, strict=True) if not is_upload(each[0]))
+        label_of = dict(zip(keys, labels, strict=True))
+        found.update((key, label_of[key]) for key in without_uploads(keyspace, keys))
         if len(keys) >= left:
             return found, (slot + (rest == POSITION_END), rest % POSITION_END)
     return found, cursor
@@ -144,7 +143,7 @@ def _volatile_keys(keyspace: Keyspace, labels: dict[bytes, bytes], count_min: in
     }
     found |= _read_deadlines(keyspace, [key for key, label in labels.items() if has_expiring_fields(label)])
     soonest = keyspace.expiry_queue.soonest_keys(max(count_min - len(found), 0))
-    return found | _read_deadlines(keyspace, list(filterfalse(is_upload, soonest)))
+    return found | _read_deadlines(keyspace, soonest)
 
 
 def _read_deadlines(keyspace: Keyspace, keys: list[bytes]) -> dict[bytes, int]:

@@ -11,9 +11,9 @@ from typing import Final
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import database_of
 from redraft.commands.generic.data_types import CLASS_OF
-from redraft.commands.strings.uploads import is_upload
 from redraft.commands.table.all_commands import ROWS
 from redraft.storage.engine.value_record import deadline_of, has_expired
+from redraft.storage.keyspace.database_counts import is_upload
 from redraft.storage.keyspace.keyspace import Keyspace
 
 Written = tuple[bytes | None, bytes | None]
@@ -35,7 +35,7 @@ def written_keys(keyspace: Keyspace) -> tuple[dict[bytes, Written], dict[bytes, 
     written: dict[bytes, Written] = {}
     expired = {}
     for slot, key, old in keyspace.journal:
-        if type(slot) is int and key not in written and not is_upload(key):
+        if type(slot) is int and key not in written and not is_upload(slot, key):
             if old is not None and has_expired(old, keyspace.now_ms):
                 expired[key] = old
             written[key] = None if key in expired else old, keyspace.engine.get(slot, key)

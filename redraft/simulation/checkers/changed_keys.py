@@ -19,10 +19,9 @@ import msgspec
 
 from redraft.accel.by_slot import SlotSet
 from redraft.accel.scan import key_slot
-from redraft.base.databases import database_of, name_of
+from redraft.base.databases import UPLOAD_PREFIX, database_of, name_of
 from redraft.commands.streams.consumer_group import is_only_seen
 from redraft.commands.streams.idempotence import is_only_counted
-from redraft.commands.strings.uploads import is_upload
 from redraft.raft.entry import EntryKind
 from redraft.replica.apply import Applier
 from redraft.replica.key_watch import KeyWatch
@@ -124,7 +123,7 @@ def _changed(before: _State, now: _State) -> set[bytes]:
     return {
         key
         for key in old.keys() | new.keys()
-        if old.get(key) != new.get(key) and not is_upload(key)
+        if old.get(key) != new.get(key) and not key.startswith(UPLOAD_PREFIX)
         if key_slot(key) not in before.foreign and key_slot(key) not in now.foreign
     }
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Container, Sequence
 from typing import Final
 
 from redraft.accel.scan import key_slot
-from redraft.base.databases import COUNTED_UPLOAD_PREFIX, MARK, database_of
+from redraft.base.databases import COUNTED_UPLOAD_PREFIX, MARK, UPLOAD_PREFIX, database_of
 from redraft.storage.engine.value_record import deadline_of
 
 BySlot = dict[int, dict[int, int]]
@@ -84,9 +84,13 @@ class DatabaseCounts:
         return sum([count for slot, count in self.uploads[0].items() if slot in slots]) if self.uploads else 0
 
 
+def is_upload(slot: int, key: bytes) -> bool:
+    """Return whether a stored key holds an upload.  A client's key is always in the slot of its name."""
+    return key.startswith(UPLOAD_PREFIX) and key_slot(key) != slot
+
+
 def is_counted_upload(slot: int, key: bytes) -> bool:
-    """Return whether a stored key counts as an upload.  A client's key is always in the slot of its name."""
-    return key.startswith(COUNTED_UPLOAD_PREFIX) and key_slot(key) != slot
+    return key.startswith(COUNTED_UPLOAD_PREFIX) and is_upload(slot, key)
 
 
 def totals(counts: BySlot, without: Collection[int]) -> Counter[int]:

@@ -46,7 +46,7 @@ from redraft.storage.engine.value_record import (
     next_expiry_of,
 )
 from redraft.storage.keyspace.budget import RequestBudget
-from redraft.storage.keyspace.database_counts import COUNTED_PREFIXES, DatabaseCounts, totals
+from redraft.storage.keyspace.database_counts import COUNTED_PREFIXES, DatabaseCounts, is_upload, totals
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.observers import (
     Capture,
@@ -617,9 +617,9 @@ class Keyspace:
             reader.on_write([(slot, key, old)])
         if self.tracker is not None:
             self.tracker.on_key_deleted(slot, key)
-        if self.changes is not None:
+        if self.changes is not None and not is_upload(slot, key):
             self.changes.on_removed(event, key)
-        if self.capture is not None:
+        if self.capture is not None and not is_upload(slot, key):
             self.capture.on_change(event, key, old, None)
         self.mark_key(slot, key)
 

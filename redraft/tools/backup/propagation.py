@@ -30,13 +30,14 @@ from redraft.commands.context import Context
 from redraft.commands.data_type import KeyDifference
 from redraft.commands.generic.data_types import MODULE_OF_COMMAND
 from redraft.commands.reply import OK
-from redraft.commands.strings.uploads import UploadedValue, is_upload
+from redraft.commands.strings.uploads import UploadedValue
 from redraft.commands.table.all_commands import COMMAND_IDS, find_row
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.group_transactions import decode_replies
 from redraft.replica.state.migration.migration_commands import ACCEPTED
 from redraft.storage.engine.value_record import collection_id, deadline_of, has_expiring_fields
 from redraft.storage.keyspace.budget import RequestBudget
+from redraft.storage.keyspace.database_counts import is_upload
 from redraft.storage.keyspace.group_votes import Phase, Tally, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
@@ -250,7 +251,7 @@ class Propagation:
         changes = []
         for key, (slot, old) in reversed(records.items()):
             new = self._keyspace.engine.get(slot, key)
-            if (old or new) and not is_upload(key):
+            if (old or new) and not is_upload(slot, key):
                 own = members.get((slot, collection_id(new)), {}) if new is not None else {}
                 changes.append(
                     (slot, KeyDifference(key, name_of(key), old, new, own, self._standby_semantics))
@@ -295,8 +296,8 @@ class Propagation:
             if self._has_expired(old):
                 self.on_key_deleted(slot, key)
 
-    def on_key_deleted(self, _slot: int, key: bytes, /) -> None:
-        if not is_upload(key):
+    def on_key_deleted(self, slot: int, key: bytes, /) -> None:
+        if not is_upload(slot, key):
             self._add_removal(Effect(database_of(key), [b"DEL", name_of(key)]))
 
     def on_fields_expired(self, _slot: int, key: bytes, fields: list[bytes], _journal: Journal, /) -> None:

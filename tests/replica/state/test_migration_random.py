@@ -25,11 +25,12 @@ from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.reply import OK, REFUSED
 from redraft.commands.strings import long_string, string_value, uploads
-from redraft.commands.strings.uploads import Upload, counted_upload_name, encode_uploaded, is_upload
+from redraft.commands.strings.uploads import Upload, counted_upload_name, encode_uploaded
 from redraft.replica.state.migration.imported_keys import Operation, encode_operations
 from redraft.replica.state.migration.migration_commands import MigrationStatus
 from redraft.replica.state.migration.slot_copy import SlotCopy, decode_progress
 from redraft.replica.state.migration.write_history import observe
+from redraft.storage.keyspace.database_counts import is_upload
 from redraft.topology.slots import SLOTS
 from tests.rules import checks, cluster_rules
 from tests.support.campaign import runs, seeds
@@ -411,7 +412,9 @@ class Run:
         """Assert that both groups together equal the single group, and that nothing else is left."""
         for group in (*self.groups, self.single):
             group.expire()
-        keys = [[b"DUMP", key] for _, key in sorted(contents(self.single.keyspace)) if not is_upload(key)]
+        keys = [
+            [b"DUMP", key] for slot, key in sorted(contents(self.single.keyspace)) if not is_upload(slot, key)
+        ]
         owners = {slot: group for group in self.groups for slot in group.keyspace.slots if slot in SLOTS_USED}
         assert sorted(owners) == sorted(SLOTS_USED)
         for request in keys:

@@ -12,6 +12,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import PARTLY_EXECUTED
 from redraft.commands.semantics import OLDEST
 from redraft.commands.strings.uploads import upload_name
+from redraft.node.runtime.questions import Question
 from tests.rules import checks, request_rules, storage_rules
 from tests.support.server.harness import Client, Site, request
 
@@ -178,7 +179,9 @@ def test_randomkey_finds_the_group_that_has_a_key(site: Site) -> None:
     client = site.client()
     key = key_of(site, 1)
     for group in (1, 2, 3):
-        client.ask("SET", f"{upload_name(1, 1, group).decode()}{{{key_of(site, group)}}}", "part")
+        slot = b"%d" % key_slot(key_of(site, group).encode())
+        upload = request("REDRAFT", "UPLOAD", slot, upload_name(1, 1, group), "0", "part")
+        site.node.submit(Question(group, upload, lambda _answer: None, write=True))
     assert client.ask("RANDOMKEY") == b"$-1\r\n"
     client.ask("SET", key, "v")
     assert {client.ask("RANDOMKEY") for _ in range(30)} == {b"$%d\r\n%b\r\n" % (len(key), key.encode())}
