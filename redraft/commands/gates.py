@@ -407,3 +407,7 @@ RESERVED_ENTRIES: Final[Peers] = RELEASE_0_10
 """An entry can reserve what XREAD awaits, and mark a consumer group's entries as threatened by trimming."""
 LASTING_CHANGE_STREAMS: Final[Replay] = RELEASE_0_10
 """A new rule's first entry removes its stream's expiry time, whatever the stream contains."""
+PICKS_BEYOND_GAPS: Final[Replay] = RELEASE_0_10
+"""A random pick looks further if it lands in a gap between the hashes of members or keys."""
+SHORT_LISTPACK_SIZES: Final[Replay] = RELEASE_0_10
+"""DUMP uses Redis 8.8's format for a stream that older and newer servers encode differently."""
