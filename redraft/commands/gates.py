@@ -411,3 +411,5 @@ PICKS_BEYOND_GAPS: Final[Replay] = RELEASE_0_10
 """A random pick looks further if it lands in a gap between the hashes of members or keys."""
 SHORT_LISTPACK_SIZES: Final[Replay] = RELEASE_0_10
 """DUMP uses Redis 8.8's format for a stream that older and newer servers encode differently."""
+CONFIRMED_MESSAGES: Final[Peers] = RELEASE_0_10
+"""Nodes confirm published messages, and tell each other which may be missing."""
