@@ -209,5 +209,5 @@ def test_settings_apply_on_every_node(client, shared_site):
         assert call(client, "FT.CONFIG SET default_dialect", dialect) == "OK"
         assert call(other, "FT.CONFIG GET DEFAULT_DIALECT") == [["DEFAULT_DIALECT", dialect]]
         assert ("Unknown field" in call(other, "FT.SEARCH i @x:y")) == is_refused
-    for words in ("DEFAULT_DIALECT 0", "TIMEOUT x", "MAXSEARCHRESULTS 5", "NOGC 1"):
+    for words in ("DEFAULT_DIALECT 0", "TIMEOUT x", "MAXSEARCHRESULTS 5", "MINPREFIX 3", "NOGC 1"):
         assert call(client, f"FT.CONFIG SET {words}").startswith("ERR")

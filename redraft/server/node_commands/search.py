@@ -31,11 +31,12 @@ if TYPE_CHECKING:
 
 _SETTINGS: Final = {b"DEFAULT_DIALECT": "search-default-dialect", b"TIMEOUT": "search-timeout"}
 """Maps the options of FT.CONFIG that can change to their names in CONFIG."""
-_IGNORED: Final = (b"MAXEXPANSIONS", b"MAXPREFIXEXPANSIONS", b"MINPREFIX")
+_IGNORED: Final = (b"MAXEXPANSIONS", b"MAXPREFIXEXPANSIONS")
 """The limits of patterns in Redis.  They have no meaning here, because a pattern finds all its words."""
 _FIXED: Final = {
     b"DEFAULT_SCORER": "BM25STD",
     b"MAXSEARCHRESULTS": str(RESULTS_MAX),
+    b"MINPREFIX": "1",
     b"ON_TIMEOUT": "fail",
 }
 
