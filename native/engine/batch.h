@@ -20,7 +20,7 @@ typedef struct {
     uint64_t zset_members, zset_bytes, list_elements, list_bytes;
     uint64_t stream_node_entries, stream_node_bytes, stream_trim_entries, streams_of_redis_8;
     uint64_t flat_string_bytes, sparse_sketch_bytes;
-    uint64_t write_set_bytes, packs, shortest_doubles, runs_lpos;
+    uint64_t write_set_bytes, packs, shortest_doubles, runs_lpos, checks_gaps;
 } limits;
 
 typedef struct {

@@ -347,21 +347,36 @@ static slice member_after(const collection *c, slice start, uint64_t count) {
     return LITERAL("");
 }
 
-row random_row(const collection *c, reader *at) {
+/* Return whether the window after `start` is dense, like `_is_dense` in redraft/commands/random_window.py. */
+static bool is_dense(const collection *c, slice start, uint32_t origin) {
+    uint64_t window = c->batch->limits.random_window;
+    slice last = member_after(c, start, window - 1);
+    if (c->batch->is_incomplete) return false;
+    uint32_t hash = 0;
+    for (const char *at = last.data - NAME_HASH_BYTES; at < last.data; at++) hash = hash << 8 | (uint8_t)*at;
+    return (uint64_t)(uint32_t)(hash - origin) + 1 <= (3 * window << 32) / (2 * member_count(c));
+}
+
+bool random_row(const collection *c, reader *at, row *chosen) {
     batch *b = c->batch;
     uint64_t size = member_count(c);
     if (is_packed(c)) {
         *at = read_rows(c, random_below(b, size), 1);
-        return read_row(at);
+        *chosen = read_row(at);
+        return true;
     }
     if (size <= b->limits.random_small_members) {
-        return (row){.member = member_after(c, LITERAL(""), random_below(b, size))};
+        *chosen = (row){.member = member_after(c, LITERAL(""), random_below(b, size))};
+        return true;
     }
     char name[9] = "m"; /* Only a sorted set keeps this prefix. */
     size_t prefix_bytes = c->type == 'z';
-    write_u64(name + prefix_bytes, random_below(b, (uint64_t)1 << 32) << 32);
+    uint64_t origin = random_below(b, (uint64_t)1 << 32);
+    write_u64(name + prefix_bytes, origin << 32);
     slice start = {name, prefix_bytes + NAME_HASH_BYTES};
-    return (row){.member = member_after(c, start, random_below(b, b->limits.random_window))};
+    if (b->limits.checks_gaps && !is_dense(c, start, (uint32_t)origin)) return false;
+    *chosen = (row){.member = member_after(c, start, random_below(b, b->limits.random_window))};
+    return true;
 }
 
 PyObject *random_member_reply(batch *b, const value *v) {
@@ -369,5 +384,6 @@ PyObject *random_member_reply(batch *b, const value *v) {
     if (!load_random(b)) return DECLINED;
     collection c = open_collection(b, v, v->type);
     reader at;
-    return bulk_reply(b, random_row(&c, &at).member);
+    row r;
+    return random_row(&c, &at, &r) ? bulk_reply(b, r.member) : DECLINED;
 }

@@ -117,9 +117,9 @@ PyObject *delete_members(batch *b, const value *v, const slice *members, int cou
 /* Local */ enum { MEMBERS = 1, VALUES = 2 };
 PyObject *rows_reply(const collection *c, char type, uint64_t index, uint64_t count, int step, int parts);
 /* Choose a member exactly as `pick` in redraft/commands/collections/random_members.py does.  The row may point
- * into `at`.  Call `load_random` first.
+ * into `at`.  Call `load_random` first.  Return false if the pick needs more than one probe, which Python makes.
  */
-row random_row(const collection *c, reader *at);
+bool random_row(const collection *c, reader *at, row *chosen);
 PyObject *random_member_reply(batch *b, const value *v);
 
 /* ---- packed ---- */

@@ -81,7 +81,8 @@ COMMAND(spop) {
     if (!load_random(b)) return DECLINED;
     collection c = open_collection(b, v, 'S');
     reader at;
-    row r = random_row(&c, &at);
+    row r;
+    if (!random_row(&c, &at, &r)) return DECLINED;
     PyObject *reply = bulk_reply(b, r.member);
     if (is_packed(&c)) delete_row(&c, r);
     else delete_member(&c, hashed_name(b, LITERAL(""), r.member));

@@ -228,6 +228,8 @@ STREAM_VALUE_BYTES: Final = 3
 
 RANDOM_WINDOW: Final = 64
 """The number of neighboring members among which a random one is picked in a large collection."""
+RANDOM_PROBES_MAX: Final = 64
+"""The most windows that one random pick reads if the members' hashes are spread unevenly."""
 RANKED_MEMBERS_MAX: Final = 512
 """Collections up to this size are sampled by rank, which is exactly uniform."""
 SHUFFLED_RATIO: Final = 20

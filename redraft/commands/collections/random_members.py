@@ -1,8 +1,8 @@
 """Picks random members of a collection, with the same result on every replica and engine.
 
 In a small collection, every member is equally likely.  A large collection is sorted by its members' hashes,
-so we seek to a random hash and choose one of the next `RANDOM_WINDOW` members.  This is nearly uniform, and
-its cost does not depend on the size of the collection.
+and `redraft.commands.random_window` picks among them.  That is nearly uniform, and its cost hardly depends
+on the size of the collection.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from typing import TypeVar, cast
 from redraft.base.apply_format import (
     DRAW_STEPS,
     LOADED_MEMBER_BYTES,
-    RANDOM_WINDOW,
     RANKED_MEMBERS_MAX,
     REPEATED_MEMBERS_MAX,
     SHUFFLED_RATIO,
@@ -26,7 +25,8 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection
 from redraft.commands.context import Context
 from redraft.commands.errors import OUT_OF_RANGE, SYNTAX
-from redraft.commands.gates import EARLIER_SHUFFLE
+from redraft.commands.gates import EARLIER_SHUFFLE, PICKS_BEYOND_GAPS
+from redraft.commands.random_window import random_window
 
 _Item = TypeVar("_Item")
 
@@ -38,17 +38,26 @@ def pick(ctx: Context, collection: Collection) -> Member:
     if collection.packed:
         (name,), (value,) = collection.packed_columns(ctx.random.below(collection.size), 1)
         return name, value
-    members, prefix, end = collection.members, collection.prefix, collection.end
     if collection.member_count <= RANKED_MEMBERS_MAX:
-        chosen = members.range(prefix, end, offset=ctx.random.below(collection.member_count), limit=1)
+        rank = ctx.random.below(collection.member_count)
+        ((name, value),) = collection.members.range(collection.prefix, collection.end, offset=rank, limit=1)
     else:
-        low = prefix + ctx.random.below(1 << 32).to_bytes(NAME_HASH_BYTES, "big")
-        ahead = ctx.random.below(RANDOM_WINDOW)
-        chosen = members.range(low, end, offset=ahead, limit=1)
-        if not chosen:  # The window wraps around the end of the collection.
-            chosen = members.range(prefix, end, offset=ahead - members.count(low, end), limit=1)
-    ((name, value),) = chosen
+        start, count = random_window(ctx, collection.member_count, partial(_hash_after, collection))
+        name, value = _row_after(collection, start, ctx.random.below(count))
     return name[collection.name_at :], value
+
+
+def _row_after(collection: Collection, start: int, nth: int) -> tuple[bytes, bytes]:
+    """Return the stored name and the value of the `nth` member from a hash on, wrapping around at the end."""
+    members, prefix, end = collection.members, collection.prefix, collection.end
+    low = prefix + start.to_bytes(NAME_HASH_BYTES)
+    found = members.range(low, end, offset=nth, limit=1)
+    (row,) = found or members.range(prefix, end, offset=nth - members.count(low, end), limit=1)
+    return row
+
+
+def _hash_after(collection: Collection, start: int, nth: int) -> int:
+    return int.from_bytes(_row_after(collection, start, nth)[0][len(collection.prefix) : collection.name_at])
 
 
 def count_and_option(words: list[bytes], option: bytes) -> tuple[int, bool]:
@@ -100,15 +109,22 @@ def pick_distinct(ctx: Context, collection: Collection, count: int) -> list[Memb
     collection.hold(2 * min(count, size))
     ctx.keyspace.budget.spend(min(count, size) * DRAW_STEPS // 4)
     ratio = SHUFFLED_RATIO if ctx.semantics >= EARLIER_SHUFFLE else SHUFFLED_RATIO_0_1
-    if count >= size or size <= RANKED_MEMBERS_MAX or count * ratio > size:
-        names = _sample(ctx, collection.members.names(collection.prefix, collection.end), count)
-        values = cast("list[bytes]", collection.members.get_many(names))
-        return list(zip([name[name_at:] for name in names], values, strict=True))
-    chosen: dict[bytes, bytes] = {}
-    while len(chosen) < count:
-        name, value = pick(ctx, collection)
-        chosen[name] = value
-    return list(chosen.items())
+    if count < size and size > RANKED_MEMBERS_MAX and count * ratio <= size:
+        # Picks can't reach all members if very many have the same hash, so they must not go on for ever.
+        chosen: dict[bytes, bytes] = {}
+        repeats = 0
+        while len(chosen) < count and (
+            repeats <= count + RANKED_MEMBERS_MAX or ctx.semantics < PICKS_BEYOND_GAPS
+        ):
+            name, value = pick(ctx, collection)
+            repeats += name in chosen
+            chosen[name] = value
+        if len(chosen) == count:
+            return list(chosen.items())
+        collection.visit()
+    names = _sample(ctx, collection.members.names(collection.prefix, collection.end), count)
+    values = cast("list[bytes]", collection.members.get_many(names))
+    return list(zip([name[name_at:] for name in names], values, strict=True))
 
 
 def _sample(ctx: Context, items: list[_Item], count: int) -> list[_Item]:

@@ -18,6 +18,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from itertools import chain, islice
 from math import isqrt
 from operator import itemgetter
@@ -51,8 +52,9 @@ from redraft.commands.generic.database_commands import (
     swapdb,
 )
 from redraft.commands.generic.key_listing import list_keys, nth_key
+from redraft.commands.random_window import random_window
 from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
-from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, ScanStart, Skips
+from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, ScanStart, Skips, scan_position
 from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.topology.slots import SLOTS, decode_ranges, decode_slots, first_missing, runs_of
@@ -247,12 +249,16 @@ def _skip_slots(ctx: Context, nth: int) -> tuple[int, int]:
 
 
 def _keys_near(ctx: Context, slot: int) -> list[bytes]:
-    """Return the `RANDOM_WINDOW` keys after a random position in a large slot, wrapping around at its end."""
-    scan = ctx.keyspace.engine.scan
-    keys = scan(slot, ctx.random.below(POSITION_END), RANDOM_WINDOW)[0]
-    if len(keys) < RANDOM_WINDOW:
-        keys += scan(slot, 0, RANDOM_WINDOW)[0]
-    return keys[:RANDOM_WINDOW]
+    """Return the keys of a random window in a large slot."""
+    engine = ctx.keyspace.engine
+
+    @cache
+    def keys_from(start: int) -> list[bytes]:
+        keys = engine.scan(slot, start, RANDOM_WINDOW)[0]
+        return keys + engine.scan(slot, 0, RANDOM_WINDOW)[0] if len(keys) < RANDOM_WINDOW else keys
+
+    start, count = random_window(ctx, engine.slot_size(slot), lambda at, n: scan_position(keys_from(at)[n]))
+    return keys_from(start)[:count]
 
 
 def dbsize(ctx: Context, args: list[bytes]) -> bytes:

@@ -37,6 +37,7 @@ from redraft.commands.context import Context
 from redraft.commands.gates import (
     CROSS_GROUP_TRANSACTIONS,
     PACKED_COLLECTIONS,
+    PICKS_BEYOND_GAPS,
     REDIS_8_STREAMS,
     REQUEST_BUDGET,
     REVISED_COSTS,
@@ -88,6 +89,8 @@ class Limits(NamedTuple):
     shortest_doubles: bool = True
     runs_lpos: bool = True
     """Whether C executes LPOS, which it can't for release 0.4, where each element takes several steps."""
+    checks_gaps: bool = True
+    """Whether a random pick must first check that the members near it are dense."""
 
     def adapted(self, version: int, settings: EntrySettings) -> Limits:
         """Return a copy of the limits, adjusted to a semantics version and an entry's settings."""
@@ -109,6 +112,7 @@ class Limits(NamedTuple):
             packs=self.packs and version >= PACKED_COLLECTIONS,
             shortest_doubles=version >= SHORTEST_DOUBLES,
             runs_lpos=not REQUEST_BUDGET <= version < REVISED_COSTS,
+            checks_gaps=version >= PICKS_BEYOND_GAPS,
         )
 
     def pack(self) -> bytes:
