@@ -32,10 +32,11 @@ from redraft.tools.transfer.reporter import Reporter
 @click.option(
     "--for",
     "dialect",
-    type=click.Choice([Dialect.REDIS.value, Dialect.VALKEY.value]),
+    type=click.Choice([each.value for each in Dialect]),
     default=Dialect.REDIS.value,
     show_default=True,
-    help="The server that will load the file. This matters only for hashes with expiring fields.",
+    help="The server that will load the file. This matters only for hashes with expiring fields, "
+    "and for a few streams.",
 )
 @work_dir_option
 @at_option

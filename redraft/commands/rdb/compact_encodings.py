@@ -22,12 +22,13 @@ Each is one string that represents a list of strings.
     intset   = width(4) elements(4) integers              of 2, 4 or 8 bytes, signed, ascending
 
 Older servers put a zero byte before the sizes 16383, 2097151 and 268435455; Redis 8.8 and Valkey 9.1 do not.
-Both forms are read, and the older one is written.
+Both forms are read.  A server that gets the other form accepts it, and crashes when it reads the element.
 Integers are little endian unless stated otherwise.  Inconsistent data raises FormatError.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import pairwise
 from typing import Final
 
@@ -41,6 +42,9 @@ _UNCOUNTED: Final[Format] = 0xFFFF
 _LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_WIDTHS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 _LONG_SIZE: Final[Format] = 0xFE
+_AMBIGUOUS_LENGTHS: Final = frozenset((16_378, 2_097_146, 268_435_450))
+"""The lengths of the strings whose size in a listpack has two forms."""
+_AMBIGUOUS_HEADERS: Final = [b"\xf0" + length.to_bytes(4, "little") for length in _AMBIGUOUS_LENGTHS]
 
 
 def _number(raw: bytes) -> bytes:
@@ -78,7 +82,7 @@ def read_listpack(data: bytes, payload: PayloadReader) -> list[bytes]:
         elements.append(value)
         back = encode_back_size(size)
         if takes_newer and not back[0] and data[reader.offset : reader.offset + 1] == b"\x7f":
-            back = b"\x7f" + back[2:]
+            back = _shortened(back)
         if reader.take(len(back)) != back or len(elements) > most:
             raise FormatError
         at += size + len(back)
@@ -109,9 +113,35 @@ def _listpack_element(reader: PayloadReader, first: int) -> tuple[int, bytes]:
     return 1 + width, _number(reader.take(width))
 
 
-def write_listpack(elements: list[bytes]) -> bytes:
+def is_ambiguous(elements: Iterable[bytes]) -> bool:
+    """Return whether older and newer servers need different listpacks for these elements."""
+    return not _AMBIGUOUS_LENGTHS.isdisjoint(map(len, elements))
+
+
+def may_be_ambiguous(listpack: bytes) -> bool:
+    """Return False for nearly all listpacks whose elements aren't ambiguous, without decoding them."""
+    return any(header in listpack for header in _AMBIGUOUS_HEADERS)
+
+
+def _shortened(back: bytes) -> bytes:
+    """Convert an ambiguous element's size from the older form to the newer one."""
+    return b"\x7f" + back[2:]
+
+
+def _with_short_size(element: bytes) -> bytes:
+    encoded = encode_elements([element])
+    if not is_ambiguous([element]):
+        return encoded
+    end = encoded.rindex(b"\0")
+    return encoded[:end] + _shortened(encoded[end:])
+
+
+def write_listpack(elements: list[bytes], *, has_short_sizes: bool = False) -> bytes:
     """Encode elements as a listpack, using the integer encodings where possible."""
-    body = encode_elements(elements)
+    if has_short_sizes and is_ambiguous(elements):
+        body = b"".join(map(_with_short_size, elements))
+    else:
+        body = encode_elements(elements)
     count = min(len(elements), _UNCOUNTED)
     size = _HEADER_BYTES + len(body) + 1
     return size.to_bytes(4, "little") + count.to_bytes(2, "little") + body + bytes((_END,))

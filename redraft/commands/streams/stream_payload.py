@@ -11,7 +11,9 @@
 
 Type 15 has none of the metadata in brackets.  Type 21 added `active`, type 26 added `idmp`, type 27 added a
 group's final list, and type 19 added the rest.  Unless the stream needs type 27, redraft writes Redis 7.0's
-type 19 for clients and Redis, and type 21 for restores and standbys.
+type 19 for clients and Redis, and type 21 for restores and standbys.  A stream also needs type 27 if its
+listpacks are ambiguous (`redraft.commands.rdb.compact_encodings`), so that only a server that expects their
+newer form accepts it.
 
 Numbers, and both halves of last, first and max-deleted, use the length encoding.  An ID is 16 big-endian
 bytes, and a time is Unix milliseconds in 8 little-endian bytes.  An entry's ms and seq are relative to the
@@ -29,6 +31,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import chain
 from math import inf
 from typing import Final
 
@@ -48,8 +51,13 @@ from redraft.commands.arguments import INT64_MAX, parse_integer
 from redraft.commands.collections.collection import Collection
 from redraft.commands.context import Context
 from redraft.commands.data_type import StoreValue
-from redraft.commands.gates import EXACT_STREAM_PARTS, UNIX_STREAM_TIMES
-from redraft.commands.rdb.compact_encodings import read_listpack, write_listpack
+from redraft.commands.gates import EXACT_STREAM_PARTS, SHORT_LISTPACK_SIZES, UNIX_STREAM_TIMES
+from redraft.commands.rdb.compact_encodings import (
+    is_ambiguous,
+    may_be_ambiguous,
+    read_listpack,
+    write_listpack,
+)
 from redraft.commands.rdb.payload import FormatError, PayloadReader
 from redraft.commands.streams.consumer_group import (
     Consumer,
@@ -82,6 +90,9 @@ _TIME: Final = struct.Struct("<q")
 _NOTHING_REMEMBERED: Final = Remembered(
     DEFAULT_SETTINGS.stream_idmp_duration, DEFAULT_SETTINGS.stream_idmp_maxsize
 )
+
+_Entries = list[tuple[bytes, list[bytes]]]
+"""The IDs of entries, each with its fields and values."""
 
 
 @dataclass(slots=True)
@@ -132,6 +143,8 @@ def write(ctx: Context, key: bytes, *, is_exact: bool = False) -> bytes:
     assert stream is not None
     entries = [(entry_id, split_request(value)) for entry_id, value in stream.entries()]
     type_, metadata = describe(ctx, stream)
+    if ctx.semantics >= SHORT_LISTPACK_SIZES and _is_ambiguous(entries):
+        return _encode(_TYPE_8_8, entries, metadata, has_short_sizes=True)
     return encode(type_ if is_exact or metadata.is_newer else _TYPE_7_0, entries, metadata)
 
 
@@ -163,11 +176,19 @@ def write_part(
     return encode(_TYPE_8_8, [], metadata)
 
 
-def encode(type_: int, entries: list[tuple[bytes, list[bytes]]], metadata: StreamMetadata) -> bytes:
+def encode(type_: int, entries: _Entries, metadata: StreamMetadata) -> bytes:
     """Serialize a stream as `type_`, downgrading a newer type to Redis 7.2's if that loses nothing."""
     if type_ > _TYPE_7_2:
         type_ = _TYPE_8_8 if metadata.is_newer else _TYPE_7_2
-    nodes = list(_nodes(entries))
+    return _encode(type_, entries, metadata, has_short_sizes=False)
+
+
+def _is_ambiguous(entries: _Entries) -> bool:
+    return is_ambiguous(chain.from_iterable(words for _, words in entries))
+
+
+def _encode(type_: int, entries: _Entries, metadata: StreamMetadata, *, has_short_sizes: bool) -> bytes:
+    nodes = [_encode_node(node, has_short_sizes=has_short_sizes) for node in _nodes(entries)]
     return b"".join((bytes((type_,)), encode_length(len(nodes)), *nodes, *_encode_metadata(type_, metadata)))
 
 
@@ -223,6 +244,27 @@ class MetadataParts:
         return part.idmp.producers
 
 
+def has_ambiguous_entries(contents: bytes) -> bool:
+    """Return whether older and newer servers need different forms of a serialized stream."""
+    reader = PayloadReader(contents, room=inf)
+    reader.byte()
+    strings = (reader.string() for _ in range(2 * reader.length()))
+    return any(may_be_ambiguous(each) and is_ambiguous(read_listpack(each, reader)) for each in strings)
+
+
+def rewritten(contents: bytes, *, has_short_sizes: bool, is_for_redis_8_8: bool) -> bytes:
+    """Serialize a stream anew, with the chosen form of its listpacks.  Raises FormatError."""
+    reader = PayloadReader(contents, room=inf)
+    type_ = reader.byte()
+    entries = list(read_entries(reader))
+    metadata = read_metadata(type_, reader)
+    for group in metadata.groups:
+        group.entries_read = UNKNOWN if group.entries_read is None else group.entries_read
+    return _encode(
+        _TYPE_8_8 if is_for_redis_8_8 else _TYPE_7_0, entries, metadata, has_short_sizes=has_short_sizes
+    )
+
+
 def for_redis_7(contents: bytes) -> bytes:
     """Convert a serialized stream from a later type to Redis 7.0's type 19.  Raises FormatError."""
     reader = PayloadReader(contents, room=inf)
@@ -253,21 +295,21 @@ def _encode_metadata(type_: int, metadata: StreamMetadata) -> Iterator[bytes]:
         yield from map(encode_length, (idmp.added, idmp.duplicates))
 
 
-def _nodes(entries: list[tuple[bytes, list[bytes]]]) -> Iterator[bytes]:
-    """Serialize stream entries as listpack nodes of Redis's default size."""
-    node: list[tuple[bytes, list[bytes]]] = []
+def _nodes(entries: _Entries) -> Iterator[_Entries]:
+    """Divide stream entries into listpack nodes of Redis's default size."""
+    node: _Entries = []
     size = 0
     for entry in entries:
         node.append(entry)
         size += sum(map(len, entry[1]))
         if size >= _NODE_BYTES_MAX or len(node) == _NODE_ENTRIES_MAX:
-            yield _encode_node(node)
+            yield node
             node, size = [], 0
     if node:
-        yield _encode_node(node)
+        yield node
 
 
-def _encode_node(entries: list[tuple[bytes, list[bytes]]]) -> bytes:
+def _encode_node(entries: _Entries, *, has_short_sizes: bool) -> bytes:
     master, words = entries[0]
     fields = words[::2]
     elements = [b"%d" % len(entries), b"0", b"%d" % len(fields), *fields, b"0"]
@@ -277,7 +319,7 @@ def _encode_node(entries: list[tuple[bytes, list[bytes]]]) -> bytes:
         elements += (b"%d" % (_SAME_FIELDS if same else 0), *(b"%d" % offset for offset in offsets))
         body = each[1::2] if same else [b"%d" % (len(each) // 2), *each]
         elements += (*body, b"%d" % (len(body) + 3))
-    return encode_string(master) + encode_string(write_listpack(elements))
+    return encode_string(master) + encode_string(write_listpack(elements, has_short_sizes=has_short_sizes))
 
 
 def _encode_id(entry_id: bytes) -> bytes:
@@ -389,7 +431,7 @@ def read_entries(reader: PayloadReader) -> Iterator[tuple[bytes, list[bytes]]]:
         master, packed = reader.string(), reader.string()
         if len(master) != ID_BYTES:
             raise FormatError
-        entries: list[tuple[bytes, list[bytes]]] = []
+        entries: _Entries = []
         _read_node(reader, master, read_listpack(packed, reader), entries)
         yield from entries
 
@@ -435,9 +477,7 @@ def _read_idmp(reader: PayloadReader) -> Remembered | None:
     return found if found != _NOTHING_REMEMBERED else None
 
 
-def _read_node(
-    reader: PayloadReader, master: bytes, packed: list[bytes], entries: list[tuple[bytes, list[bytes]]]
-) -> None:
+def _read_node(reader: PayloadReader, master: bytes, packed: list[bytes], entries: _Entries) -> None:
     """Decode one listpack node of a stream, and append its undeleted entries to `entries`."""
     elements = _Elements(packed)
     count, deleted, width = elements.number(), elements.number(), elements.number()
@@ -533,7 +573,7 @@ def _read_group(type_: int, reader: PayloadReader) -> _ParsedGroup:
     return group
 
 
-def _store(ctx: Context, key: bytes, entries: list[tuple[bytes, list[bytes]]], found: StreamMetadata) -> None:
+def _store(ctx: Context, key: bytes, entries: _Entries, found: StreamMetadata) -> None:
     """Store a parsed stream in a key."""
     stream = Stream(ctx, Collection.new(ctx, key, STREAM))
     for entry_id, words in entries:

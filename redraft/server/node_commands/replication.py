@@ -33,7 +33,7 @@ def replconf(connection: Session, args: list[bytes]) -> Value:
         elif option == b"capa" and value.lower() == b"rdb-channel-repl":
             connection.dialect = Dialect.REDIS
         elif option == b"version" and _VALKEY_9_OR_LATER.match(value):  # Only Valkey sends its version.
-            connection.dialect = Dialect.VALKEY
+            connection.dialect = Dialect.VALKEY_9_0 if value.startswith(b"9.0.") else Dialect.VALKEY_9_1
         elif option not in _IGNORED_OPTIONS:
             raise CommandError(b"ERR Unrecognized REPLCONF option: %b" % option)
     return OK

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from redraft.commands.generic.dialects import Dialect
-from redraft.commands.rdb.payload import VERSION
+from redraft.commands.rdb.payload import VERSION, VERSION_VALKEY_9
 from redraft.tools.backup.chain import Chain
 from redraft.tools.backup.download import take_backup
 from redraft.tools.backup.recipient import Recipient, module_of
@@ -20,9 +20,11 @@ from redraft.tools.transfer.target import is_position
 
 PROGRESS_KEYS: Final = 4096
 _NEEDED: Final = {
-    Dialect.REDIS: "Redis 7.4 or later. For Valkey, use --for valkey",
-    Dialect.VALKEY: "Valkey 9 or later",
+    12: "hashes with expiring fields, so it needs Redis 7.4 or later. For Valkey, use --for valkey",
+    14: "a stream in a format that needs Redis 8.8 or later. For other servers, use --for",
+    VERSION_VALKEY_9: "hashes with expiring fields, so it needs Valkey 9 or later",
 }
+"""Why a file has a newer RDB version than Redis 7.0's."""
 
 
 def export(
@@ -65,7 +67,7 @@ def export(
                 f"Left behind: the index {quoted(index.name)}, because an export holds no search indexes."
             )
     if version != VERSION:
-        reporter.say(f"The file has hashes with expiring fields, so it needs {_NEEDED[dialect]}.")
+        reporter.say(f"The file has {_NEEDED[version]}.")
     if modules:
         reporter.say(
             f"To load the file, a server needs modules for these types: {', '.join(sorted(modules))}."

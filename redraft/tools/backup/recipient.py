@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from redraft.commands.command import Words
 from redraft.commands.generic.data_types import MODULE_OF_COMMAND
-from redraft.commands.generic.dialects import Dialect, in_dialect
+from redraft.commands.generic.dialects import Dialect, in_dialect, is_ambiguous_stream
 from redraft.commands.rdb.module_value import name_of
 from redraft.commands.rdb.payload import MODULE_VALUE, PayloadReader
 from redraft.tools.client import TransferError
@@ -19,6 +19,7 @@ from redraft.tools.transfer.records import KeyRecord, quoted
 
 _TYPES_OF_VALKEY: Final = ("ReJSON-RL",)
 """The module types that Valkey can load.  Its other modules share Redis's commands, but not the encodings."""
+_AMBIGUOUS: Final = "has a field or value of a length that older and newer servers encode differently"
 
 
 class Recipient(NamedTuple):
@@ -37,6 +38,11 @@ class Recipient(NamedTuple):
         """Return a replicated command in a form that the recipient can execute."""
         name = words[0].lower()
         if name == b"restore":
+            if self.dialect is Dialect.REDIS and is_ambiguous_stream(words[3]):
+                raise TransferError(
+                    f"The stream {quoted(words[1])} {_AMBIGUOUS}, and Redis doesn't tell its version. "
+                    "A replica that runs Redis 8.8 or later gets the stream when it resynchronizes."
+                )
             return [*words[:3], self._payload(words[1], words[3]), *words[4:]]
         if name == b"hpexpireat" and self.dialect is Dialect.REDIS_7:
             raise _has_expiring_fields(words[1])
@@ -48,13 +54,13 @@ class Recipient(NamedTuple):
         if (module := module_of(payload)) is not None:
             self._check_module(key, module)
         if (fitted := in_dialect(payload, self.dialect)) is None:
-            raise _has_expiring_fields(key)
+            raise _needs_version(key) if is_ambiguous_stream(payload) else _has_expiring_fields(key)
         return fitted
 
     def _check_module(self, key: bytes, module: str) -> None:
         if self.modules is None:
             return
-        if self.dialect is Dialect.VALKEY and module not in _TYPES_OF_VALKEY:
+        if self.dialect.is_valkey and module not in _TYPES_OF_VALKEY:
             raise TransferError(
                 f"The key {quoted(key)} has the type {module}, which Valkey's modules can't load. Delete "
                 "such keys, or use Redis 8 as the replica."
@@ -72,6 +78,13 @@ def module_of(payload: bytes) -> str | None:
         return None
     reader = PayloadReader(payload)
     return name_of(reader.value_type(reader.byte()))
+
+
+def _needs_version(key: bytes) -> TransferError:
+    return TransferError(
+        f"The stream {quoted(key)} {_AMBIGUOUS}. Name the version: use --for valkey-9.0 for that release "
+        "or an earlier one, and --for valkey-9.1 for that release or a later one."
+    )
 
 
 def _has_expiring_fields(key: bytes) -> TransferError:

@@ -15,13 +15,13 @@ import pytest
 
 from redraft.cli.main import run
 from redraft.commands import semantics
-from redraft.tools.client import Client
+from redraft.tools.client import Client, TransferError
 from redraft.tools.transfer import scan_import
 from redraft.tools.transfer.replicated_commands import translate
 from redraft.tools.transfer.source import Source
 from redraft.tools.transfer.suspended_expiry import hashes_with_other_times
 from redraft.tools.transfer.target import POSITION_KEY
-from tests.support import campaign
+from tests.support import campaign, redis_server
 from tests.support.cluster.wait import wait_until
 from tests.support.commands.oracle import context, execute_one
 from tests.support.redis_server import REDIS_7, REDIS_8, VALKEY_9
@@ -252,3 +252,38 @@ def test_releases_and_trims_of_acknowledged_entries_arrive_exactly(source: Clien
             send(source, lines)
             catch_up(applying, source)
             assert_equal(source, node, ignored=POSITION_KEY)
+
+
+@pytest.mark.slow
+def test_stream_of_an_ambiguous_length_is_loaded_or_refused(
+    node: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Older and newer servers each accept the other's form of its listpack, and then crash on XRANGE."""
+    for size in (16378, 2097146):
+        node.call("XADD", "s", "*", "f", bytes(size), bytes(size), "v")
+    node.call("XGROUP", "CREATE", "s", "g", "0")
+    entries = node.call("XRANGE", "s", "-", "+")
+    assert at(node, "export", tmp_path / "unknown.rdb", "--for", "valkey") == 1
+    assert "--for valkey-9.1" in capsys.readouterr().err
+    for name, dialect in ((REDIS_7, "redis-7"), (REDIS_8, "redis"), (VALKEY_9, "valkey-9.1")):
+        (folder := tmp_path / dialect).mkdir()
+        assert at(node, "export", folder / "dump.rdb", "--for", dialect) == 0
+        assert ("needs Redis 8.8" in capsys.readouterr().out) == (name == REDIS_8)
+        with running(folder, program=redis_server.program(name)) as server:
+            assert server.call("XRANGE", "s", "-", "+") == entries
+            server.call("FLUSHALL")
+            migrate = ("MIGRATE", *server.endpoint.address[:2], "s", 0, 9000, "COPY")
+            if name == REDIS_8:
+                assert node.call(*migrate) == b"OK"
+                assert server.call("XRANGE", "s", "-", "+") == entries
+            else:
+                with pytest.raises(TransferError, match="payload version"):
+                    node.call(*migrate)
+            server.call("FLUSHALL")
+            server.call("REPLICAOF", *node.endpoint.address[:2])
+            wait_until(
+                lambda: server.info("replication")["master_link_status"] == "up",
+                timeout_s=60,
+                what="the link",
+            )
+            assert server.call("XRANGE", "s", "-", "+") == entries

@@ -148,7 +148,7 @@ def test_redis_restores_our_payloads(oracle: Oracle, name: str) -> None:
     oracle.reset(2)
     ctx = context()
     make, look = CASES[name]
-    if is_newer() and name.startswith("stream"):  # Redis 8.8 can't read Redis 7's form of this length
+    if name.startswith("stream"):  # Only Redis 8.8 takes this length, which test_newer_servers.py checks.
         make = [[word[1:] if len(word) == 16378 else word for word in request] for request in make]
     for reply in run(ctx, make, 2):
         assert reply[:1] != b"-", reply
