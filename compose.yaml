@@ -19,7 +19,7 @@ x-environment: &environment
   REDRAFT_CLUSTER_SECRET: ${REDRAFT_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
   REDRAFT_LISTEN: 0.0.0.0:6379
   REDRAFT_REQUIREPASS: ${REDRAFT_REQUIREPASS} # no empty default: podman-compose 1.0 takes that literally
-  REDRAFT_PROTECTED_MODE: "no" # so that the other services of the project can connect
+  REDRAFT_PROTECTED_MODE: "no" # so that the host and the other services can connect without a password
   REDRAFT_ANNOUNCE_TO: host # cluster clients on the host get the published ports, the others node1, ...
 
 services:

@@ -24,7 +24,7 @@ docker_has_base() {
 with_docker() {
     trap '{ docker rm --force --volumes "$name"; docker rmi "$name"; } &>/dev/null || true' EXIT
     quietly docker build --file "$dockerfile" --tag "$name" "$root"
-    quietly docker run --detach --network none --name "$name" "$name"
+    quietly docker run --detach --network none --env REDRAFT_PROTECTED_MODE=no --name "$name" "$name"
     docker exec "$name" python -c "$smoke" 6379 || { docker logs "$name"; exit 1; }
     echo "Docker built the image on $base."
 }
@@ -57,7 +57,7 @@ with_buildah() {
     node=$(buildah inspect --type image "$name" | jq -r '.Docker.config | .Entrypoint + .Cmd | @sh')
     # The node ends with the namespace of its processes.
     unshare --net --pid --mount-proc --kill-child sh -ec 'ip link set lo up; "$@"' - buildah run "$name" -- \
-        sh -c "$node >/tmp/log 2>&1 & python -c \"\$1\" 6379 || { cat /tmp/log; exit 1; }" - "$smoke"
+        sh -c "REDRAFT_PROTECTED_MODE=no $node >/tmp/log 2>&1 & python -c \"\$1\" 6379 || { cat /tmp/log; exit 1; }" - "$smoke"
     echo "Docker could not be used, so buildah ran the Dockerfile's steps on a stand-in for $base."
 }
 

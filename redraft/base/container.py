@@ -1,8 +1,8 @@
 """Detects a container's host addresses, and the variables that Kubernetes sets for Services.
 
 When a container runtime forwards a published port, clients on the host appear to come from the gateway of the
-container's network.  In other setups the gateway is a router or relays outside clients, and is not trusted.
-docs/operating/containers.md lists the source addresses under each runtime.
+container's network.  Those of other machines may too, so this only chooses the addresses to announce to a
+client, and never grants access.
 """
 
 from __future__ import annotations

@@ -413,3 +413,5 @@ SHORT_LISTPACK_SIZES: Final[Replay] = RELEASE_0_10
 """DUMP uses Redis 8.8's format for a stream that older and newer servers encode differently."""
 CONFIRMED_MESSAGES: Final[Peers] = RELEASE_0_10
 """Nodes confirm published messages, and tell each other which may be missing."""
+GENERATED_SECRET: Final[Peers] = RELEASE_0_10
+"""A change of users can carry a secret for the nodes of a cluster that has no configured one."""

@@ -149,7 +149,7 @@ class NodeParts:
         self.requests = RequestRouter(context, gateways, work, write_window)
         client = TopologyClient(context, self.requests.submit)
         self.clock_sync.change_topology = client.put
-        self.users = ClusterUsers(context, startup, links, self.requests.submit)
+        self.users = ClusterUsers(context, startup, links, self.requests.submit, self.submit_save)
         loader = ReplicaLoader(
             context,
             startup,

@@ -56,25 +56,28 @@ EVERYTHING: Final = SelectorRecord(all_commands=True, all_keys=True, all_channel
 OPEN_DEFAULT: Final = UserRecord(DEFAULT_USER, enabled=True, nopass=True, selectors=(EVERYTHING,))
 
 
-class AclRecord(msgspec.Struct, frozen=True):
+class AclRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """All users, sorted by name; `version` counts the changes."""
 
     version: int
     users: tuple[UserRecord, ...]
     is_open: bool
     """Whether nodes let the default user in without asking the topology group."""
+    secret: str = ""
+    """The secret that the cluster has generated for its nodes, if any.  It never changes."""
 
 
 INITIAL_ACL: Final = AclRecord(0, (OPEN_DEFAULT,), is_open=True)
 
 
-class ChangeUsers(msgspec.Struct, frozen=True, tag="change_users"):
+class ChangeUsers(msgspec.Struct, frozen=True, omit_defaults=True, tag="change_users"):
     """Add, replace and delete users; refused with CONFLICT unless `version` is the current one."""
 
     version: int
     put: tuple[UserRecord, ...]
     delete: tuple[bytes, ...]
     is_open: bool
+    secret: str = ""
 
 
 def change_users(acl: AclRecord, command: ChangeUsers) -> AclRecord:
@@ -85,4 +88,5 @@ def change_users(acl: AclRecord, command: ChangeUsers) -> AclRecord:
         users.pop(name, None)
     for user in command.put:
         users[user.name] = replace(user, created=users[user.name].created if user.name in users else version)
-    return AclRecord(version, tuple(users[name] for name in sorted(users)), command.is_open)
+    ordered = tuple(users[name] for name in sorted(users))
+    return AclRecord(version, ordered, command.is_open, acl.secret or command.secret)

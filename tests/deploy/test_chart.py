@@ -623,7 +623,7 @@ def test_tls_changes_only_without_pods(render_beside):
 
 def test_installation_on_old_volumes_uses_them_all_and_needs_their_password(render_beside):
     volumes = claims("data-redraft-0", "data-redraft-10", "data-redraft-4", "data-redraft-other-20")
-    with pytest.raises(RefusedError, match="a new password would not work"):
+    with pytest.raises(RefusedError, match="a new password would lock its clients out"):
         render_beside(volumes, {})
     password = find(rendered("default"), "Secret", "redraft-password")
     installed = render_beside([*volumes, password], {})

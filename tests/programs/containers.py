@@ -33,6 +33,7 @@ from tests.support.cluster.wait import wait_until
 pytestmark = pytest.mark.timeout(1200)
 
 PAGE = (ROOT / "docs/operating/containers.md").read_text(encoding="utf-8")
+OPEN = "-e REDRAFT_PROTECTED_MODE=no"
 PUBLIC, STRANGER = "192.0.2.1", "192.0.2.2"
 DOCKER = """\
 #!/bin/sh
@@ -166,12 +167,14 @@ def test_the_lines_of_the_page_work_as_written(host: Machine) -> None:
             host.wait_for_all()
 
 
-def test_without_a_password_only_the_host_is_served(host: Machine, stranger: Machine) -> None:
+def test_without_a_password_even_the_host_is_served_only_by_choice(host: Machine, stranger: Machine) -> None:
     """Also through another port, and to a client that probes for a cluster."""
-    host.start("-p 7000:6379 -p 16379:16379")
+    host.start(f"-p 127.0.0.1:7000:6379 {OPEN}")
     assert host.run("redis-cli -c -p 7000 mset a 1 b 2") == "OK"
     assert host.run(f"{sys.executable} -c 'import redis; print(redis.Redis(port=7000).get(\"a\"))'") == "b'1'"
     assert "cluster support disabled" in host.run("redis-cli -p 7000 cluster slots")
+    host.start("-p 7000:6379 -p 16379:16379")
+    assert OPEN in host.run("redis-cli -p 7000 get a")
     assert "REDRAFT_REQUIREPASS" in stranger.run(f"redis-cli -h {PUBLIC} -p 7000 get a")
     assert "refused" in stranger.attempt(f"redis-cli -h {PUBLIC} -p 16379 ping").stderr
     address = host.run("docker inspect --format '{{.NetworkSettings.IPAddress}}' redraft")
@@ -179,24 +182,18 @@ def test_without_a_password_only_the_host_is_served(host: Machine, stranger: Mac
     assert "REDRAFT_REQUIREPASS" in neighbour.stderr
 
 
-def test_on_the_network_of_the_host_its_router_is_a_stranger(host: Machine, stranger: Machine) -> None:
-    """The machine's link is a bridge here, as a veth pair would look like a container's."""
-    host.run(
-        f"ip addr flush dev lan; ip link add br0 up type bridge; ip link set lan master br0; "
-        f"ip addr add {PUBLIC}/24 dev br0; ip route add default via {STRANGER}"
-    )
-    host.start("--network host")
+def test_on_the_network_of_the_host_a_loopback_address_serves_only_the_host(host: Machine) -> None:
+    host.start("--network host", "--listen 127.0.0.1:6379")
     assert host.run(f"{sys.executable} -c {shlex.quote(CLUSTER_CLIENT)} 127.0.0.1 6379") == "127.0.0.1"
-    assert stranger.run(f"redis-cli -h {PUBLIC} ping").startswith("DENIED")
 
 
 def test_cluster_clients_reach_a_single_node_that_announces_its_address(host: Machine) -> None:
-    host.start("-p 6379:6379 -p 7379:7379 -p 8379:8379 -e REDRAFT_ANNOUNCE=127.0.0.1")
+    host.start(f"-p 6379:6379 -p 7379:7379 -p 8379:8379 {OPEN} -e REDRAFT_ANNOUNCE=127.0.0.1")
     assert host.run(f"{sys.executable} -c {shlex.quote(CLUSTER_CLIENT)} 127.0.0.1 6379") == "127.0.0.1"
 
 
 def test_a_volume_moves_to_another_container_that_has_a_password(host: Machine, stranger: Machine) -> None:
-    host.start("-p 6379:6379 -v redraft:/data --hostname one --ip 10.88.0.11")
+    host.start(f"-p 6379:6379 {OPEN} -v redraft:/data --hostname one --ip 10.88.0.11")
     host.run("redis-cli set a 1; echo sesame > password; chmod 644 password")
     secret = "-v ./password:/run/secrets/password:ro -e REDRAFT_REQUIREPASS_FILE=/run/secrets/password"
     host.start(f"-p 6379:6379 -v redraft:/data --hostname two --ip 10.88.0.12 {secret}")
@@ -209,7 +206,7 @@ def test_a_volume_moves_to_another_container_that_has_a_password(host: Machine, 
 def test_a_node_needs_no_privileges_and_stops_cleanly(host: Machine, user: str) -> None:
     """Podman's own writable /tmp is left out, as Docker has none."""
     confined = "--read-only --read-only-tmpfs=false --cap-drop ALL --security-opt no-new-privileges"
-    host.start(f"-p 6379:6379 {confined} --passwd=false {user}", "--engine rocksdb")
+    host.start(f"-p 6379:6379 {OPEN} {confined} --passwd=false {user}", "--engine rocksdb")
     assert host.run("redis-cli eval \"return redis.call('incr', KEYS[1])\" 1 a") == "1"
     host.run("redis-cli --rdb dump.rdb")
     for command in ("status", "backup /data/backup", "export /data/dump.rdb", "digest"):
@@ -219,7 +216,9 @@ def test_a_node_needs_no_privileges_and_stops_cleanly(host: Machine, user: str) 
 
 def test_memory_and_processes_follow_the_limits(host: Machine) -> None:
     """Three times as much is written as the container may hold."""
-    host.start("-p 6379:6379 --memory 300m --memory-swap 300m --cpus 1", "--processes auto --engine rocksdb")
+    host.start(
+        f"-p 6379:6379 {OPEN} --memory 300m --memory-swap 300m --cpus 1", "--processes auto --engine rocksdb"
+    )
     assert "processes: 1," in host.attempt("docker logs redraft").stderr
     assert f"memory_budget:{300 * 2**20 * 40 // 100}\n" in host.run("redis-cli info memory")
     host.run("redis-benchmark -q -t set -n 90000 -r 100000000 -d 10000 -c 8 -P 8")

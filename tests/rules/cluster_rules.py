@@ -27,8 +27,8 @@ WIPED_NODE_JOINS_AS_NEW = Rule(
     "elected.",
 )
 PEERS_AUTHENTICATE = Rule(
-    "On each new link, two nodes prove to each other that they have the shared secret. Without a secret, "
-    "they accept only loopback addresses.",
+    "On each new link, two nodes prove to each other that they have the shared secret. Without a "
+    "configured one, they accept only loopback addresses, and generate one unless the cluster is open.",
     without_it="Anyone who can reach the port can vote or read the traffic.",
 )
 ONE_VOTER_PER_MACHINE = Rule(

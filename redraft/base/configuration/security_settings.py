@@ -38,9 +38,9 @@ class SecuritySettings(KeyspaceSettings):
         None,
         OPTIONAL_PATH,
         USERS,
-        """The file that contains the password of the `default` user, unless `aclfile` sets one. It applies at
-        bootstrap and on `ACL LOAD`. With `container`, it also applies whenever that user has no password
-        yet.""",
+        """The file that contains the password of the `default` user, unless `aclfile` sets one. A start
+        applies a [changed](../operating/security.md#passwords-in-the-configuration) password to the whole
+        cluster.""",
     )
     requirepass: str = setting(
         "",
@@ -54,8 +54,8 @@ class SecuritySettings(KeyspaceSettings):
         None,
         OPTIONAL_PATH,
         USERS,
-        """A file of users in Redis's ACL format. It is read at bootstrap and on `ACL LOAD`, and `ACL SAVE`
-        writes it.""",
+        """A file of users in Redis's ACL format. A start applies its changes, `ACL LOAD` applies all of it,
+        and `ACL SAVE` writes it.""",
     )
     acllog_max_len: int = setting(
         128, COUNT, USERS, "The number of entries that `ACL LOG` keeps.", low=0, live=True

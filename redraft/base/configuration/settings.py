@@ -95,7 +95,7 @@ class Settings(SecuritySettings):
         YES_OR_NO,
         NODE,
         """Use the defaults for [a container](../operating/containers.md): the node listens on all interfaces,
-        and protected mode also admits clients on the container's host. The image turns this on.""",
+        and protected mode then rejects all clients that use TCP. The image turns this on.""",
     )
     dir: Path = setting(
         Path("redraft-data"),
@@ -309,7 +309,8 @@ class Settings(SecuritySettings):
         OPTIONAL_PATH,
         CLUSTER,
         """The file that contains the secret with which nodes authenticate each other. Use the same secret on
-        every node. Without one, nodes on other machines can't connect.""",
+        every node. [Without one](../operating/security.md#nodes-without-a-cluster-secret), all nodes must be
+        on one machine.""",
     )
     cluster_secret: str = setting(
         "",

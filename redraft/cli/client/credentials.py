@@ -24,9 +24,11 @@ from redraft.cli.client.kept_options import KeptOptions, command_state
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.own_node import own_node
 
+WITHOUT_QUORUM: Final = (
+    "On the node's machine, you can use --node-dir, which needs neither a password nor a quorum."
+)
 HOW_TO_LOG_IN: Final = (
-    "Log in with --user and --askpass, --password-file or REDRAFT_PASSWORD. On the node's machine, you can "
-    "use --node-dir, which needs neither a password nor a quorum."
+    f"Log in with --user and --askpass, --password-file or REDRAFT_PASSWORD. {WITHOUT_QUORUM}"
 )
 _CREDENTIALS: Final = "redraft.credentials"
 
@@ -86,6 +88,9 @@ def given_credentials(address: Address) -> Credentials | None:
     if credentials is not None and credentials.directory is not None:
         with suppress(ConfigError):  # Reread the password, which changes whenever the node starts.
             credentials = local_credentials(credentials.directory)
+    elif credentials is None and (node := own_node()) is not None:
+        with suppress(ConfigError):  # A node that was still starting may have written its password by now.
+            credentials = local_credentials(node.dir)
     is_local = credentials is not None and credentials.user == LOCAL_USER.decode()
     return cluster_credentials() if is_local and address not in local else credentials
 

@@ -16,7 +16,13 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import ConfigError, RedraftError
 from redraft.base.limits import MIB
-from redraft.cli.client.credentials import HOW_TO_LOG_IN, Credentials, cluster_credentials, given_credentials
+from redraft.cli.client.credentials import (
+    HOW_TO_LOG_IN,
+    WITHOUT_QUORUM,
+    Credentials,
+    cluster_credentials,
+    given_credentials,
+)
 from redraft.cli.client.kept_options import command_state
 from redraft.cli.client.own_node import own_node
 from redraft.cli.client.tls_options import given_context, given_server_name
@@ -40,7 +46,8 @@ class AccessDeniedError(NoAnswerError):
     """A node has refused the login, or the user may not execute the command."""
 
     def __init__(self, address: Address, reply: Exception) -> None:
-        super().__init__(f"The node at {address.client} answers: {str(reply).rstrip('.')}. {HOW_TO_LOG_IN}")
+        hint = WITHOUT_QUORUM if str(reply).startswith(NOT_CURRENT) else HOW_TO_LOG_IN
+        super().__init__(f"The node at {address.client} answers: {str(reply).rstrip('.')}. {hint}")
 
 
 def node_endpoint(address: Address, timeout_s: float) -> Endpoint:

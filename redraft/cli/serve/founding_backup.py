@@ -24,8 +24,7 @@ from redraft.base.plurals import counted
 from redraft.base.progress import BYTES, ProgressLog
 from redraft.base.units import format_size, parse_unix_ms
 from redraft.commands.semantics import NEWEST
-from redraft.node.control.acl_file import Users
-from redraft.node.control.cluster_users import is_open
+from redraft.node.control.acl_file import Users, is_open
 from redraft.node.hosting.first_states import FirstState, Loaded, begin_load, end_load, read_loaded
 from redraft.node.hosting.replica_storage import ReplicaStorage
 from redraft.node.startup.data_directory import DataDirectory

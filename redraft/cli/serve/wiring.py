@@ -27,16 +27,16 @@ from redraft.accel.table import use_malloc
 from redraft.base.address import Address
 from redraft.base.apply_format import GROUPS_MAX
 from redraft.base.configuration.config import Config
-from redraft.base.container import host_addresses
-from redraft.base.errors import ConfigError, CorruptionError, DirectoryError, LogEndLostError, RemovedError
+from redraft.base.errors import CorruptionError, DirectoryError, LogEndLostError, RemovedError
 from redraft.base.limits import INDEXES_SAVE_S, TICK_MS
 from redraft.base.system_memory import system_memory
+from redraft.cli.serve.access import Access, PasswordCheck
 from redraft.cli.serve.kept_settings import kept_settings
 from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
 from redraft.cli.serve.rejoining import Rejoining, RetiredError, lost_state
 from redraft.commands.gates import LOCALITIES
 from redraft.node.allocator import ProcessHeap
-from redraft.node.control.acl_file import Users, configured_users
+from redraft.node.control.acl_file import Users
 from redraft.node.driver import Driver
 from redraft.node.hosting.engine_conversion import convert_engines
 from redraft.node.hosting.file_check import Probe
@@ -77,7 +77,6 @@ from redraft.storage.stores.registry import opener
 from redraft.storage.wal.file_system import OsFileSystem
 from redraft.storage.wal.options import WalOptions
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
-from redraft.topology.users import INITIAL_ACL
 
 if TYPE_CHECKING:
     from redraft.cli.serve.supervision import Supervision
@@ -136,20 +135,22 @@ async def _serve_as_one_node(
     ):
         if config.container and not config.process:
             directory.save_flags(dict(config.flags) | ({"config": str(config.file)} if config.file else {}))
-        users = _users(config, directory)
-        bootstrap = _bootstrap(config, directory, users)
+        shared_password = supervision.assignment.password if supervision else ""
+        access = Access(config, directory, shared_password)
+        bootstrap = _bootstrap(config, directory, access)
         peers = Peers(
             reactor,
             bootstrap,
             secret=config.cluster_secret.encode(),
             queue_bytes_max=config.peer_queue_bytes_max,
             tls_ports=config.tls_ports,
+            passwords=access.passwords,
         )
         security.watch(partial(peers.secure, security))
         async with background_tasks() as nursery:
             await nursery.start(peers.listen, config.peer_host, config.peer_port)
             http = await _open_http_port(nursery, config, security, reactor, directory)
-            load = partial(_load_backup, config, directory, users, heap)
+            load = partial(_load_backup, config, directory, access.users, heap)
             cluster = await _form_or_join(bootstrap, peers, config, stop, load)
             if cluster is not None:
                 _settle_load(config, directory, bootstrap, node_log)
@@ -168,9 +169,7 @@ async def _serve_as_one_node(
                 store = _open_snapshots(directory, worker)
                 storage = _replica_storage(config, directory.engine_path, worker)
                 after_worker.callback(storage.close)
-                password = directory.new_local_password(
-                    supervision.assignment.password if supervision else ""
-                )
+                password = directory.new_local_password(shared_password)
                 crash_marker = CrashMarkerFile(directory, first_start=bootstrap.first_start)
                 after_worker.callback(crash_marker.close)
                 node = _node(
@@ -181,8 +180,7 @@ async def _serve_as_one_node(
                     node_log,
                     store,
                     storage,
-                    users,
-                    password,
+                    access.settings(bootstrap.known_members.topology.acl, password),
                     readers,
                     crash_marker,
                 )
@@ -193,7 +191,10 @@ async def _serve_as_one_node(
                 node.health.is_in_wrong_cluster = check.is_in_wrong_cluster
                 node.file_check.probes = partial(_file_probes, directory, node_log, store, storage)
                 bootstrap.submit_save = node.submit_save
-                peers.admit = JoinHandler(node.requests.submit, bootstrap, peers, reactor.wake)
+                check_passwords = PasswordCheck(node.users, bootstrap, reactor.wake)
+                peers.admit = JoinHandler(
+                    node.requests.submit, bootstrap, peers, check_passwords, reactor.wake
+                )
                 if config.auto_join:
                     nursery.start_soon(rejoining.watch, node, reactor.wake)
                 with closing(node):
@@ -255,33 +256,15 @@ def _end_soon(error: Exception | str) -> None:
     timer.start()
 
 
-def _users(config: Config, directory: DataDirectory) -> Users | None:
-    """Return the ACL users defined in the settings.
-
-    If they are invalid, an existing member only logs a warning.
-    """
-    try:
-        return configured_users(config)
-    except ConfigError as error:
-        if directory.identity.stage != BootstrapStage.FORMED.value:
-            raise
-        log.warning("%s The cluster's users stay in effect.", error)
-        return None
-
-
 def _log_access(front: FrontEnd, node: Node) -> None:
     if node.users.lacks_first_users:
         log.info("logins are rejected until a node has stored the users of its requirepass or aclfile")
-    elif node.users.lacks_password:
-        log.info("the default user can't log in until the cluster has stored the requirepass password")
     elif front.logins.needs_password:
         log.info("clients need a password")
-    elif front.logins.is_protected and front.config.container:
+    elif front.logins.is_protected and front.config.container and not front.config.listen.is_loopback:
         log.warning(
-            "protected mode: no password is set, so only this container and its host (%s) are served. Some "
-            "runtimes make every client of a published port look like these: publish it on 127.0.0.1 only, "
-            "or set REDRAFT_REQUIREPASS",
-            ", ".join(sorted(node.users.host_addresses)) or "no gateway",
+            "protected mode: no password is set, so this container rejects clients on the network. Set "
+            "REDRAFT_REQUIREPASS, or REDRAFT_PROTECTED_MODE=no if only trusted clients can reach it"
         )
     elif front.logins.is_protected:
         log.info("protected mode: no password is set, so only clients on this machine are served")
@@ -292,7 +275,7 @@ def _log_access(front: FrontEnd, node: Node) -> None:
         )
 
 
-def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) -> Bootstrap:
+def _bootstrap(config: Config, directory: DataDirectory, access: Access) -> Bootstrap:
     # A restored cluster has a group for each node, so that each node loads only its share.
     restores, groups = config.restore_from is not None, config.groups
     if restores and not config.groups_given:
@@ -309,7 +292,9 @@ def _bootstrap(config: Config, directory: DataDirectory, users: Users | None) ->
         gathers=config.starts_gathered,
         joins=config.join is not None,
         auto_join=config.auto_join,
-        has_users=users is not None and tuple(users.values()) != INITIAL_ACL.users,
+        has_users=access.has_users,
+        users_fingerprint=access.fingerprint if config.cluster_secret else "",
+        founding_secret="" if config.cluster_secret else access.fingerprint,
         restores=restores,
         previous=config.previous_address,
         machine=config.machine,
@@ -413,8 +398,7 @@ def _node(
     node_log: WriteAheadLog,
     store: SnapshotStore,
     storage: ReplicaStorage,
-    users: Users | None,
-    local_password: bytes,
+    access: AccessSettings,
     read_threads: ReadThreads,
     crash_marker: CrashMarkerFile,
 ) -> Node:
@@ -430,13 +414,7 @@ def _node(
         (descriptor.primary_port, descriptor.replica_port, descriptor.peer_port),
         config.announced,
         bootstrap.groups_given,
-        AccessSettings(
-            identity.protected or config.needs_protection,
-            identity.founded_with_users,
-            users,
-            local_password,
-            host_addresses(os.environ) if config.container else frozenset(),
-        ),
+        access,
         config.own_address,
         identity.founding_semantics,
         bool(identity.restored),
@@ -462,6 +440,8 @@ def _replica_storage(config: Config, path: Path, worker: Worker) -> ReplicaStora
     if config.engine == "hash":
         return MemoryStorage()
     use_malloc(True)
+    with explaining_errors(path):
+        path.mkdir(0o700, exist_ok=True)  # The engines create files that anybody could read.
     OPEN_FILES.plan(
         clients=config.share(config.maxclients), stores=len(list((path / config.engine).glob("*")))
     )

@@ -9,8 +9,15 @@ Invariant: once a change has been acknowledged, no node authenticates a client a
   permission never expires.  Before the default user is restricted, a separate change therefore clears
   `is_open`, and every member must confirm it.  Members confirm only what they have saved
   (`topology_follower`), and later members receive it when they join.
-- If a node in a container is configured with a password while the default user has none, it sets that
-  password through an ordinary change.  Until that succeeds, it rejects the default user.
+- A node whose configured users have changed since they were last applied makes the same changes to the
+  cluster's users.  Until that succeeds, it enforces them on its own copy.
+
+Invariant: peers that can't log in get no data.  Without a configured secret, a cluster that isn't open
+therefore generates one, and keeps it with its users.
+
+- A node proves and accepts that secret as soon as it has saved it.  It *demands* it only when all members
+  have confirmed it, so that none is locked out.  Later members receive it when they join.
+- Until then, a node demands the secret that the founders have derived from their configured users, if any.
 """
 
 from __future__ import annotations
@@ -19,27 +26,29 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
-import msgspec
+from msgspec.structs import replace
 
 from redraft.base.limits import ACL_CHANGE_WAIT_MS, ACL_LEASE_MS, LOGIN_WAIT_MS
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import describe, newer_rules
 from redraft.commands.errors import not_upgraded
-from redraft.commands.gates import CLUSTER_USERS
-from redraft.node.control.acl_file import TOO_LARGE, Users, is_too_large
+from redraft.commands.gates import CLUSTER_USERS, GENERATED_SECRET
+from redraft.node.control.acl_file import TOO_LARGE, Users, is_open, is_too_large, with_edits
+from redraft.node.hosting.jobs import run_job
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import ask
-from redraft.node.runtime.scheduler import Event, wait, wait_until
+from redraft.node.runtime.scheduler import Event, sleep, wait, wait_until
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP, AclVersion
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import ACL_VERSION_KEY, reason_of, topology_request
+from redraft.storage.snapshot.worker import Submit
 from redraft.topology.records import INITIAL_EPOCH
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.topology.users import CONFLICT, DEFAULT_USER, AclRecord, ChangeUsers
+from redraft.topology.users import CONFLICT, DEFAULT_USER, INITIAL_ACL, AclRecord, ChangeUsers, change_users
 
 Edit = Callable[[Users], Users]
 """A function that returns the modified users or raises CommandError.  It is rerun after a conflict."""
@@ -52,19 +61,29 @@ class ClusterUsers:
     """Changes the cluster's users, and keeps this node's copy of them current."""
 
     def __init__(
-        self, context: NodeContext, startup: StartupState, links: Links, submit: Callable[[Request], None]
+        self,
+        context: NodeContext,
+        startup: StartupState,
+        links: Links,
+        submit: Callable[[Request], None],
+        submit_save: Submit,
     ) -> None:
         self._context = context
         self._members = startup.known_members
         self._unsaved = self._saved
         self._links = links
         self._submit = submit
+        self._submit_save = submit_save
         self._settings = startup.access
         self.is_protected = startup.access.protected
         self.local_password = startup.access.local_password
         self.host_addresses = startup.access.host_addresses
-        default = (startup.access.users or {}).get(DEFAULT_USER)
-        self._hashes_to_set = default.password_hashes if default and context.config.container else ()
+        self._pending: Edit | None = None
+        """The changes of the configured users that the cluster has yet to make."""
+        if startup.access.applied is not None and startup.access.users is not None:
+            self._pending = partial(with_edits, old=startup.access.applied, new=startup.access.users)
+        self._edited: tuple[AclRecord, AclRecord] | None = None
+        """A version of the users, and the same with the pending changes."""
         self._has_lost_topology = (
             startup.metadata.semantics >= CLUSTER_USERS and self._members.topology.epoch == INITIAL_EPOCH
         )
@@ -75,9 +94,23 @@ class ClusterUsers:
         """The user, the deadline and the callback of each waiting login.  One task serves them all."""
         self._news: Event[None] = Event()
         context.scheduler.spawn(self._use_settings)
+        if startup.access.new_secret:
+            context.scheduler.spawn(self._use_secret)
 
     @property
     def acl(self) -> AclRecord:
+        """The users that this node enforces."""
+        acl = self._newest
+        if self._pending is None:
+            return acl
+        if self._edited is None or self._edited[0] is not acl:
+            before = _by_name(acl)
+            edited = change_users(acl, self._difference(acl, before, self._pending(before)))
+            self._edited = acl, replace(edited, version=acl.version, is_open=acl.is_open and edited.is_open)
+        return self._edited[1]
+
+    @property
+    def _newest(self) -> AclRecord:
         """The newest version of the users that this node knows, even if it could not be saved."""
         return self._unsaved if self._unsaved.version > self._saved.version else self._saved
 
@@ -91,14 +124,9 @@ class ClusterUsers:
         return self._settings.founded_with_users and not self.acl.version
 
     @property
-    def lacks_password(self) -> bool:
-        """Whether this node still has to set its configured password on the default user."""
-        return bool(self._hashes_to_set) and any(
-            user.name == DEFAULT_USER and user.nopass for user in self.acl.users
-        )
-
-    def _awaits_settings(self, name: bytes) -> bool:
-        return self.lacks_first_users or (name == DEFAULT_USER and self.lacks_password)
+    def has_pending_settings(self) -> bool:
+        """Whether the cluster has yet to take over changes of this node's configured users."""
+        return self._pending is not None
 
     # ---- inputs ----
 
@@ -131,7 +159,7 @@ class ClusterUsers:
 
     def is_current(self, name: bytes, for_ms: float = 0.0) -> bool:
         """Return whether the local copy of the users may authenticate `name`, now and for `for_ms`."""
-        if self._awaits_settings(name):
+        if self.lacks_first_users:
             return False
         if name == DEFAULT_USER and self.acl.is_open and not self._has_lost_topology:
             return True
@@ -146,7 +174,7 @@ class ClusterUsers:
     def _confirm_logins(self) -> None:
         logins = self._logins
         while logins:
-            if not (self._is_reading or all(self._awaits_settings(name) for name, _, _ in logins)):
+            if not (self._is_reading or self.lacks_first_users):
                 self._context.scheduler.spawn(self._renew_lease)
             wait(self._news, 0)
             now_ms, waiting, ended = self._context.request_clock.patient_ms(), [], []
@@ -179,8 +207,8 @@ class ClusterUsers:
             raise CommandError(not_upgraded(b"acl"))
         deadline_ms = context.request_clock.patient_ms() + context.config.capped_request_timeout_ms
         while context.request_clock.patient_ms() < deadline_ms:
-            acl = self.acl
-            before = {user.name: user for user in acl.users}
+            acl = self._newest
+            before = _by_name(acl)
             after = edit(dict(before))
             if is_too_large(after):
                 raise CommandError(f"ERR {TOO_LARGE}. Not executed")
@@ -194,12 +222,18 @@ class ClusterUsers:
             else:
                 if closes:
                     self._require_all(acl.version)
-                if self._propose(_difference(acl.version, before, after)):
+                if self._propose(self._difference(acl, before, after)):
                     self._wait_for_members(acl.version + 1)
                     return
             while self.acl.version == acl.version and context.request_clock.patient_ms() < deadline_ms:
                 wait(self._news, 0)
         raise CommandError("TRYAGAIN Other changes of users came first. Not executed")
+
+    def _difference(self, acl: AclRecord, before: Users, after: Users) -> ChangeUsers:
+        put = tuple(user for name, user in after.items() if user != before.get(name))
+        deleted = tuple(sorted(before.keys() - after.keys()))
+        secret = self._settings.new_secret if self._needs_secret(acl, after) else ""
+        return ChangeUsers(acl.version, put, deleted, is_open(after), secret)
 
     def _propose(self, command: ChangeUsers) -> bool:
         """Commit a change of users.
@@ -218,12 +252,16 @@ class ClusterUsers:
         """
         deadline_ms = self._context.now_ms() + ACL_CHANGE_WAIT_MS
         while True:
-            versions = self._reported | {self._context.node_id: self._saved.version}
-            members = (node.node_id for node in self._members.topology.nodes)
-            missing = [member for member in members if versions.get(member, 0) < version]
+            missing = self._members_before(version)
             if not missing or self._context.now_ms() >= deadline_ms:
                 return missing
             wait(self._news, 0)
+
+    def _members_before(self, version: int) -> list[int]:
+        """Return the members that have not confirmed `version`."""
+        versions = self._reported | {self._context.node_id: self._saved.version}
+        members = (node.node_id for node in self._members.topology.nodes)
+        return [member for member in members if versions.get(member, 0) < version]
 
     def _require_all(self, version: int) -> None:
         """Wait until all members have confirmed that the default user now needs a lease to log in.
@@ -241,7 +279,7 @@ class ClusterUsers:
     # ---- configured users ----
 
     def _use_settings(self) -> None:
-        """Install the configured users in a new cluster, or warn if an existing cluster's users differ."""
+        """Install the configured users in a new cluster, or their changes in an existing one."""
         users = self._settings.users
         if users is None:
             return
@@ -251,56 +289,76 @@ class ClusterUsers:
             is_supported = semantics >= CLUSTER_USERS and not newer_rules(users.values(), semantics)
             if is_supported and not self._context.stopping:
                 with suppress(CommandError):
-                    self._propose(_difference(0, {}, users))
+                    self._propose(self._difference(INITIAL_ACL, {}, users))
                     wait_until(lambda: not self.lacks_first_users)
-        self._set_password()
+        self._apply_pending(users)
         configured = {(user.name, describe(user)) for user in users.values()}
         differing = {
             name for name, _ in configured ^ {(each.name, describe(each)) for each in self.acl.users}
         }
         if differing:
             log.warning(
-                "aclfile or requirepass differ from the cluster's users (%s), which remain in effect: use "
-                "ACL LOAD to apply the settings, or ACL SAVE to rewrite the file",
+                "the cluster's users (%s) differ from this node's requirepass or aclfile, and remain in "
+                "effect: a start applies only changed settings, and never removes the need for a password",
                 b", ".join(sorted(differing)).decode(errors="replace"),
             )
 
-    def _set_password(self) -> None:
-        """Give the default user the configured password if it has none, without changing its permissions."""
-
-        def edit(users: Users) -> Users:
-            if (default := users[DEFAULT_USER]).nopass:
-                hashes = self._hashes_to_set
-                users[DEFAULT_USER] = msgspec.structs.replace(default, nopass=False, password_hashes=hashes)
-            return users
-
+    def _apply_pending(self, users: Users) -> None:
         context, reported = self._context, b""
-        while self.lacks_password:
+        while self._pending is not None:
             wait(self._news, 0)
-            if context.stopping or context.semantics < CLUSTER_USERS:
+            if self._pending is None or context.stopping or context.semantics < CLUSTER_USERS:
                 continue
             try:
-                self.change(edit)
+                self.change(self._pending)
             except CommandError as failure:
                 if failure.reply != reported:
                     reported = failure.reply
                     log.warning(
-                        "the requirepass password has not been applied yet: %s", reported[1:-2].decode()
+                        "the changed requirepass or aclfile applies only at this node so far: %s",
+                        reported[1:-2].decode(),
                     )
-                wait_until(lambda: not self.lacks_password, ACL_CHANGE_WAIT_MS)
+                sleep(ACL_CHANGE_WAIT_MS)
             else:
-                log.info("the default user had no password, and now uses the one in requirepass")
-                break
-        wait_until(lambda: not self.lacks_password)  # This node may not have applied the change yet.
-        self._hashes_to_set = ()
+                log.info("the changed requirepass or aclfile now applies to the whole cluster")
+                self.note_applied(users)
+
+    def note_applied(self, users: Users) -> None:
+        """Record that the cluster has got these configured users, so that no start applies them again."""
+        self._pending = self._edited = None
+        self._context.clients.map_changed()
+
+        def saved(error: OSError | None) -> None:
+            if error is not None:
+                log.warning("the next start may apply requirepass or aclfile again: %s", error)
+
+        self._submit_save(partial(self._settings.save_applied, users), saved)
+
+    # ---- the generated secret ----
+
+    def _needs_secret(self, acl: AclRecord, users: Users) -> bool:
+        return not (acl.secret or is_open(users)) and self._context.semantics >= GENERATED_SECRET
+
+    def _use_secret(self) -> None:
+        """Wait until the cluster has a secret and all members have saved it, and demand it from then on."""
+        while not self._saved.secret:
+            acl, users = self._newest, _by_name(self._newest)
+            # Only users who were restricted before an upgrade, or in a backup, come without a secret.
+            if self._needs_secret(acl, users) and not self._context.stopping:
+                with suppress(CommandError):
+                    self._propose(self._difference(acl, users, users))
+            if not self._saved.secret:
+                wait(self._news, math.inf if is_open(_by_name(self._newest)) else ACL_CHANGE_WAIT_MS)
+        version = self._saved.version
+        while self._members_before(version):
+            wait(self._news, ACL_CHANGE_WAIT_MS)  # The removal of a member brings no news.
+        while True:
+            try:
+                return run_job(self._submit_save, partial(self._settings.save_secret, self._saved.secret))
+            except OSError as error:
+                log.warning("peers don't need the cluster's secret yet, because it can't be saved: %s", error)
+                sleep(ACL_CHANGE_WAIT_MS)
 
 
-def is_open(users: Users) -> bool:
-    """Return whether everybody may do everything without a login."""
-    default = User(users[DEFAULT_USER])
-    return default.needs_no_password and default.may_do_everything
-
-
-def _difference(version: int, before: Users, after: Users) -> ChangeUsers:
-    put = tuple(user for name, user in after.items() if user != before.get(name))
-    return ChangeUsers(version, put, tuple(sorted(before.keys() - after.keys())), is_open(after))
+def _by_name(acl: AclRecord) -> Users:
+    return {user.name: user for user in acl.users}

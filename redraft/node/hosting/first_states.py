@@ -175,7 +175,7 @@ def begin_load(directory: DataDirectory) -> None:
     """Delete what an earlier load has left, and create the folder for temporary files.  Raises OSError."""
     assert not directory.identity.cluster_id, "the states may be a member's"
     directory.update(has_first_states=True)
-    (path := directory.path / FIRST_STATES).mkdir(exist_ok=True)
+    (path := directory.path / FIRST_STATES).mkdir(0o700, exist_ok=True)
     fsync_path(directory.path)
     _empty([path, directory.snapshots_path, directory.engine_path])
 

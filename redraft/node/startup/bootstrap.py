@@ -68,6 +68,8 @@ class Bootstrap:
         joins: bool = False,
         auto_join: bool = False,
         has_users: bool = False,
+        users_fingerprint: str = "",
+        founding_secret: str = "",
         restores: bool = False,
         previous: Address | None = None,
         machine: str = "",
@@ -82,6 +84,8 @@ class Bootstrap:
         - `auto_join` lets the node work out whether to form or join a cluster (`stages`).
         - `has_users` says that ACL users are configured.  All founders must agree on this, or one of them
           would accept clients without authentication.
+        - `users_fingerprint` identifies these users to the other founders, if there is a configured secret.
+        - `founding_secret` does so otherwise, and is the members' secret until they have generated one.
         - `restores` makes a founder load a backup before it promises (`stages`).
         - `previous` is the node's former address, if it has moved.
         - `machine` and `process` go into the node's record if it joins (`redraft.topology.machines`).
@@ -101,7 +105,9 @@ class Bootstrap:
             auto_join,
             restores,
             locality,
+            founding_secret,
         )
+        self._users_fingerprint = users_fingerprint
         self._machine = "" if machine == directory.identity.hex_id else machine
         self._describe = partial(
             NodeDescriptor,
@@ -189,6 +195,7 @@ class Bootstrap:
             restored=self.stages.restored,
             locality=self.stages.locality,
             localities=() if self.is_formed else identity.localities,
+            users=self._users_fingerprint if self.stage == BootstrapStage.NEW else "",
         )
 
     def _seen_starts(self) -> tuple[tuple[str, int, str], ...]:
@@ -239,6 +246,30 @@ class Bootstrap:
                 "empty it, and add the node as a new one with --join.",
             )
         return self.known_members.check_peer(peer, purpose)
+
+    @property
+    def _secret(self) -> str:
+        is_new = self.stage == BootstrapStage.NEW
+        return self._wanted.secret if is_new else self._directory.identity.secret or ""
+
+    def generated_secrets(self) -> tuple[bytes, ...]:
+        """Return the secret in the topology, and the one that this node demands, as far as they exist."""
+        agreed = self.known_members.topology.acl.secret if self.is_formed else ""
+        return tuple(each.encode() for each in dict.fromkeys((agreed, self._secret)) if each)
+
+    def check_stranger(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
+        """Return the reason to reject a peer that has passed `check_peer`, but shares no secret, or None.
+
+        A stranger may ask to join, which `joining` decides, and a new node may look for a cluster to ask.
+        """
+        may_join = self.stage == BootstrapStage.NEW and (self._wanted.auto_join or self.is_joining)
+        if not self._secret or purpose == Purpose.JOIN or (may_join and peer.stage == BootstrapStage.FORMED):
+            return None
+        return Refusal(
+            RefusalKind.SECRET,
+            f"{peer.address} lacks the secret of {self._own.client}. Start the initial nodes of a cluster "
+            "with the same requirepass and aclfile, and later nodes with --join.",
+        )
 
     def _check_member_of_any_cluster(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
         """Check an existing cluster's member on behalf of a new node with `auto_join`.
@@ -343,6 +374,7 @@ class Bootstrap:
             founded_with_users=join_info.founded_with_users,
             founding_semantics=join_info.founding_semantics,
             restored=join_info.restored,
+            secret=join_info.secret or msgspec.UNSET,
             address=self._own.client,
             members=join_info.founders,
             node_id=node_id,
@@ -367,6 +399,7 @@ class Bootstrap:
             initial_cluster_of(identity).gathered,
             identity.restored,
             identity.localities,
+            self._secret,
         )
 
     def _check_join(self, peer: NodeDescriptor) -> Refusal | None:

@@ -7,6 +7,7 @@ Invariants:
 - The hex id is generated at the first start.  A log never changes its id, and a member never changes its log.
 - The incarnation increases at each start, and is on disk before another node learns of it.
 - A directory with a log but no identity is damaged, not new: a node that lost its identity must not vote.
+- Only the node's user can read its data and secrets, even if others may list the directory.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from redraft.node.startup.directory_layout import (
     CLOCK,
     DUPLICATE,
     ENGINE,
+    GENERATED_SECRET,
     IDENTITY,
     LOCK,
     LOG,
@@ -171,6 +173,9 @@ class DataDirectory:
                 lock = take_lock(path / LOCK, 0o600)
             on_failure.callback(os.close, lock)
             directory = cls(path, lock, read_identity(path))
+            for name in (LOG, SNAPSHOTS, ENGINE):
+                with contextlib.suppress(OSError):  # It may be missing, or a volume of another owner.
+                    (path / name).chmod((path / name).stat().st_mode & ~0o077)
             _release(path, sys.maxsize)  # The start may need all of it.  The node takes it back.
             if former_folder(path, directory.identity).exists():
                 directory.retire()
@@ -265,6 +270,20 @@ class DataDirectory:
     def save_promise(self, promise_ms: int) -> None:
         """Durably save the length of the node's promises not to vote."""
         self.update(promise_ms=promise_ms)
+
+    @property
+    def last_secret(self) -> bytes:
+        """The generated secret of the last node in this directory, or b""."""
+        try:
+            return (self.path / GENERATED_SECRET).read_bytes().strip()
+        except OSError:
+            return b""
+
+    def save_secret(self, secret: str) -> None:
+        """Durably save the cluster's generated secret, which peers must know from now on."""
+        if self.last_secret != secret.encode():
+            _replace(self.path, GENERATED_SECRET, secret.encode() + b"\n")
+        self.update(secret=secret)
 
     @property
     def peer_starts(self) -> dict[str, PeerStart]:

@@ -8,6 +8,8 @@ DIR/peers       the latest known incarnation and IP address of each other node, 
 DIR/clock       the steady time at a recent moment of this boot, in JSON
 DIR/semantics   the semantics version that the cluster uses, in JSON; absent for the oldest version
 DIR/password    the password of the node's local user, regenerated at each start
+DIR/generated-secret  a copy of the identity's secret, for operators and for the next node in this directory
+DIR/applied-users     the configured users as of when this machine last applied them (`control.acl_file`)
 DIR/flags       in a container, the flags and configuration file of the last start, in JSON, for the CLI
 DIR/duplicate   exists if the node was still connected at another address; only an operator removes it
 DIR/witness     the log entry that is being applied (`crash_marker_file`)
@@ -44,6 +46,8 @@ EXPORT: Final = "export"
 SEMANTICS: Final = "semantics"
 DUPLICATE: Final = "duplicate"
 CRASH_MARKER: Final = "witness"
+GENERATED_SECRET: Final = "generated-secret"  # noqa: S105
+APPLIED_USERS: Final = "applied-users"
 REPLACED: Final = (
     IDENTITY,
     REVISION,
@@ -56,6 +60,8 @@ REPLACED: Final = (
     LOCAL_LOGIN,
     FLAGS,
     DUPLICATE,
+    GENERATED_SECRET,
+    APPLIED_USERS,
 )
 """The files that are updated by writing NAME.new and renaming it."""
 OWN: Final = frozenset((LOCK, LOG, SNAPSHOTS, ENGINE, RESERVE, PROCESSES, CRASH_MARKER, *REPLACED)) | {

@@ -67,7 +67,7 @@ async def find_cluster(
     """Implement `auto_join`: keep an existing membership, or else join a cluster, or else bootstrap one.
 
     `member` is the address in the `join` setting, if any.  Raises RemovedError if this node was removed, and
-    PeerRefusedError if its directory was restored from an older copy.
+    PeerRefusedError if its directory was restored from an older copy or it lacks the password.
     """
     rounds, stages = _Rounds(), bootstrap.stages
     listens_until = trio.current_time() + LISTEN_S
@@ -167,7 +167,7 @@ def _kind(error: Exception) -> str:
 def _raise_if_final(error: Exception) -> None:
     if _kind(error) == RefusalKind.REMOVED:
         raise RemovedError(str(error))
-    if _kind(error) == RefusalKind.OLDER_COPY:
+    if _kind(error) in (RefusalKind.OLDER_COPY, RefusalKind.PASSWORD):
         raise error
 
 

@@ -74,6 +74,7 @@ class Identity(msgspec.Struct, frozen=True):
     - `has_first_states` means that the node has begun to load a backup, and has never opened a replica.
     - `settings` are those of the last start that affect stored data.  Releases before 0.8 forget them.
     - `stored_bytes` is the size of the node's keys if it has stopped cleanly.  Those releases forget it too.
+    - `secret` is what peers must know if no secret is configured (`redraft.node.control.cluster_users`).
 
     The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):
 
@@ -115,6 +116,7 @@ class Identity(msgspec.Struct, frozen=True):
     saves: int = 0
     settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     stored_bytes: int | msgspec.UnsetType = msgspec.UNSET
+    secret: str | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def member_id(self) -> int:

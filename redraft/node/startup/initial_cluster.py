@@ -91,6 +91,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     gathered: bool = False
     restored: str = ""
     localities: tuple[str, ...] = ()
+    secret: str = ""
 
 
 def format_of(localities: Sequence[str], *, gathered: bool) -> int:

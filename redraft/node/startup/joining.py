@@ -25,6 +25,7 @@ from redraft.node.startup.initial_cluster import InitialCluster, JoinInfo
 from redraft.node.startup.replacement import being_removed, make_room
 from redraft.node.transport.handshake import (
     Admitted,
+    Knows,
     LocalRefusalError,
     NodeDescriptor,
     Refusal,
@@ -43,14 +44,24 @@ log = logging.getLogger("redraft.node")
 class JoinHandler:
     """Handles join requests on an existing member, by submitting them to the topology group."""
 
-    def __init__(self, submit: Submit, bootstrap: Bootstrap, peers: Peers, wake: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        submit: Submit,
+        bootstrap: Bootstrap,
+        peers: Peers,
+        check_passwords: Callable[[Knows], Awaitable[Refusal | None]],
+        wake: Callable[[], None],
+    ) -> None:
         """Set up the handler.  `submit` sends a request to a group, and `wake` triggers a flush cycle."""
         self._put = partial(change_topology, submit, wake)
         self._bootstrap = bootstrap
         self._peers = peers
+        self._check_passwords = check_passwords
 
-    async def __call__(self, peer: NodeDescriptor) -> Admitted | Refusal:
+    async def __call__(self, peer: NodeDescriptor, knows: Knows | None) -> Admitted | Refusal:
         """Ask the topology group to admit a node, and wait for its decision or a timeout."""
+        if knows is not None and (refusal := await self._check_passwords(knows)):
+            return refusal
         if peer.auto_join and (obstacle := await self._make_room(peer)):
             return Refusal(RefusalKind.NOT_READY, obstacle)
         command = Join(

@@ -46,10 +46,11 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_address
@@ -89,6 +90,7 @@ class Wanted:
     auto_join: bool
     restores: bool
     locality: str
+    secret: str = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,6 +250,12 @@ class Stages:
                 f"{own} was started for {self.settings}, but {peer.address} for {peer.bootstrap_settings}: "
                 "start every node with the same --cluster, --groups and --replication-factor, and the same "
                 "requirepass, aclfile and restore_from.",
+            )
+        if peer.users and self._descriptor().users not in {"", peer.users}:
+            return Refusal(
+                RefusalKind.SETTINGS,
+                f"{own} and {peer.address} have different passwords or users: start every node with the same "
+                "requirepass and aclfile.",
             )
         if peer.address not in self._listed:
             return Refusal(
@@ -455,6 +463,7 @@ class Stages:
             groups_given=wanted.groups_given,
             protected=all(peer.semantics >= PROTECTED_MODE for peer in peers.values()),
             founded_with_users=wanted.has_users,
+            secret=wanted.secret or UNSET,
             founding_semantics=min(peer.semantics for peer in peers.values()),
             address=wanted.own.client,
             members=members,

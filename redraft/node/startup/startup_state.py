@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from redraft.base.address import NOT_ANNOUNCED, Address, AnnouncedAddress
 from redraft.base.configuration.settings import SETTING_BY_NAME
+from redraft.base.wiring import unwired
 from redraft.commands.semantics import NEWEST
 from redraft.node.startup.known_members import KnownMembers
 from redraft.raft.configuration import Configuration
@@ -90,6 +91,12 @@ class AccessSettings:
     local_password: bytes = field(default=b"", repr=False)
     host_addresses: frozenset[str] = frozenset()
     """In a container, the source addresses of clients that connect from the container's host."""
+    applied: dict[bytes, UserRecord] | None = field(default=None, repr=False)
+    """The configured users that were applied last, if `users` differs from them."""
+    save_applied: Callable[[dict[bytes, UserRecord]], None] = unwired
+    new_secret: str = field(default="", repr=False)
+    """A random secret to propose if the cluster needs one, or "" if the node has a configured secret."""
+    save_secret: Callable[[str], None] = unwired
 
 
 @dataclass(frozen=True)

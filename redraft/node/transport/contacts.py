@@ -4,6 +4,8 @@ Invariants:
 - At most HANDSHAKES_MAX incoming connections are unauthenticated at a time.
 - A dial that reaches the wrong node ends before WELCOME.  Otherwise that node would replace a healthy link at
   every retry, for as long as a name resolves to the wrong address.
+- A node drops a connection that was meant for another.  Otherwise a process that listens on the port of a
+  stopped member could relay a dial to a third member, send WELCOME itself, and keep the link.
 
 `redraft.node.transport.peers` decides what each connection is used for.
 """
@@ -86,7 +88,8 @@ class Contacts:
             )
 
         config = own._replace(
-            check_peer=check_peer, descriptor=lambda: replace(own.descriptor(), offers_link=offers_link)
+            check_peer=check_peer,
+            descriptor=lambda: replace(own.descriptor(), offers_link=offers_link, dialed=name),
         )
         try:
             with self._reactor.prioritize_tasks():
@@ -118,8 +121,13 @@ class Contacts:
             self._handshakes[scope] = None
             contact = await self._run_handshake(stream)
         self._handshakes.pop(scope, None)
-        if contact is not None:
-            self._logged.pop(contact[0].peer.address, None)
+        if contact is None:
+            return None
+        result, connection = contact
+        if result.peer.dialed and result.peer.dialed != self.config.descriptor().address:
+            connection.close()
+            return None
+        self._logged.pop(result.peer.address, None)
         return contact
 
     async def _run_handshake(self, stream: trio.SocketStream) -> Contact | None:

@@ -16,10 +16,15 @@ sends anything else is closed without a reply.
     mac = HMAC-SHA256(secret, "redraft peer " role " " version NUL,
                       dialer's nonce, acceptor's nonce, channel binding, purpose NUL descriptor)
 
-The role is "dialer" or "acceptor", so a proof can't be replayed, reflected or altered.  Without a secret, the
-key is empty.  The channel binding is the dialer's TLS Finished message, or empty without TLS.  It keeps
-another holder of a certificate from the same CA, such as a client, from relaying the handshake and reading
-what follows.
+The role is "dialer" or "acceptor", so a proof can't be replayed, reflected or altered.  The channel binding
+is the dialer's TLS Finished message, or empty without TLS.  It keeps another holder of a certificate from the
+same CA, such as a client, from relaying the handshake and reading what follows.
+
+Without a configured secret, the key is empty, and the dialer adds a MAC for each generated secret that it has
+(`redraft.node.control.cluster_users`).  The acceptor answers with the best key that both have.  If that is
+the empty one, the peer is a *stranger*, and must also pass `check_stranger`.  A stranger that asks to join
+sends its passwords, each encrypted with its own hash.  Only a node that has the hash can thus read one, and
+the hash alone proves nothing.
 
 During a secret rotation, the acceptor accepts both secrets and answers with the one that the dialer used.
 Release 0.1 treats a byte-order mark at the start of the secret file as part of the secret.  For compatibility
@@ -38,6 +43,7 @@ whether a node belongs to the cluster (`redraft.node.startup.bootstrap`).
 
 from __future__ import annotations
 
+import hashlib
 import hmac
 import secrets
 import struct
@@ -54,6 +60,7 @@ from redraft.base.apply_format import NODES_MAX
 from redraft.base.errors import PeerRefusedError
 from redraft.base.limits import ADMISSION_BYTES_MAX, HANDSHAKE_BYTES_MAX, PORT_MAX
 from redraft.base.timing import UNKNOWN_TIMING, Timing
+from redraft.commands.acl.rules import hash_password
 from redraft.node.transport.frames import PROTOCOL_VERSION
 
 MAGIC: Final = "redraft peer"
@@ -67,6 +74,8 @@ HexId = Annotated[str, Meta(pattern="^[0-9a-f]{40}$")]
 Nonce = Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 SETTINGS_CHARACTERS_MAX: Final = 16_000
 REASON_CHARACTERS_MAX: Final = 4000
+JOIN_PASSWORDS_MAX: Final = 8
+JOIN_PASSWORD_BYTES_MAX: Final = 1024
 Reason = Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)]
 
 
@@ -76,6 +85,7 @@ class RefusalKind(StrEnum):
     The rejected node:
 
         SECRET      has a different secret, or only one side has a secret
+        PASSWORD    has neither the secret nor an administrator's password, and asks to join
         VERSION     has no protocol version in common, or doesn't know the cluster's semantics version
         LOCAL       is on another machine, and there is no secret
         CLUSTER     belongs to another cluster, or isn't a member
@@ -92,6 +102,7 @@ class RefusalKind(StrEnum):
     """
 
     SECRET = "secret"  # noqa: S105  # a word, not a password
+    PASSWORD = "password"  # noqa: S105
     VERSION = "version"
     LOCAL = "local"
     CLUSTER = "cluster"
@@ -186,6 +197,10 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     """The founders' labels in the node's promise, until the cluster is formed."""
     bound_ip: Annotated[str, Meta(max_length=255)] = ""
     """The IP address on which the node accepts peers, unless it listens on all of them."""
+    users: Annotated[str, Meta(max_length=64)] = ""
+    """A fingerprint of a new node's configured users, if it has a configured secret with which to make it."""
+    dialed: Annotated[str, Meta(max_length=300)] = ""
+    """The address of the node that the dialer means to reach, if it knows that."""
 
     @property
     def address(self) -> str:
@@ -216,12 +231,14 @@ class Challenge(msgspec.Struct, frozen=True, tag_field="type", tag="challenge"):
     nonce: Nonce
 
 
-class Proof(msgspec.Struct, frozen=True, tag_field="type", tag="proof"):
+class Proof(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="type", tag="proof"):
     """An encoded descriptor, with proof that the sender knows the secret."""
 
     purpose: Purpose
     descriptor: bytes = msgspec.field(name="card")
     mac: bytes
+    other_macs: Annotated[tuple[bytes, ...], Meta(max_length=2)] = ()
+    passwords: Annotated[tuple[bytes, ...], Meta(max_length=JOIN_PASSWORDS_MAX)] = ()
 
 
 class Welcome(msgspec.Struct, frozen=True, tag_field="type", tag="welcome"):
@@ -248,6 +265,8 @@ class Refused(msgspec.Struct, frozen=True, tag_field="type", tag="refused"):
 HandshakeMessage: TypeAlias = Hello | Challenge | Proof | Welcome | Admitted | Refused
 PeerCheck: TypeAlias = Callable[[NodeDescriptor, Purpose], Refusal | None]
 """Returns the reason for rejecting an authenticated node, or None to accept it."""
+Knows: TypeAlias = Callable[[bytes], bool]
+"""Returns whether a stranger has sent the password that has a given hash."""
 
 ExpectedT = TypeVar("ExpectedT", Hello, Challenge, Proof, Welcome, Admitted)
 _encoder = msgspec.msgpack.Encoder()
@@ -284,6 +303,18 @@ class HandshakeConfig(NamedTuple):
     """A second secret that is also accepted from dialers, for use during a rotation."""
     channel_binding: bytes = b""
     """A value unique to the TLS connection, which the MAC covers.  It is empty without TLS."""
+    generated_secrets: Callable[[], tuple[bytes, ...]] = tuple
+    """Returns the secrets to use if none is configured."""
+    check_stranger: PeerCheck = lambda _peer, _purpose: None
+    passwords: tuple[bytes, ...] = ()
+    """The passwords with which to ask to join if no secret is configured."""
+    acceptor_socket: bytes = b""
+    """The acceptor's end of the connection.  Passwords hold only there, so that they can't be relayed."""
+
+    @property
+    def secrets(self) -> tuple[bytes, ...]:
+        """The keys with which this node dials, the best first.  The last is the one for `Proof.mac`."""
+        return (self.secret,) if self.secret else (*self.generated_secrets(), b"")
 
 
 class SessionKeys(NamedTuple):
@@ -303,6 +334,8 @@ class HandshakeResult(NamedTuple):
     peer: NodeDescriptor
     purpose: Purpose
     keys: SessionKeys = NO_KEYS
+    knows: Knows | None = None
+    """What the dialer has proved instead of a secret, if it is a stranger."""
 
 
 HandshakeSteps: TypeAlias = Generator[bytes, bytes, HandshakeResult]
@@ -316,12 +349,19 @@ def dialer_handshake(config: HandshakeConfig, purpose: Purpose) -> HandshakeStep
         raise LocalRefusalError(_version_refusal(challenge.version, challenge.version))
     transcript = _Transcript(config.secret, challenge.version, nonce, challenge.nonce, config.channel_binding)
     descriptor = _encoder.encode(config.descriptor())
-    answer = yield _encode(Proof(purpose, descriptor, transcript.mac(b"dialer", purpose, descriptor)))
+    keys = config.secrets
+    *other_macs, mac = (transcript._replace(secret=key).mac(b"dialer", purpose, descriptor) for key in keys)
+    passwords = tuple(
+        transcript.crypt(each, hash_password(each), config.acceptor_socket + descriptor)
+        for each in config.passwords
+        if purpose == Purpose.JOIN and not config.secret and len(each) <= JOIN_PASSWORD_BYTES_MAX
+    )
+    answer = yield _encode(Proof(purpose, descriptor, mac, tuple(other_macs), passwords[:JOIN_PASSWORDS_MAX]))
     proof = _decode(answer, Proof)
     if proof.purpose != purpose:
         raise LocalRefusalError(None, "the peer replied for another purpose")
-    peer = transcript.check(b"acceptor", proof)
-    _check_peer(config, peer, purpose)
+    transcript = transcript.with_key_of(b"acceptor", proof, keys)
+    peer = _checked_peer(config, proof, is_stranger=not transcript.secret)
     return HandshakeResult(peer, purpose, transcript.keys(b"dialer", b"acceptor"))
 
 
@@ -338,18 +378,22 @@ def acceptor_handshake(config: HandshakeConfig) -> HandshakeSteps:
     nonce = secrets.token_bytes(NONCE_BYTES)
     transcript = _Transcript(config.secret, version, hello.nonce, nonce, config.channel_binding)
     proof = _decode((yield _encode(Challenge(version, nonce))), Proof)
-    for secret in (_other_form(config.secret), config.other_secret, _other_form(config.other_secret)):
-        other = transcript._replace(secret=secret)
-        if secret and other.matches(b"dialer", proof):
-            transcript = other
-    peer = transcript.check(b"dialer", proof)
-    _check_peer(config, peer, proof.purpose)
+    others = filter(None, (_other_form(config.secret), config.other_secret, _other_form(config.other_secret)))
+    transcript = transcript.with_key_of(b"dialer", proof, (*config.secrets, *others))
+    peer = _checked_peer(config, proof, is_stranger=not transcript.secret)
     descriptor = _encoder.encode(config.descriptor())
     answer = yield _encode(
         Proof(proof.purpose, descriptor, transcript.mac(b"acceptor", proof.purpose, descriptor))
     )
     _decode(answer, Welcome)
-    return HandshakeResult(peer, proof.purpose, transcript.keys(b"acceptor", b"dialer"))
+
+    def knows(hashed: bytes) -> bool:
+        context = config.acceptor_socket + proof.descriptor
+        sent = (hash_password(transcript.crypt(each, hashed, context)) for each in proof.passwords)
+        return any(hmac.compare_digest(each, hashed) for each in sent)
+
+    keys = transcript.keys(b"acceptor", b"dialer")
+    return HandshakeResult(peer, proof.purpose, keys, None if transcript.secret else knows)
 
 
 def decode_welcome(frame: bytes) -> None:
@@ -395,22 +439,26 @@ class _Transcript(NamedTuple):
             *(self.mac(role + b" key", Purpose.KEEPALIVE, b"") for role in (own_role, other_role))
         )
 
-    def matches(self, role: bytes, proof: Proof) -> bool:
-        return hmac.compare_digest(proof.mac, self.mac(role, proof.purpose, proof.descriptor))
-
-    def check(self, role: bytes, proof: Proof) -> NodeDescriptor:
-        if not self.matches(role, proof):
-            raise LocalRefusalError(
-                Refusal(
-                    RefusalKind.SECRET,
-                    "The two nodes have different cluster secrets (or only one has a secret): give every "
-                    "node the same cluster_secret_file.",
-                )
+    def with_key_of(self, role: bytes, proof: Proof, keys: tuple[bytes, ...]) -> _Transcript:
+        """Return the transcript with the first key that has made the proof.  Raises LocalRefusalError."""
+        for key in keys:
+            transcript = self._replace(secret=key)
+            mac = transcript.mac(role, proof.purpose, proof.descriptor)
+            if any(hmac.compare_digest(each, mac) for each in (proof.mac, *proof.other_macs)):
+                return transcript
+        raise LocalRefusalError(
+            Refusal(
+                RefusalKind.SECRET,
+                "The two nodes have different cluster secrets (or only one has a secret): give every "
+                "node the same cluster_secret_file.",
             )
-        try:
-            return _descriptor.decode(proof.descriptor)
-        except msgspec.MsgspecError as error:
-            raise LocalRefusalError(None, f"its node descriptor is invalid: {error}") from None
+        )
+
+    def crypt(self, password: bytes, hashed: bytes, context: bytes) -> bytes:
+        """Encrypt or decrypt a password, with a key stream that only this handshake uses for this hash."""
+        key = self._replace(secret=hashed).mac(b"password", Purpose.JOIN, context)
+        stream = hashlib.shake_256(key).digest(len(password))
+        return (int.from_bytes(password) ^ int.from_bytes(stream)).to_bytes(len(password))
 
 
 def _other_form(secret: bytes) -> bytes:
@@ -420,10 +468,18 @@ def _other_form(secret: bytes) -> bytes:
     return secret and BOM_UTF8 + secret
 
 
-def _check_peer(config: HandshakeConfig, peer: NodeDescriptor, purpose: Purpose) -> None:
-    refusal = config.check_peer(peer, purpose)
+def _checked_peer(config: HandshakeConfig, proof: Proof, *, is_stranger: bool) -> NodeDescriptor:
+    """Return the descriptor in a verified proof, or raise LocalRefusalError if the peer isn't accepted."""
+    try:
+        peer = _descriptor.decode(proof.descriptor)
+    except msgspec.MsgspecError as error:
+        raise LocalRefusalError(None, f"its node descriptor is invalid: {error}") from None
+    refusal = config.check_peer(peer, proof.purpose)
+    if refusal is None and is_stranger:
+        refusal = config.check_stranger(peer, proof.purpose)
     if refusal is not None:
         raise LocalRefusalError(refusal)
+    return peer
 
 
 def _version_refusal(oldest: int, newest: int) -> Refusal:

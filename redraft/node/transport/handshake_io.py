@@ -22,6 +22,7 @@ from typing import NamedTuple, NoReturn
 
 import trio
 
+from redraft.base.address import join_host_port
 from redraft.base.errors import AddressError, PeerRefusedError
 from redraft.base.greetings import GREETING_BYTES, Greeting, greeting_of
 from redraft.base.limits import ADMISSION_BYTES_MAX, ADMISSION_TIMEOUT_MS, HANDSHAKE_TIMEOUT_MS
@@ -101,6 +102,7 @@ async def dial(
     try:
         if not config.secret and not is_loopback(sock):
             raise LocalRefusalError(_not_loopback(host))
+        config = config._replace(acceptor_socket=join_host_port(*sock.getpeername()[:2]).encode())
         with _time_limit(HANDSHAKE_TIMEOUT_MS), _explained_tls_errors():
             if tls.dialer is not None:
                 connection = TlsSocket(sock, tls.dialer, server_side=False)
@@ -130,6 +132,7 @@ async def accept(
         with _time_limit(HANDSHAKE_TIMEOUT_MS), _explained_tls_errors():
             if not config.secret and not is_loopback(sock):
                 await _refuse(sock, _not_loopback("the connecting node's address"))
+            config = config._replace(acceptor_socket=join_host_port(*sock.getsockname()[:2]).encode())
             if await _begins_with_tls(sock):
                 if tls.acceptor is None:
                     raise LocalRefusalError(None, "it uses TLS: set tls_cert_file and tls_ca_cert_file here")

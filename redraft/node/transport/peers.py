@@ -45,6 +45,7 @@ from redraft.node.transport.handshake import (
     Admitted,
     HandshakeConfig,
     HandshakeResult,
+    Knows,
     NodeDescriptor,
     Purpose,
     Refusal,
@@ -91,6 +92,8 @@ class Membership(Protocol):
 
     def descriptor(self) -> NodeDescriptor: ...
     def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None: ...
+    def check_stranger(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None: ...
+    def generated_secrets(self) -> tuple[bytes, ...]: ...
 
     def peer_seen(self, peer: NodeDescriptor, ip: str) -> bool:
         """Record the descriptor and address of an accepted node.  Returns whether that changed anything."""
@@ -124,11 +127,19 @@ class Peers:
         secret: bytes,
         queue_bytes_max: int,
         tls_ports: TlsPorts | None = None,
+        passwords: tuple[bytes, ...] = (),
     ) -> None:
         self.links: dict[int, Link] = {}
         self._reactor = reactor
         self._membership = membership
-        config = HandshakeConfig(secret, self._descriptor, self._check_peer)
+        config = HandshakeConfig(
+            secret,
+            self._descriptor,
+            self._check_peer,
+            generated_secrets=membership.generated_secrets,
+            check_stranger=membership.check_stranger,
+            passwords=passwords,
+        )
         self._contacts = Contacts(reactor, config, self._on_stray)
         self._tls_ports = tls_ports
         self.on_tls_ports: Callable[[int, TlsPorts | None], None] = unwired
@@ -143,7 +154,7 @@ class Peers:
         self._nursery: trio.Nursery | None = None
         self._own_id = 0
         self._keepalive: KeepaliveConnections | None = None
-        self.admit: Callable[[NodeDescriptor], Awaitable[Admitted | Refusal]] | None = None
+        self.admit: Callable[[NodeDescriptor, Knows | None], Awaitable[Admitted | Refusal]] | None = None
         """Asks the cluster to admit a new node.  It is None while this node is still starting."""
         self._redial_events: dict[int, trio.Event] = {}
         self._dials: dict[int, trio.CancelScope] = {}
@@ -224,7 +235,7 @@ class Peers:
     async def identify(self, host: str, port: int) -> NodeDescriptor:
         """Return which node answers at a peer address, member or not.  Raises OSError or PeerRefusedError."""
         with self._reactor.prioritize_tasks():
-            config = self._contacts.config._replace(check_peer=lambda _peer, _purpose: None)
+            config = self._contacts.config._replace(check_peer=_accept_all, check_stranger=_accept_all)
             result, connection = await dial(host, port, config, Purpose.INTRODUCE, self._contacts.tls)
         connection.close()
         return result.peer
@@ -410,7 +421,7 @@ class Peers:
             return
         result, connection = contact
         if result.purpose == Purpose.JOIN:
-            await self._admit(result.peer, connection)
+            await self._admit(result.peer, result.knows, connection)
             return
         try:
             ip = _ip_of(result, connection, dialled=False)
@@ -444,13 +455,13 @@ class Peers:
             and self._check_peer(peer, Purpose.LINK) is None
         )
 
-    async def _admit(self, peer: NodeDescriptor, connection: AnySocket) -> None:
+    async def _admit(self, peer: NodeDescriptor, knows: Knows | None, connection: AnySocket) -> None:
         assert self.admit is not None, "check_peer refuses join requests before"
         self._contacts.log_once(
             f"{peer.address} asks to join", "the new node", f"id {peer.hex_id[:12]}", logging.INFO
         )
         with self._reactor.prioritize_tasks():
-            answer = await self.admit(peer)
+            answer = await self.admit(peer, knows)
             if isinstance(answer, Refusal):
                 self._contacts.log_once(f"{peer.address} is not admitted", "the new node", answer.reason)
             await send_join_reply(connection, answer)
@@ -592,6 +603,10 @@ class Peers:
         self._link_down_events[link.node_id].set()
         self._on_keepalive_lost(link.node_id)
         self._on_down(link.node_id)
+
+
+def _accept_all(_peer: NodeDescriptor, _purpose: Purpose) -> None:
+    pass
 
 
 def _may_replace(host: str, ip: str) -> bool:

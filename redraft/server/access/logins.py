@@ -43,10 +43,10 @@ PROTECTED: Final = (
     b"If only trusted clients can reach the ports, you may start each node with --protected-mode no instead."
 )
 PROTECTED_IN_CONTAINER: Final = (
-    b"DENIED redraft is running in protected mode: the default user has no password, so only clients in its "
-    b"container, and those on its host that connect to 127.0.0.1, are served. Start the container with "
-    b"-e REDRAFT_REQUIREPASS=PASSWORD, and give clients that password. If only trusted clients can reach it, "
-    b"such as your other containers, you may use -e REDRAFT_PROTECTED_MODE=no instead."
+    b"DENIED redraft is running in protected mode: the default user has no password, and a container can't "
+    b"tell which clients are local. Start it with -e REDRAFT_REQUIREPASS=PASSWORD, and give clients that "
+    b"password. If only trusted clients can reach it, as with -p 127.0.0.1:6379:6379, you may use "
+    b"-e REDRAFT_PROTECTED_MODE=no instead."
 )
 _LENGTH: Final = re.compile(rb"[*$](\d{1,19})\r.", re.DOTALL)
 _NOBODY: Final = User(UserRecord(b""))
@@ -67,7 +67,7 @@ class Logins:
     def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._cluster = node.users
-        self._version = self._cluster.acl.version
+        self._acl = self._cluster.acl
         self.users = {record.name: User(record) for record in self._cluster.acl.users}
         self.denials = DenialLog()
         self._throttle = LoginThrottle(os.urandom(32))
@@ -93,11 +93,20 @@ class Logins:
         return self._cluster.is_protected if mode == "auto" else mode == "yes"
 
     def shuts_out(self, connection: Endpoints) -> bool:
-        """Return whether protected mode refuses a client."""
-        return not self.needs_password and self.is_protected and not self.is_on_host(connection)
+        """Return whether protected mode refuses a client.
+
+        In a container, no source address shows that a client is local.  Runtimes forward the clients of other
+        machines from the gateway, from the container's own address, or from loopback.
+        """
+        if self.needs_password or not self.is_protected:
+            return False
+        config = self._node.config
+        if config.container and not config.listen.is_loopback:
+            return not connection.address.startswith("/")
+        return not _is_on_this_machine(connection)
 
     def is_on_host(self, connection: Endpoints) -> bool:
-        """Return whether a client is on this machine, or on the host of this node's container."""
+        """Return whether a client seems to be on this machine or its container's host.  It may not be."""
         return (
             _is_on_this_machine(connection)
             or str(_ip(_host(connection.address))) in self._cluster.host_addresses
@@ -240,9 +249,9 @@ class Logins:
     def refresh(self) -> bool:
         """Load the node's latest ACL users, and return whether they have changed."""
         acl, before = self._cluster.acl, self.users
-        if acl.version == self._version:
+        if acl == self._acl:
             return False
-        self._version = acl.version
+        self._acl = acl
         self.users = {
             record.name: known
             if (known := before.get(record.name)) and known.record == record

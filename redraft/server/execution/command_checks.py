@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from redraft.accel.words import split_request
+from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.permissions import Denial, Reason, User, command_of
 from redraft.commands.errors import LOADING, READ_ONLY, SWITCHED_OVER, exec_aborted
@@ -137,7 +138,7 @@ def _check_login(connection: Session, words: list[bytes]) -> Postponed | Disconn
         if postponed := logins.wait_until_current(connection, DEFAULT_USER if login is None else login[0]):
             return postponed
     if connection.user is None:
-        if logins.shuts_out(connection):
+        if logins.shuts_out(connection) and not (login and login[0] == LOCAL_USER):
             logins.shut_out_ms = connection.front.now_ms
             return partial(connection.reply_and_close, logins.denial)
         connection.set_user(logins.without_login(connection))

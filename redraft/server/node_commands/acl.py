@@ -83,12 +83,18 @@ def _load(connection: Session, args: list[bytes]) -> Value:
         if path is not None and os.path.exists(path) and not os.path.isfile(path):
             raise CommandError(f"ERR {path} is not a regular file. The users are unchanged")
     try:
-        users = configured_users(replace(config, user_lines=user_lines_in(file)) if file else config)
+        if file is not None:
+            config = replace(config, user_lines=user_lines_in(file))
+        # Redis's CONFIG REWRITE always writes a line for the default user, which makes no list of users.
+        has_list = config.aclfile or any(line.words[:1] != ["default"] for line in config.user_lines)
+        users = configured_users(config) if has_list else None
     except ConfigError as failure:
         raise CommandError(f"ERR {failure} The users are unchanged") from None
     if users is None:
         raise CommandError(_NO_FILE)
-    return change_users(connection, args, lambda _before: users)
+    change_users(connection, args, lambda _before: users)
+    connection.front.node.users.note_applied(users)
+    return OK
 
 
 @in_task
@@ -96,10 +102,13 @@ def _save(connection: Session, _args: list[bytes]) -> Value:
     front = connection.front
     if (path := front.config.aclfile) is None:
         raise CommandError(_NO_FILE)
+    cluster, saved = front.node.users, Users()
     try:
-        save_file(connection, lambda: save_users(front.node.users.acl.users, path))
+        save_file(connection, lambda: saved.update(save_users(cluster.acl.users, path)))
     except ConfigError as failure:
         raise CommandError(f"ERR {failure}") from None
+    if not cluster.has_pending_settings:
+        cluster.note_applied(saved)
     return OK
 
 

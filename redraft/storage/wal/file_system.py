@@ -96,7 +96,7 @@ class OsFileSystem:
 
     def make_directory(self, directory: Path) -> None:
         if not directory.is_dir():
-            directory.mkdir(parents=True)
+            directory.mkdir(0o700, parents=True)
             self.sync_directory(directory.parent)
 
     def names(self, directory: Path) -> list[str]:

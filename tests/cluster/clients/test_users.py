@@ -10,6 +10,7 @@ import pytest
 import redis
 
 from redraft.cli.main import run
+from tests.rules import checks, cluster_rules
 from tests.support.cluster.harness import READY_S, Cluster, Node
 from tests.support.cluster.network import Network
 from tests.support.cluster.ports import HOST
@@ -52,13 +53,86 @@ def test_commands_log_in_to_a_cluster_founded_with_a_password(
         assert (run(status), run([*status, "--user", "other"])) == (0, 1)
 
 
-@pytest.mark.campaign
-def test_joining_node_needs_no_password_and_is_never_open(directory: Path) -> None:
-    """It gets the users with its admission."""
-    with ClosedCluster(directory, size=1, settings=SETTINGS) as cluster:
+@pytest.mark.slow
+@checks(cluster_rules.PEERS_AUTHENTICATE)
+def test_node_joins_only_with_the_password_or_the_generated_secret(directory: Path) -> None:
+    """Other accounts can read neither the secret nor the data, although they may list the directory."""
+    (directory / "node-0").mkdir(0o755)
+    with ClosedCluster(directory, size=1, settings=SETTINGS | {"REDRAFT_ENGINE": "btree"}) as cluster:
+        first = cluster.nodes[0]
+        with cluster.client(first, password=PASSWORD) as client:
+            client.execute_command("ACL SETUSER reader on >weak +@read ~*")
+        wait_until((file := first.directory / "generated-secret").exists, timeout_s=READY_S, what="a secret")
+        shared = {each.name for each in first.directory.iterdir() if each.stat().st_mode & 0o077}
+        assert shared <= {"revision", "peers", "clock", "semantics", "reserve", "log-end"}
+
+        cluster.join(first)
+        cluster.environment["REDRAFT_REQUIREPASS"] = "weak"
+        stranger = cluster.join(first, wait=False).process
+        assert stranger.wait(READY_S) != 0
+        assert "--cluster-secret-file DIR/generated-secret" in stranger.tail()
+        cluster.nodes.pop()
+
         del cluster.environment["REDRAFT_REQUIREPASS"]
-        with cluster.client(cluster.join(cluster.nodes[0]), password=PASSWORD) as client:
-            assert client.config_get("protected-mode") == {"protected-mode": "yes"}
+        cluster.environment["REDRAFT_CLUSTER_SECRET_FILE"] = str(file)
+        cluster.join(first)
+        assert not any(file.read_text().strip() in each.process.tail() for each in cluster.nodes)
+
+
+@pytest.mark.slow
+def test_a_start_applies_only_the_settings_that_have_changed(directory: Path) -> None:
+    """A password is added, changed with a command, changed in the settings, and removed from them."""
+    with Cluster(directory, size=1, groups=1) as cluster:
+        node = cluster.nodes[0]
+
+        def accepts(password: str | None) -> bool:
+            try:
+                with cluster.client(node, password=password) as client:
+                    return bool(client.ping())
+            except redis.AuthenticationError:
+                return False
+
+        def passwords_after_a_start_with(password: str) -> list[str | None]:
+            cluster.terminate(node)
+            node.process.environment["REDRAFT_REQUIREPASS"] = password
+            cluster.restart(node, wait=False)
+            return wait_until(
+                lambda: [each for each in (None, "a", "b", "c") if accepts(each)],
+                timeout_s=READY_S,
+                what="a login",
+                expected=(redis.RedisError,),
+            )
+
+        def wait_until_applied(count: int) -> None:
+            log = directory / "node-0.log"
+            wait_until(lambda: log.read_text().count("now applies") == count, timeout_s=READY_S, what="it")
+
+        assert passwords_after_a_start_with("a") == ["a"]
+        wait_until_applied(1)
+        with cluster.client(node, password="a") as client:
+            client.config_set("requirepass", "b")
+        assert passwords_after_a_start_with("a") == ["b"]
+        assert passwords_after_a_start_with("c") == ["c"]
+        wait_until_applied(2)
+        assert passwords_after_a_start_with("") == ["c"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("secret", ["", "s" * 32])
+def test_founders_with_different_passwords_say_so(directory: Path, secret: str) -> None:
+    cluster = Cluster(
+        directory,
+        size=2,
+        settings={"REDRAFT_CLUSTER_SECRET": secret},
+        launcher=lambda number: ("env", f"REDRAFT_REQUIREPASS={number}"),
+    )
+    try:
+        for node in cluster.nodes:
+            node.process.start()
+        tail = cluster.nodes[0].process.tail
+        wait_until(lambda: "same requirepass and aclfile" in tail(), timeout_s=READY_S, what="a refusal")
+    finally:
+        cluster.discard()
 
 
 @pytest.mark.campaign

@@ -15,6 +15,8 @@ import pytest
 import redis
 
 from redraft.base.address import Address
+from redraft.base.configuration.config import Config
+from redraft.cli.client import credentials
 from redraft.cli.client.credentials import given_credentials, login_options
 from redraft.cli.main import run, with_implied_server
 from tests.support.certificates import Authority
@@ -106,6 +108,22 @@ def test_health_check_works_with_only_a_unix_socket(directory: Path, monkeypatch
         assert run(check) != 0
     finally:
         node.discard()
+
+
+def test_a_command_that_waits_for_a_first_start_logs_in_once_it_can(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Protected mode admits only the local user to a container."""
+    monkeypatch.setattr(credentials, "own_node", lambda: Config(dir=tmp_path))
+
+    @click.command()
+    @login_options
+    def command() -> None:
+        assert given_credentials(Address(HOST, 6379)) is None
+        (tmp_path / "password").write_text("first", encoding="utf-8")
+        assert given_credentials(Address(HOST, 6379)).password == "first"
+
+    command.main([], standalone_mode=False)
 
 
 def test_a_command_that_waits_for_a_node_uses_its_new_password(tmp_path: Path) -> None:

@@ -10,9 +10,30 @@ from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import apply_rules, new_user
-from redraft.node.control.acl_file import configured_users, save_users
+from redraft.node.control.acl_file import Users, configured_users, save_users, with_edits
 
 TEXT = "# users\n\n  USER app\ton  >sécret %RW~* %R~a -debug (+get ~b)  # the shop\nuser other"
+
+
+def users_of(text: str) -> Users:
+    lines = (line.encode().split() for line in text.replace("ALL", "~* &* +@all").split(", ") if line)
+    return {name: apply_rules(new_user(name), rules) for name, *rules in lines}
+
+
+@pytest.mark.parametrize(
+    ("cluster", "old", "new", "expected"),
+    [
+        ("default on nopass +get", "", "default on >b ALL", "default on >b +get"),
+        ("default off >c", "default on >a ALL", "default on >b ALL", "default off >b"),
+        ("default on >a ALL", "default on >a ALL", "default on nopass ALL", "default on >a ALL"),
+        ("default, u >c +get", "default, u >a +get", "default, u >a +set", "default, u >c +set"),
+        ("default, gone, own", "default, gone, deleted", "default, deleted, new", "default, own, new"),
+    ],
+)
+def test_only_what_has_changed_in_the_settings_is_applied(
+    cluster: str, old: str, new: str, expected: str
+) -> None:
+    assert with_edits(users_of(cluster), users_of(old), users_of(new)) == users_of(expected)
 
 
 @pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\r"), ("utf-8-sig", "\r\n"), ("utf-16", "\n")])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
+from functools import partial
 from itertools import combinations
 
 import pytest
@@ -12,11 +13,12 @@ from redraft.base.limits import ACL_BYTES_MAX, ACL_LEASE_MS
 from redraft.base.resp import CommandError
 from redraft.commands import semantics
 from redraft.commands.acl.rules import apply_rules, new_user, with_password
+from redraft.node.control.acl_file import Users
 from redraft.node.startup.startup_state import AccessSettings, StartupState
 from redraft.topology.records import encode_topology
 from redraft.topology.state import TOPOLOGY_GROUP
-from redraft.topology.users import DEFAULT_USER, OPEN_DEFAULT
-from tests.rules import checks, request_rules
+from redraft.topology.users import DEFAULT_USER, OPEN_DEFAULT, UserRecord
+from tests.rules import checks, cluster_rules, request_rules
 from tests.support.campaign import seeds
 from tests.support.node.cluster_in_memory import Cluster, Link
 
@@ -139,44 +141,76 @@ def test_cluster_that_is_founded_with_users_is_never_open() -> None:
     assert not cluster.nodes[2].users.acl.users[0].nopass
 
 
-class GivenPassword(Cluster):
-    """Its nodes get `password` in their settings at their next start."""
+class Configured(Cluster):
+    """Its nodes get `password` in their settings at their next start, and have no configured secret."""
 
-    password = b""
+    def __init__(self, seed: int = 1) -> None:
+        self.password = b""
+        self.applied: dict[int, Users] = {}
+        self.demanded: dict[int, str] = {}
+        super().__init__(seed=seed)
+        self.elect()
+        self.run(1000)
 
     def standing(self, number: int) -> StartupState:
         users = {DEFAULT_USER: with_password(OPEN_DEFAULT, self.password)} if self.password else None
-        return dataclasses.replace(super().standing(number), access=AccessSettings(users=users))
+        applied = self.applied.get(number, {})
+        access = AccessSettings(
+            users=users,
+            applied=None if users == applied else applied,
+            save_applied=partial(self.applied.__setitem__, number),
+            new_secret=f"secret of node {number}",
+            save_secret=partial(self.demanded.__setitem__, number),
+        )
+        return dataclasses.replace(super().standing(number), access=access)
 
     def restart_with(self, number: int, password: bytes) -> None:
         self.password = password
         self.crash(number)
         self.start(number)
 
+    def has_everywhere(self, default: UserRecord) -> bool:
+        return all(node.topology.current.acl.users == (default,) for node in self.nodes.values())
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 20))
-def test_container_that_gets_a_password_is_never_open_again(seed: int) -> None:
-    """Not while another node is down, which delays the change.  Permissions stay, and so does a password."""
-    cluster = GivenPassword(seed=seed, settings={"container": True})
-    cluster.elect()
-    cluster.run(1000)
+def test_configured_password_holds_at_once_and_reaches_the_cluster_when_it_can(seed: int) -> None:
+    """Closing a cluster needs all nodes, but changing its password doesn't.  Permissions stay."""
+    cluster = Configured(seed)
     if seed % 2:
         assert not change(cluster, 1, DEFAULT_USER, b"-flushall")
     [before] = cluster.nodes[1].users.acl.users
+    first, second = with_password(before, b"first"), with_password(before, b"second")
     cluster.crash(3)
     cluster.restart_with(1, b"first")
-    users = cluster.nodes[1].users
-    assert not cluster.run(15_000, until=lambda: users.is_current(DEFAULT_USER) and users.acl.users[0].nopass)
+    assert not cluster.run(10_000, until=lambda: cluster.nodes[1].users.acl.users != (first,))
+    assert lets_in(cluster, 1, DEFAULT_USER)
     cluster.password = b""
     cluster.start(3)
-    assert cluster.run(
-        30_000, until=lambda: not any(n.users.acl.users[0].nopass for n in cluster.nodes.values())
-    )
-    assert lets_in(cluster, 1, DEFAULT_USER)
+    assert cluster.run(30_000, until=lambda: cluster.has_everywhere(first) and 1 in cluster.applied)
+    cluster.crash(3)
     cluster.restart_with(2, b"second")
+    assert cluster.run(30_000, until=lambda: cluster.has_everywhere(second))
+    cluster.restart_with(1, b"first")
     cluster.run(5000)
-    assert cluster.nodes[2].users.acl.users == (with_password(before, b"first"),)
+    assert cluster.has_everywhere(second)
+
+
+@checks(cluster_rules.PEERS_AUTHENTICATE)
+def test_generated_secret_is_demanded_only_when_all_members_have_it() -> None:
+    """An open cluster has none.  Node 3 can't save the change that brings it."""
+    cluster = Configured()
+    assert not change(cluster, 1, b"u", b"on")
+    assert not cluster.nodes[1].users.acl.secret
+    begin(cluster, 1, DEFAULT_USER, b">x")
+    assert cluster.catch(5000, lambda: not cluster.nodes[3].topology.current.acl.is_open)
+    cluster.memories[3].disk_full = True
+    cluster.run(5000)
+    assert cluster.nodes[2].users.acl.secret
+    assert not cluster.demanded
+    cluster.memories[3].disk_full = False
+    assert cluster.run(5000, until=lambda: cluster.demanded == dict.fromkeys((1, 2, 3), "secret of node 1"))
 
 
 def test_users_and_their_version_are_in_snapshots() -> None:

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from redraft.base.address import Address
 from redraft.base.errors import PeerRefusedError
+from redraft.base.wiring import unwired
 from redraft.commands.semantics import NEWEST
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory, PeerStart
@@ -114,7 +115,7 @@ class Process:
             auto_join=True,
             restores=bool(world.backups),
         )
-        self.admit = JoinHandler(self._submit, self.bootstrap, cast("Peers", self), lambda: None)
+        self.admit = JoinHandler(self._submit, self.bootstrap, cast("Peers", self), unwired, lambda: None)
 
     async def run(self) -> None:
         with self.scope:
@@ -163,7 +164,7 @@ class Process:
 
     async def join(self, host: str, _port: int) -> tuple[NodeDescriptor, Admitted]:
         other, descriptor, own = await self._handshake(host, Purpose.JOIN)
-        answer = await other.admit(own)
+        answer = await other.admit(own, None)
         await self._step(other)
         if isinstance(answer, Refusal):
             raise RemoteRefusalError(answer)

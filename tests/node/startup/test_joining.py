@@ -54,7 +54,7 @@ class Process:
         self.peers = Peers(self.reactor, self.bootstrap, secret=b"0123456789abcdef", queue_bytes_max=1)
         self.asked: list[NodeDescriptor] = []
 
-    async def admit(self, peer: NodeDescriptor) -> Admitted | Refusal:
+    async def admit(self, peer: NodeDescriptor, _knows: object) -> Admitted | Refusal:
         """The reply of the topology group."""
         self.asked.append(peer)
         if len(self.asked) == 1:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import ANY
 
 import msgspec
 import pytest
@@ -11,6 +12,7 @@ from hypothesis import strategies as st
 
 from redraft.base.errors import PeerRefusedError
 from redraft.base.limits import HANDSHAKE_BYTES_MAX
+from redraft.commands.acl.rules import hash_password
 from redraft.node.transport import handshake
 from redraft.node.transport.frames import PROTOCOL_VERSION
 from redraft.node.transport.handshake import (
@@ -110,7 +112,7 @@ def test_handshake_exchanges_descriptors(purpose: Purpose, secret: bytes) -> Non
     run = Run(dialer_handshake(config(1, secret), purpose), acceptor_handshake(config(2, secret)))
     assert run.ends == {
         "dialer": HandshakeResult(descriptor(2), purpose),
-        "acceptor": HandshakeResult(descriptor(1), purpose),
+        "acceptor": HandshakeResult(descriptor(1), purpose, knows=None if secret else ANY),
     }
 
 
@@ -162,6 +164,39 @@ def test_handshake_proofs_cannot_be_replayed() -> None:
     acceptor.send(recorded[0][4:])
     with pytest.raises(LocalRefusalError, match="different cluster secrets"):
         acceptor.send(recorded[1][4:])
+
+
+@checks(cluster_rules.PEERS_AUTHENTICATE)
+@pytest.mark.parametrize("stranger", [1, 2])
+def test_node_without_the_generated_secret_is_a_stranger_in_both_directions(stranger: int) -> None:
+    def side(number: int, *secrets: bytes) -> HandshakeConfig:
+        refusal = Refusal(RefusalKind.SECRET, "a stranger") if secrets else None
+        return config(number, b"")._replace(
+            generated_secrets=lambda: secrets, check_stranger=lambda *_: refusal
+        )
+
+    def ends(*secrets: bytes) -> list[object]:
+        one, two = (side(number, *(secrets if number == stranger else [SECRET])) for number in (1, 2))
+        return list(Run(dialer_handshake(one, Purpose.LINK), acceptor_handshake(two)).ends.values())
+
+    assert all(isinstance(end, HandshakeResult) and end.knows is None for end in ends(b"other", SECRET))
+    for secrets in ((), (b"other",)):
+        assert all(isinstance(end, PeerRefusedError) for end in ends(*secrets))
+
+
+@pytest.mark.parametrize(
+    ("password", "dialed", "is_known"),
+    [(b"sesame", b"here", True), (b"sesame", b"a relay", False), (hash_password(b"sesame"), b"here", False)],
+)
+def test_stranger_proves_a_password_only_to_the_port_that_it_has_dialed(
+    password: bytes, dialed: bytes, is_known: bool
+) -> None:
+    """Neither the password nor its hash is on the wire, and the hash is not enough."""
+    new = config(1, b"")._replace(passwords=(b"other", password), acceptor_socket=dialed)
+    member = config(2, b"")._replace(acceptor_socket=b"here")
+    run = Run(dialer_handshake(new, Purpose.JOIN), acceptor_handshake(member))
+    assert run.ends["acceptor"].knows(hash_password(b"sesame")) == is_known
+    assert not any(password in frame for _, frame in run.sent)
 
 
 def test_handshake_proofs_cover_descriptor_and_purpose() -> None:

@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 from redraft.base.address import Address
 from redraft.base.errors import AddressError, PeerRefusedError, RemovedError
@@ -21,6 +22,7 @@ from redraft.node.transport.handshake import (
     Refusal,
     RefusalKind,
 )
+from redraft.node.transport.handshake_io import PeerTls, dial, is_offer_taken
 from redraft.node.transport.node_messages import ExpireRequest, ForwardBatch
 from redraft.node.transport.peers import Peers
 from redraft.topology.cluster_map import Member
@@ -281,7 +283,7 @@ async def test_peers_forward_requests_to_join() -> None:
         assert getattr(refused.value, "kind", "") == RefusalKind.NOT_READY
         asked: list[int] = []
 
-        async def admit(peer: NodeDescriptor) -> Admitted | Refusal:
+        async def admit(peer: NodeDescriptor, _knows: object) -> Admitted | Refusal:
             asked.append(peer.client_port)
             return (
                 Admitted(4, b"x" * 100_000)
@@ -296,6 +298,17 @@ async def test_peers_forward_requests_to_join() -> None:
             await new.peers.join("127.0.0.1", one.port)
         assert asked == [9, 9]
         assert not one.membership.seen_peers, "a node that asks to join is no peer yet"
+
+
+@checks(cluster_rules.PEERS_AUTHENTICATE)
+async def test_peers_drop_a_connection_that_was_meant_for_another_node() -> None:
+    """Whoever has relayed it can send WELCOME in place of the dialer."""
+    async with process(1) as one, process(2) as two:
+        own = one.peers._contacts.config
+        relayed = own._replace(descriptor=lambda: replace(own.descriptor(), dialed="127.0.0.1:3"))
+        _, connection = await dial("127.0.0.1", two.port, relayed, Purpose.INTRODUCE, PeerTls())
+        assert not await is_offer_taken(connection)
+        assert not two.membership.seen_peers
 
 
 async def test_peers_refuse_links_while_starting() -> None:

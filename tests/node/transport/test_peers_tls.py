@@ -82,7 +82,7 @@ async def test_node_joins_with_tls(ca: Authority) -> None:
     """The reply may be larger than the socket's buffers."""
     answer = Admitted(3, bytes(4_000_000))
 
-    async def admit(_peer: NodeDescriptor) -> Admitted:
+    async def admit(_peer: NodeDescriptor, _knows: object) -> Admitted:
         return answer
 
     async with two_nodes(**ca.settings(tls_cluster="yes")) as (one, two, _):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
@@ -92,6 +92,18 @@ def test_acl_load_does_not_wait_for_a_pipe(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "users")
     with Site(aclfile=tmp_path / "users") as site:
         assert b"is not a regular file" in site.client().ask("ACL", "LOAD")
+
+
+@pytest.mark.parametrize("text", ["requirepass x\n", "user default on >x ~* &* +@all\n"])
+def test_acl_load_needs_a_list_of_users(site: Site, tmp_path: Path, text: str) -> None:
+    """A password is none, in either of the forms that Redis's CONFIG REWRITE writes."""
+    (tmp_path / "redis.conf").write_text(text)
+    site.front.reconfigure(load_config(file=tmp_path / "redis.conf"))
+    set_user(site, "on")
+    before = site.node.users.acl
+    for subcommand in ("LOAD", "SAVE"):
+        assert b"not configured to use an ACL file" in site.client().ask("ACL", subcommand)
+    assert site.node.users.acl == before
 
 
 def test_acl_load_reads_the_user_lines_again(site: Site, tmp_path: Path) -> None:
@@ -217,15 +229,22 @@ def test_protected_mode_serves_this_machine_only(site: Site, way_out: str) -> No
     assert site.client(shown_address=ELSEWHERE).ask("AUTH", "default", "x") == OK
 
 
-def test_protected_mode_serves_the_host_of_a_container() -> None:
-    """Other containers are told which variable to set; the local user is not for the host."""
+def test_protected_mode_trusts_no_address_from_which_a_runtime_forwards_clients() -> None:
+    """Clients are told which variables to set.  Commands in the container log in as the local user."""
     with Site(container=True) as site:
+        site.node.config = site.node.config.changed(listen="0.0.0.0:6379", advertise="127.0.0.1:6379")
         site.node.users.is_protected = True
         site.node.users.host_addresses = frozenset({"192.0.2.254"})
-        for host in ("192.0.2.254:5000", "[::ffff:192.0.2.254]:5000"):
-            assert site.client(shown_address=host).ask("GET", "a") == NIL
-            assert b"WRONGPASS" in site.client(shown_address=host).ask("AUTH", "redraft-local", "local")
-        assert b"-e REDRAFT_REQUIREPASS=" in site.client(shown_address=ELSEWHERE).ask("GET", "a")
+        for host in ("192.0.2.254:5000", "[::ffff:192.0.2.254]:5000", "127.0.0.1:5000", ELSEWHERE):
+            denial = site.client(shown_address=host).ask("GET", "a")
+            assert b"-e REDRAFT_REQUIREPASS=" in denial
+            assert b"-e REDRAFT_PROTECTED_MODE=no" in denial
+        assert site.front.logins.shuts_out(Mock(address="10.0.2.100:5000", local_address="10.0.2.100:6379"))
+        assert site.client(shown_address="/run/socket:0").ask("GET", "a") == NIL
+        inside, outsider = site.client(), site.client(shown_address="192.0.2.254:5000")
+        assert (inside.ask("AUTH", "redraft-local", "local"), inside.ask("GET", "a")) == (OK, NIL)
+        assert b"WRONGPASS" in outsider.ask("AUTH", "redraft-local", "local")
+        assert outsider.ask("GET", "a").startswith(b"-DENIED")
 
 
 @pytest.mark.parametrize(

@@ -57,6 +57,12 @@ class Membership:
     def check_peer(self, peer: NodeDescriptor, _purpose: Purpose) -> Refusal | None:
         return self.refused.get(peer.hex_id)
 
+    def check_stranger(self, _peer: NodeDescriptor, _purpose: Purpose) -> None:
+        pass
+
+    def generated_secrets(self) -> tuple[bytes, ...]:
+        return ()
+
     def last_ip(self, _hex_id: str) -> str:
         return self.ip
 

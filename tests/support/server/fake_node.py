@@ -175,6 +175,7 @@ class FakeUsers:
         self.local_password = b"local"
         self.host_addresses: frozenset[str] = frozenset()
         self.current = True
+        self.has_pending_settings = False
         self.confirming: list[Callable[[], None]] = []
 
     def is_current(self, _name: bytes, _for_ms: float = 0.0) -> bool:
@@ -182,6 +183,9 @@ class FakeUsers:
 
     def confirm(self, _name: bytes, then: Callable[[], None]) -> None:
         self.confirming.append(then)
+
+    def note_applied(self, _users: object) -> None:
+        pass
 
     def change(self, edit: Edit) -> None:
         after = edit({user.name: user for user in self.acl.users})

@@ -28,7 +28,7 @@ data: {{ toJson (last .) }}
 {{- $name := include "redraft.passwordSecret" $ }}
 {{- $data := (lookup "v1" "Secret" $.Release.Namespace $name).data }}
 {{- if and (not $data) (include "redraft.volumeCount" $ | atoi) }}
-{{- fail (printf "The volumes data-%s-* exist, but the Secret %s does not. If the cluster on them has a password, a new password would not work. Put its current or original password into a Secret, and set password.existingSecret to that Secret." (include "redraft.name" $) $name) }}
+{{- fail (printf "The volumes data-%s-* exist, but the Secret %s does not. If the cluster on them has a password, a new password would lock its clients out. Put its current password into a Secret, and set password.existingSecret to that Secret." (include "redraft.name" $) $name) }}
 {{- end }}
 {{- include "redraft.generatedSecret" (list $ "-password" ($data | default (dict .key (randAlphaNum 40 | b64enc)))) }}
 {{- end }}
