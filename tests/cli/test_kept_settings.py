@@ -35,6 +35,7 @@ from redraft.node.startup.set_aside import set_aside
 from redraft.raft.entry import Entry
 from redraft.replica.apply import Applier
 from redraft.replica.crash_marker import ENTRY, GROUP_BITS, MARKER_BYTES, CrashMarker, Incident
+from tests.support.cluster.wait import wait_until
 from tests.support.transfer.real_redis import running
 
 KEYS = 40
@@ -299,3 +300,18 @@ def test_the_steps_in_the_refusal_copy_the_newest_data_of_redis(tmp_path: Path) 
     with serving(tmp_path, *flags) as client:
         assert run([*command, f"127.0.0.1:{client.get_connection_kwargs()['port']}"]) == 0
         assert client.incr("invoice") == 1001
+
+
+@pytest.mark.slow
+def test_the_last_change_of_a_cluster_wide_setting_wins(tmp_path: Path) -> None:
+    def policy(client: redis.Redis) -> str:
+        client.incr("writes")
+        return client.config_get("maxmemory-policy")["maxmemory-policy"]
+
+    with serving(tmp_path, "--maxmemory-policy=allkeys-lfu") as client:
+        client.config_set("maxmemory-policy", "allkeys-lru")
+    with serving(tmp_path, "--maxmemory-policy=volatile-ttl") as client:
+        wait_until(lambda: policy(client) == "volatile-ttl", timeout_s=30, what="the new policy")
+        client.config_set("maxmemory-policy", "allkeys-random")
+    with serving(tmp_path, "--maxmemory-policy=volatile-ttl") as client:
+        assert {policy(client) for _ in range(50)} == {"allkeys-random"}

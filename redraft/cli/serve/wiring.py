@@ -20,7 +20,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import msgspec
 import trio
 
 from redraft.accel.table import use_malloc
@@ -31,7 +30,7 @@ from redraft.base.errors import CorruptionError, DirectoryError, LogEndLostError
 from redraft.base.limits import INDEXES_SAVE_S, TICK_MS
 from redraft.base.system_memory import system_memory
 from redraft.cli.serve.access import Access, PasswordCheck
-from redraft.cli.serve.kept_settings import kept_settings
+from redraft.cli.serve.kept_settings import record_settings, store_changed
 from redraft.cli.serve.lifetimes import background_tasks, move_on_when, notify_systemd
 from redraft.cli.serve.rejoining import Rejoining, RetiredError, lost_state
 from redraft.commands.gates import LOCALITIES
@@ -165,7 +164,7 @@ async def _serve_as_one_node(
                 await _convert_engines(config, directory, stop)
             if cluster is not None and not stop.is_set():
                 with explaining_errors(directory.path):
-                    directory.update(settings=kept_settings(config), stored_bytes=msgspec.UNSET)
+                    changed = record_settings(config, directory, bootstrap.known_members.topology)
                 store = _open_snapshots(directory, worker)
                 storage = _replica_storage(config, directory.engine_path, worker)
                 after_worker.callback(storage.close)
@@ -195,6 +194,8 @@ async def _serve_as_one_node(
                 peers.admit = JoinHandler(
                     node.requests.submit, bootstrap, peers, check_passwords, reactor.wake
                 )
+                if changed:
+                    node.context.scheduler.spawn(store_changed, node, config, directory, changed)
                 if config.auto_join:
                     nursery.start_soon(rejoining.watch, node, reactor.wake)
                 with closing(node):
