@@ -289,24 +289,26 @@ class MachineFaults:
 
         self._context.schedule(durations_ms, end)
 
-    def keep_disks_short(self, rng: random.Random) -> None:
-        """Leave most or all nodes only their reserves now and then, until the faults end.
+    def run_short(self, numbers: Sequence[int], taken_bytes: int, duration_ms: int) -> None:
+        """Leave nodes only their reserves, less what another program has taken while they restarted."""
+        for number in numbers:
+            files = self._context.cluster.machines[number].files
+            if taken_bytes and (held := files.content(str(RESERVE))):
+                files.overwrite(str(RESERVE), held[taken_bytes:])
+            self.disk_full(number, (duration_ms,))
 
-        Another program may also have taken a part of each reserve, as it can while a node restarts.
-        """
+    def keep_disks_short(self, rng: random.Random) -> None:
+        """Let most or all disks run short now and then, until the faults end."""
+        context, duration_ms = self._context, rng.choice((100, 200, 500))
 
         def run_short() -> None:
-            if not self._context.active:
-                return
-            machines, taken = self._context.cluster.usable_machines, rng.choice(TAKEN_BYTES)
-            for machine in rng.sample(machines, max(1, len(machines) - rng.choice((0, 0, 1)))):
-                if taken and (held := machine.files.content(str(RESERVE))):
-                    machine.files.overwrite(str(RESERVE), held[taken:])
-                self.disk_full(machine.number, (duration_ms,))
-            self._context.schedule((duration_ms,), partial(self.keep_disks_short, rng))
+            if context.active:
+                numbers = [each.number for each in context.cluster.usable_machines]
+                count = max(1, len(numbers) - rng.choice((0, 0, 1)))
+                self.run_short(rng.sample(numbers, count), rng.choice(TAKEN_BYTES), duration_ms)
+                context.schedule((duration_ms,), partial(self.keep_disks_short, rng))
 
-        duration_ms = rng.choice((100, 200, 500))
-        self._context.cluster.events.after(rng.randrange(500 * MS), run_short)
+        context.cluster.events.after(rng.randrange(500 * MS), run_short)
 
     def cramp_receiver(self, _sender: int, number: int, _group: int, message: object) -> None:
         """Watch a message, and now and then leave too little room beside the stores for a snapshot."""

@@ -387,6 +387,8 @@ class RandomRun(Run):
         may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
         if may_publish and self._has("messages"):
             self.messages.start(rng.choice((3, 6, 10)), think_ms=rng.choice((1, 5, 20)), has_guests=True)
+        if self.kind not in {Kind.TRANSACTIONS, Kind.SCRIPTS} and (kinds := self._kinds_for_conditions()):
+            self.transactions.start(kinds, mean_ms=25, open_max=6)
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
@@ -416,6 +418,18 @@ class RandomRun(Run):
         if self._has("backups") and not self.shape.all_slots:
             self.backups.start(mean_ms=rng.choice((30, 150)))
 
+    def _kinds_for_conditions(self) -> list[TransactionKind]:
+        """Return the transactions that show best whether the run's conditions do any harm."""
+        shape, of = self.shape, self.transactions
+        kinds: list[TransactionKind] = []
+        if shape.groups > 1 and (shape.is_gathered or shape.settings["ordered_pipelines"]):
+            kinds.append(of.use_in_order)
+        if (shape.short_disks or "memory is exceeded" in shape.rare_outcomes) and not shape.all_slots:
+            kinds += [of.delete_and_write] * 2
+        if shape.groups > 1 and self._has("deferred writes") and not shape.all_slots:
+            kinds.append(of.write_new_lists)
+        return kinds
+
     def _transaction_kinds(self) -> list[TransactionKind]:
         """Draw a few kinds of transaction.  Mixing all kinds would dilute each too much to hit rare cases."""
         rng, of = self._rng, self.transactions
@@ -426,7 +440,13 @@ class RandomRun(Run):
             [of.write_combined, of.write],
             [*[of.write_watched] * 3, partial(of.mix, of.write_all_watched)],
         ]
-        kinds: list[TransactionKind] = [of.append, of.read, of.read, of.read_one, of.use_in_order]
+        kinds: list[TransactionKind] = [
+            of.append,
+            of.read,
+            of.read,
+            of.read_one,
+            *self._kinds_for_conditions(),
+        ]
         if self.shape.all_slots:
             kinds += [of.count_all, of.delete_all]
         else:
@@ -466,7 +486,7 @@ class RandomRun(Run):
         self.batch_faults.start()
         self.rare_outcomes.is_active = True
         if cluster.has_front_ends and self._has("diagnostics"):
-            self.diagnostics.start()
+            self.diagnostics.start(pauses_writes=self._has("deferred writes"))
         aimed = self.aimed
         if not self.shape.adaptive:
             aimed.of_nodes.append(aimed.operate)

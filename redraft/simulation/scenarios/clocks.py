@@ -85,6 +85,15 @@ def leader_is_frozen(stage: Stage) -> None:
     stage.wait(1000)
 
 
+@scenario(Shape(groups=2, front_ends=True, wrong_clocks={}, clocks_jump=True), is_swept=False)
+def unix_times_after_a_jump(stage: Stage) -> None:
+    """All clocks are set forward, and clients use Unix times before and after that is recorded."""
+    stage.expiry_times.start(mean_ms=40)
+    stage.until(stage.faults.machines.can_record_jump, "the first reading of the clocks")
+    stage.faults.machines.jump_all_clocks(120_000)
+    stage.wait(800)
+
+
 @scenario(Shape(groups=2, front_ends=True, disk_engines=0.7, wrong_clocks={}), is_swept=False)
 def slots_move_after_a_correction(stage: Stage) -> None:
     """All clocks are set back.  One group gets a new leader, slots move, and then a group is split."""

@@ -9,9 +9,10 @@ from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.violations import Checker
 
+WRITE_PAUSE = "CLIENT PAUSE 15 WRITE"
 COMMANDS = (
     *["MONITOR"] * 3,
-    "CLIENT PAUSE 15 WRITE",
+    WRITE_PAUSE,
     "CLIENT PAUSE 15 ALL",
     "CLIENT KILL TYPE pubsub",
     "CLIENT LIST",
@@ -34,8 +35,8 @@ class Diagnostics:
         self._cluster, self._rng = cluster, rng
         self._commands: list[str] = []
 
-    def start(self) -> None:
-        self._commands = self._rng.sample(COMMANDS, 3)
+    def start(self, *, pauses_writes: bool) -> None:
+        self._commands = self._rng.sample(COMMANDS, 3) + [WRITE_PAUSE] * 2 * pauses_writes
         self._act()
 
     def stop(self) -> None:

@@ -41,7 +41,7 @@ from redraft.tools.consistency.history import Outcome
 FORMS = (
     *("plain", "plain", "multi", "watch and multi", "script", "script", "script", "script in multi"),
     *("loop", "loop in multi", "message", "message in multi", "aside", "aside in multi", "large edit"),
-    *("malformed", "malformed in multi", "abandoned", "detour in multi", "mark", "mark"),
+    *("malformed", "malformed in multi", "abandoned", "detour in multi"),
 )
 OLD_FORMS = ("plain", "multi", "watch and multi", "message", "message in multi", "abandoned", "script")
 CLUSTER_FORMS = tuple(each for each in FORMS if not each.startswith(("loop", "detour")))
@@ -227,7 +227,9 @@ class PipelineClient:
     def draw_pipeline(self) -> list[Operation]:
         rng, own = self._rng, self._templates
         templates = rng.choice([own] * 4 + [self._reads, own[:1]])
-        forms = rng.choice((self._forms, self._forms, ["plain", self._forms[0]], ["plain"]))
+        forms = rng.choice(
+            (self._forms, self._forms, ["plain", self._forms[0]], ["plain"], ["plain", "mark"])
+        )
         length = LONG_LENGTH if rng.random() < LONG_SHARE else rng.choice(self._lengths)
         return [self._draw(rng.choice(forms), templates, at) for at in range(length)]
 

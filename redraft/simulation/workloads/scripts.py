@@ -56,9 +56,11 @@ LIBRARY = b"#!lua name=simulated\nredis.register_function('run', function(KEYS, 
 class Scripts:
     """A builder of script calls, which switches from EVAL to EVALSHA after the first success."""
 
-    def __init__(self, rng: random.Random, declared_share: float = 0.5) -> None:
+    def __init__(
+        self, rng: random.Random, declared_share: float = 0.5, *, may_have_flags: bool = True
+    ) -> None:
         self._rng, self._declared_share = rng, declared_share
-        self._source = rng.choice(VERSIONS)
+        self._source = rng.choice(VERSIONS) if may_have_flags else SCRIPT
         self._is_stored = False
 
     def call(

@@ -44,6 +44,7 @@ THINK_MS = (0, 0, 5, 50, 300)
 BURST = 3
 """The number of transactions that start together at one node, so that they share a batch."""
 LATEST_STRINGS = 8
+TOKENS = 6
 LIFE_MS = (10, 20, 40, 80, 160)
 """The possible TTLs of keys that should expire just before or while a transaction locks them."""
 LONG_VALUE_BYTES = (2000, 20_000)
@@ -82,6 +83,9 @@ class Transactions:
         self._rng = rng
         self._active = True
         self._scripts = Scripts(rng)
+        self._flagless_scripts = Scripts(rng, may_have_flags=False)
+        self._tokens: list[bytes] = []
+        """The keys that must exist, because any transaction that tried to delete them was refused."""
         self._time = 0
         self.counts_keys = False
         """Whether `count_all` has run, which expects no keys of other workloads."""
@@ -149,6 +153,36 @@ class Transactions:
         appends = tuple(Append(name.decode(), number) for name in written)
         self._execute(process, commands, appends, lambda got: self._reads(others, got[: len(others)]))
 
+    def delete_and_write(self, process: Process, names: Sequence[bytes]) -> None:
+        """Delete a token before an append.  A cluster that lacks room must do both or neither.
+
+        Only a script without flags can have deleted the token by the time that the append is refused.
+        """
+        rng, number = self._rng, len(self.history)
+        if not self._tokens:
+            tokens = [b"token:%d:%d:%b" % (number, at, rng.choice(names)) for at in range(TOKENS)]
+
+            def created(_replies: list[bytes]) -> Reads:
+                self._tokens += tokens
+                return ()
+
+            self._execute(process, [[b"SET", each, b""] for each in tokens], (), created)
+            return
+        token = self._tokens.pop()
+
+        def deleted(replies: list[bytes]) -> Reads:
+            Checker.REPLIES.require(replies[0] == ONE, f"a refused transaction has deleted {token!r}")
+            return ()
+
+        self._execute(
+            process,
+            [[b"DEL", token], [b"RPUSH", names[0], b"%d" % number]],
+            (Append(names[0].decode(), str(number)),),
+            deleted,
+            scripts=self._flagless_scripts if rng.random() < 0.7 else None,
+            on_refused=partial(self._tokens.append, token),
+        )
+
     def write_combined(self, process: Process, names: Sequence[bytes]) -> None:
         """Append to lists in a transaction with a cross-group SUNION, which must read before it writes."""
         self.write(process, names, [[b"SUNION", *(b"set" + name for name in self.names)]])
@@ -159,6 +193,13 @@ class Transactions:
             starts = range(0, len(self.names), LISTS_PER_GROUP)
             names = [self.names[at + self._rng.randrange(LISTS_PER_GROUP)] for at in starts]
             self.write_some(process, names, names)
+
+    def write_new_lists(self, process: Process, _names: Sequence[bytes]) -> None:
+        """Do the same to new lists, and read them later.  Keys that nobody has competed for share a batch."""
+        names = [b"new:%d:%b" % (len(self.history), name) for name in self.names[::LISTS_PER_GROUP]]
+        for _ in range(BURST):
+            self.write_some(process, names, names)
+        self._cluster.events.after(30 * MS, lambda: self.read(process, names) if process.alive else None)
 
     def mix(self, kind: Kind, process: Process, _names: Sequence[bytes]) -> None:
         """Start several transactions at once, each with two lists of any groups, to share a batch."""
@@ -393,9 +434,14 @@ class Transactions:
         process.server.call(commands, answered)
 
     def use_in_order(self, process: Process, names: Sequence[bytes]) -> None:
+        """Send two pipelines at once that use the lists in opposite orders, so that any overtaking shows."""
+        self._send_in_order(process, names)
+        self._send_in_order(self._rng.choice(self._cluster.processes), names[::-1])
+
+    def _send_in_order(self, process: Process, names: Sequence[bytes]) -> None:
         """Pipeline reads and appends, each of which is a command or a block on one list."""
         rng, start, keeps_order = self._rng, self._now(), self._ordering.of_pipeline(process)
-        writes_share, blocks_share = rng.choice((0.0, 0.5, 1.0)), rng.choice((0.0, 0.3))
+        writes_share, blocks_share = rng.choice((0.0, 0.5, 1.0, 1.0)), rng.choice((0.0, 0.3))
         commands: list[list[bytes]] = []
         sent: list[tuple[int, bytes, int]] = []
         """Each operation's position in the history, its list, and the position of its reply."""
@@ -489,19 +535,22 @@ class Transactions:
         watching: Session | None = None,
         *,
         is_plain: bool = False,
+        scripts: Scripts | None = None,
         on_changed: Callable[[], None] = lambda: None,
+        on_refused: Callable[[], None] = lambda: None,
     ) -> None:
         """Execute commands as one transaction, and record it in the history.
 
         `read` converts the replies into the reads to record.  With `is_plain`, the single command is sent
-        without MULTI.
+        without MULTI.  With `scripts`, the commands are always sent as one of those.
         """
         number, start = len(self.history), self._now()
         self.history.append(ObservedTransaction(appends, start))
         is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
-        is_script = is_upgraded and self._rng.random() < self.scripts_share
+        is_script = is_upgraded and (scripts is not None or self._rng.random() < self.scripts_share)
+        scripts = scripts or self._scripts
         if is_script:
-            commands, is_plain = [self._scripts.call(commands)], watching is None
+            commands, is_plain = [scripts.call(commands)], watching is None
         session = watching or process.server.session(self._rng.choice(self.protocols))
 
         def answered(replies: list[bytes] | None) -> None:
@@ -515,7 +564,7 @@ class Transactions:
             if reply is not None and outcome is Outcome.OK:
                 got = [reply] if is_plain else items_of(reply)
                 if is_script and (outcome := outcome_of(got[0])) is Outcome.OK:
-                    got = self._scripts.replies_in(got[0])
+                    got = scripts.replies_in(got[0])
                     self.counts["script"] += 1
                 if outcome is Outcome.OK:
                     has_error = any(each.startswith(b"-") for each in got)
@@ -526,6 +575,7 @@ class Transactions:
                     )
             if outcome is Outcome.FAILED:
                 self.history[number] = ObservedTransaction(appends, start, self._now(), outcome)
+                on_refused()
             self.counts[f"transaction_{outcome.value}"] += 1
 
         self.unanswered += 1
@@ -543,7 +593,19 @@ class Transactions:
     # ---- final checks ----
 
     def read_all(self) -> None:
-        """Read all lists and collections from all nodes, and all strings."""
+        """Read all lists and collections from all nodes, and all strings and tokens."""
+        tokens, self._tokens = self._tokens, []
+
+        def count_tokens(replies: list[bytes]) -> Reads:
+            Checker.REPLIES.require(
+                set(replies) == {ONE}, f"refused transactions have deleted some of {tokens}"
+            )
+            return ()
+
+        if tokens and self._cluster.processes:
+            self._execute(
+                self._cluster.processes[0], [[b"EXISTS", each] for each in tokens], (), count_tokens
+            )
         for process in self._cluster.processes if self.history else ():
             self.read(process, self.names)
             if self.counts["write_shared_key"]:
