@@ -297,8 +297,8 @@ class MachineFaults:
                 files.overwrite(str(RESERVE), held[taken_bytes:])
             self.disk_full(number, (duration_ms,))
 
-    def keep_disks_short(self, rng: random.Random) -> None:
-        """Let most or all disks run short now and then, until the faults end."""
+    def keep_disks_short(self, rng: random.Random, meanwhile: Callable[[], None]) -> None:
+        """Let most or all disks run short now and then, and call `meanwhile` a few times in each spell."""
         context, duration_ms = self._context, rng.choice((100, 200, 500))
 
         def run_short() -> None:
@@ -306,7 +306,9 @@ class MachineFaults:
                 numbers = [each.number for each in context.cluster.usable_machines]
                 count = max(1, len(numbers) - rng.choice((0, 0, 1)))
                 self.run_short(rng.sample(numbers, count), rng.choice(TAKEN_BYTES), duration_ms)
-                context.schedule((duration_ms,), partial(self.keep_disks_short, rng))
+                for delay_ms in (20, 40, 60, 80):
+                    context.schedule((delay_ms,), meanwhile)
+                context.schedule((duration_ms,), partial(self.keep_disks_short, rng, meanwhile))
 
         context.cluster.events.after(rng.randrange(500 * MS), run_short)
 

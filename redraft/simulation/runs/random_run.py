@@ -387,8 +387,9 @@ class RandomRun(Run):
         may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
         if may_publish and self._has("messages"):
             self.messages.start(rng.choice((3, 6, 10)), think_ms=rng.choice((1, 5, 20)), has_guests=True)
-        if self.kind not in {Kind.TRANSACTIONS, Kind.SCRIPTS} and (kinds := self._kinds_for_conditions()):
-            self.transactions.start(kinds, mean_ms=25, open_max=6)
+        if kinds := self._kinds_for_conditions():
+            has_others = self.kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
+            self.transactions.start(kinds, mean_ms=20, open_max=30 if has_others else 8)
         if self.kind is Kind.SEARCH:
             self.searches.writers.start(rng.choice((2, 3, 5)), think_ms=rng.choice((2, 10, 40)))
             self.searches.start(mean_ms=rng.choice((5, 20, 40)), change_ms=rng.choice((50, 300, 1000)))
@@ -425,7 +426,7 @@ class RandomRun(Run):
         if shape.groups > 1 and (shape.is_gathered or shape.settings["ordered_pipelines"]):
             kinds.append(of.use_in_order)
         if (shape.short_disks or "memory is exceeded" in shape.rare_outcomes) and not shape.all_slots:
-            kinds += [of.delete_and_write] * 2
+            kinds.append(of.delete_and_write)
         if shape.groups > 1 and self._has("deferred writes") and not shape.all_slots:
             kinds.append(of.write_new_lists)
         return kinds
@@ -440,13 +441,7 @@ class RandomRun(Run):
             [of.write_combined, of.write],
             [*[of.write_watched] * 3, partial(of.mix, of.write_all_watched)],
         ]
-        kinds: list[TransactionKind] = [
-            of.append,
-            of.read,
-            of.read,
-            of.read_one,
-            *self._kinds_for_conditions(),
-        ]
+        kinds: list[TransactionKind] = [of.append, of.read, of.read, of.read_one]
         if self.shape.all_slots:
             kinds += [of.count_all, of.delete_all]
         else:
@@ -473,7 +468,7 @@ class RandomRun(Run):
         if self.shape.clocks_freeze:
             self.faults.machines.keep_freezing(self.rng_of("freezes"))
         if self.shape.short_disks:
-            self.faults.machines.keep_disks_short(self.rng_of("short disks"))
+            self.faults.machines.keep_disks_short(self.rng_of("short disks"), self._write_on_short_disks)
         rng, cluster, faults = self.rng_of("steps"), self.cluster, self.faults
         if self.kind not in ACROSS_GROUPS or self._has("faults at random times"):
             faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)
@@ -496,6 +491,10 @@ class RandomRun(Run):
             aimed.of_steps.append(aimed.fill_memory)
         self.points.observer = Aim(faults.context, aimed, rng)
         self._start_migrations()
+
+    def _write_on_short_disks(self) -> None:
+        if self.transactions.history and not self.shape.all_slots:
+            self.transactions.begin_one([self.transactions.delete_and_write])
 
     def _start_migrations(self) -> None:
         rng, shape = self.rng_of("migrations"), self.shape

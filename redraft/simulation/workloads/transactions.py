@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
 
+from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, WATCH_BY_KEY
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ONE, bulk, integer
@@ -102,19 +103,23 @@ class Transactions:
 
     def start(self, kinds: Sequence[Kind], *, mean_ms: int, open_max: int) -> None:
         """Begin transactions of these kinds at random times and nodes."""
-        rng = self._rng
 
         def begin() -> None:
-            if not self._active:
-                return
-            self._cluster.events.after(int(rng.expovariate(1 / (mean_ms * MS))) + 1, begin)
-            if (alive := self._cluster.processes) and self.unanswered < open_max:
-                process = rng.choice(alive)
-                names = rng.sample(self.names, rng.choice((2, 2, 3, len(self.names))))
-                is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
-                rng.choice(kinds if is_upgraded else (self.append, self.read))(process, names)
+            if self._active:
+                self._cluster.events.after(int(self._rng.expovariate(1 / (mean_ms * MS))) + 1, begin)
+                if self.unanswered < open_max:
+                    self.begin_one(kinds)
 
         begin()
+
+    def begin_one(self, kinds: Sequence[Kind]) -> None:
+        """Begin a transaction of one of these kinds at a random node."""
+        rng = self._rng
+        if self._active and (alive := self._cluster.processes):
+            process = rng.choice(alive)
+            names = rng.sample(self.names, rng.choice((2, 2, 3, len(self.names))))
+            is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
+            rng.choice(kinds if is_upgraded else (self.append, self.read))(process, names)
 
     def stop(self) -> None:
         self._active = False
@@ -159,7 +164,7 @@ class Transactions:
         Only a script without flags can have deleted the token by the time that the append is refused.
         """
         rng, number = self._rng, len(self.history)
-        if not self._tokens:
+        if len(self._tokens) <= rng.randrange(TOKENS // 2):
             tokens = [b"token:%d:%d:%b" % (number, at, rng.choice(names)) for at in range(TOKENS)]
 
             def created(_replies: list[bytes]) -> Reads:
@@ -433,15 +438,28 @@ class Transactions:
         self.unanswered += 1
         process.server.call(commands, answered)
 
-    def use_in_order(self, process: Process, names: Sequence[bytes]) -> None:
-        """Send two pipelines at once that use the lists in opposite orders, so that any overtaking shows."""
-        self._send_in_order(process, names)
-        self._send_in_order(self._rng.choice(self._cluster.processes), names[::-1])
+    def use_in_order(self, process: Process, _names: Sequence[bytes]) -> None:
+        """Send two pipelines at once that use the lists of two groups in opposite orders.
 
-    def _send_in_order(self, process: Process, names: Sequence[bytes]) -> None:
+        Each goes to the leader of its last list if possible, where that command could overtake the first.
+        """
+        rng, cluster = self._rng, self._cluster
+        first = rng.randrange(len(self.names))
+        names = [self.names[first], self.names[first - LISTS_PER_GROUP]]
+        writes_share, asides_share = rng.choice((0.5, 1.0, 1.0)), rng.choice((0.0, 0.5))
+        for own in (names, names[::-1]):
+            leader = cluster.leader(process.node.topology.group_of_slot[key_slot(own[-1])])
+            others = [each for each in cluster.processes if each is not process] or [process]
+            process = next((each for each in others if each.number == leader), rng.choice(others))
+            if process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS:
+                self._send_in_order(process, own, writes_share, asides_share)
+
+    def _send_in_order(
+        self, process: Process, names: Sequence[bytes], writes_share: float, asides_share: float
+    ) -> None:
         """Pipeline reads and appends, each of which is a command or a block on one list."""
         rng, start, keeps_order = self._rng, self._now(), self._ordering.of_pipeline(process)
-        writes_share, blocks_share = rng.choice((0.0, 0.5, 1.0, 1.0)), rng.choice((0.0, 0.3))
+        blocks_share = rng.choice((0.0, 0.3))
         commands: list[list[bytes]] = []
         sent: list[tuple[int, bytes, int]] = []
         """Each operation's position in the history, its list, and the position of its reply."""
@@ -451,7 +469,7 @@ class Transactions:
             own = [[b"RPUSH", name, b"%d" % number]] if writes else _ranges([name])
             commands += [[b"MULTI"], *own, [b"EXEC"]] if rng.random() < blocks_share else own
             sent.append((number, name, len(commands) - 1))
-            if rng.random() < 0.15:
+            if rng.random() < asides_share:
                 commands.append(rng.choice(ASIDES).format(*map(bytes.decode, names)).encode().split())
 
         def answered(replies: list[bytes] | None) -> None:
