@@ -415,3 +415,5 @@ CONFIRMED_MESSAGES: Final[Peers] = RELEASE_0_10
 """Nodes confirm published messages, and tell each other which may be missing."""
 GENERATED_SECRET: Final[Peers] = RELEASE_0_10
 """A change of users can carry a secret for the nodes of a cluster that has no configured one."""
+ONE_SERVER: Final[Peers] = RELEASE_0_10
+"""Nodes share settings, monitors and the figures of INFO, and answer a peer's command with its errors."""

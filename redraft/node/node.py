@@ -119,6 +119,7 @@ class Node(NodeParts):
         self.users.report_to(peer)
         self.change_feed.link_up(peer)
         self.publisher.link_up(peer)
+        self.questions.link_up(peer)
 
     def on_link_down(self, peer: int) -> None:
         """Handle the loss of the link to a peer, whether the peer or the network failed."""
