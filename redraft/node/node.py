@@ -226,13 +226,15 @@ class Node(NodeParts):
     def hand_over(self, *, keeps_serving: bool = False) -> bool:
         """Transfer leaderships to live voters for a graceful stop.
 
-        Return True once no group is left that another voter could take over.
+        Return True once no group is left that another voter could take over.  A node that is `drained` also
+        waits until its peers know that it has nothing left to publish.
         """
         self.announce_stop()
         if not (keeps_serving or self.context.stopping):
             self.context.stopping = True
             self.topology.cache.try_to_save()
-        return self.leader_balance.hand_over()
+        is_known = keeps_serving or not self.drained or self.publications.take_leave()
+        return self.leader_balance.hand_over() and is_known
 
     def close(self) -> None:
         """Cancel all of the node's tasks."""
