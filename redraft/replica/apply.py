@@ -28,6 +28,7 @@ from redraft.base.limits import APPLY_SLICE_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.plurals import counted
 from redraft.commands import semantics
+from redraft.commands.blocking.awaited_entries import Awaited, awaited_in
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Usage
@@ -380,6 +381,10 @@ class Applier:
             if slot in self.keyspace.foreign
             else count_available(self._context_without_expiry(slot), condition)
         )
+
+    def awaited(self, slot: int, condition: WaitCondition) -> Awaited:
+        """Return the entries that meet a condition on a stream in `slot`."""
+        return awaited_in(self._context_without_expiry(slot), condition)
 
     def idle_since_ms(self, slot: int, condition: WaitCondition) -> float:
         """Return the group time since which a consumer group has had an idle pending entry, or infinity."""

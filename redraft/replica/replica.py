@@ -27,6 +27,7 @@ from redraft.commands.gates import (
     KEY_RESERVATIONS,
     REMOTE_WAKING_AHEAD,
     RESERVED_ENDS,
+    RESERVED_ENTRIES,
     SMALL_EXPIRY_ENTRIES,
 )
 from redraft.raft.core import LEADER, Raft
@@ -481,7 +482,8 @@ class Replica:
         assert clock_ms >= self.applier.clock_ms, "no replica could apply an entry that sets the clock back"
         version = self._semantics()
         queue, index = self.wait_queue, self.raft.log.last_index + 1
-        reserved = queue.reserve(taken, index, version >= RESERVED_ENDS) if queue is not None else ()
+        applier = self.applier if version >= RESERVED_ENTRIES else None
+        reserved = queue.reserve(taken, index, version >= RESERVED_ENDS, applier) if queue is not None else ()
         if version < KEY_RESERVATIONS:
             reserved = ()
         # The copies of a large entry take memory that its requests then can't use.

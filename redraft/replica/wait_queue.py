@@ -8,7 +8,8 @@ requests are woken than there are elements.
 A request with a *claim* makes log entries reserve its keys against other clients
 (`redraft.node.blocking.reservations`).  A request gets no claim if it is woken immediately and there are
 enough elements for all waiters.  A backlog is thus served without reservations, while transactions still
-can't keep a non-empty key locked forever.
+can't keep a non-empty key locked forever.  XREAD needs no claim.  Its stream is reserved only by the entries
+that may remove what it awaits, so that a capped stream costs the followers nothing.
 
 A pop is woken *ahead*, just before the push is proposed.  The retry of the leader's own client follows in the
 same entry, and that of another node's client is replicated while the push still is.
@@ -24,7 +25,8 @@ replicated, so a new leader starts with none.  This module knows nothing of the 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import repeat
 from math import inf
 from typing import Final
 
@@ -32,11 +34,15 @@ from msgspec import Struct
 
 from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
+from redraft.commands.blocking.awaited_entries import ADD, Awaited, may_remove, one_of_each_kind
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
-from redraft.commands.blocking.wait_conditions import BlockingCommand, WaitCondition
+from redraft.commands.blocking.wait_conditions import UNLIMITED, BlockingCommand, WaitCondition
+from redraft.commands.command import FIRST
+from redraft.commands.semantics import NEWEST
 from redraft.replica.apply import Applier
+from redraft.replica.batch_keys import keys_in_batch
 from redraft.replica.request_batch import commands_of
-from redraft.replica.state.request_slots import keys_in_batch, pushed_keys
+from redraft.replica.state.request_slots import pushed_keys
 from redraft.storage.engine.value_record import STREAM
 from redraft.storage.keyspace.keyspace import NO_SLOTS, Keyspace
 
@@ -44,6 +50,8 @@ WOKEN_MS_MAX: Final = 1000.0
 """How long the leader waits to hear from a woken request before it drops it and wakes the next waiter."""
 SWEPT_KEYS_MAX: Final = 256
 """The maximum number of awaited keys that one periodic sweep checks for changes."""
+
+_ALL_ENTRIES: Final = Awaited(b"", UNLIMITED)
 
 Ticket = tuple[int, int]
 """The identity of a blocked request, as (node id, ticket number on that node)."""
@@ -53,8 +61,8 @@ class _ConditionQueue:
     """The requests that wait for one condition."""
 
     __slots__ = (
-        "checked_index", "condition", "ends", "filled_ms", "idle_times", "name", "named_index", "slot",
-        "waiting", "woken",
+        "additions", "checked_index", "condition", "ends", "filled_ms", "idle_times", "name", "named_index",
+        "slot", "waiting", "woken",
     )  # fmt: skip
 
     def __init__(self, condition: WaitCondition) -> None:
@@ -74,6 +82,21 @@ class _ConditionQueue:
         """The indexes of the last entry that may change the key, and of the state that was last checked."""
         self.idle_times: list[int] = []
         """The minimum idle times, in ascending order, of the waiting XREADGROUP requests with CLAIM."""
+        self.additions: list[tuple[int, int]] = []
+        """The index and the number of XADDs of each recent batch on the key."""
+
+    def is_threatened(self, requests: list[list[bytes]], index: int, applier: Applier) -> bool:
+        """Note a batch's requests on a stream, and return whether they may remove an awaited entry."""
+        self.additions = [each for each in self.additions if each[0] > applier.applied_index]
+        self.additions.append((index, sum([words[0].lower() == ADD for words in requests])))
+        requests = one_of_each_kind(requests)
+        if not any(may_remove(words, _ALL_ENTRIES, NEWEST) for words in requests):
+            return False
+        if self.slot in applier.keyspace.foreign:
+            return True
+        awaited = applier.awaited(self.slot, self.condition)
+        awaited = awaited._replace(entries=awaited.entries + sum(count for _, count in self.additions))
+        return any(may_remove(words, awaited, NEWEST) for words in requests)
 
 
 class Waiter(Struct):
@@ -182,18 +205,25 @@ class WaitQueue:
     # ---- reserving ----
 
     def reserve(
-        self, batches: Iterable[bytes], index: int, names_ends: bool = False
+        self, batches: Iterable[bytes], index: int, names_ends: bool = False, applier: Applier | None = None
     ) -> Sequence[WaitCondition]:
-        """Return the wait conditions that a new entry with these batches reserves for blocked clients."""
-        for batch in batches:
-            keys, whole_slots = keys_in_batch(commands_of(batch), self._by_slot)
-            named = [self._by_name.get(name_of(key), ()) for key in dict.fromkeys(keys)]
-            for queues in (*named, *(self._by_slot.get(slot, ()) for slot in whole_slots)):
-                for queue in queues:
-                    queue.named_index, self._active[queue] = index, None
+        """Return the wait conditions that a new entry with these batches reserves for blocked clients.
+
+        Without `applier`, no stream counts as threatened.
+        """
+        threatened = set[_ConditionQueue]()
+        for queue, requests in self._named_by(batches):
+            queue.named_index, self._active[queue] = index, None
+            is_stream = queue.condition.value_type == STREAM
+            if applier and is_stream and (not requests or queue.is_threatened(requests, index, applier)):
+                threatened.add(queue)
         reserved, size = list[WaitCondition](), 0
         for queue in self._active:
-            if len(reserved) < RESERVED_KEYS_MAX and self.is_claimed(condition := queue.condition):
+            if (condition := queue.condition).only_reads and queue not in threatened:
+                continue
+            if len(reserved) < RESERVED_KEYS_MAX and self.is_claimed(condition):
+                if condition.group is not None and queue in threatened:
+                    condition = condition._replace(after=FIRST)
                 size += len(condition.key) + len(condition.group or b"")
                 if len(queue.ends) > 1:  # The requests for one of the ends may have left.
                     tickets = [*queue.woken, *(ticket for _since_ms, ticket in queue.waiting)]
@@ -206,6 +236,15 @@ class WaitQueue:
                     )
         return reserved
 
+    def _named_by(self, batches: Iterable[bytes]) -> Iterator[tuple[_ConditionQueue, list[list[bytes]]]]:
+        """Yield the queues whose keys a batch may change, with the requests that name the key, if any."""
+        for batch in batches:
+            by_key, whole_slots = keys_in_batch(commands_of(batch), self._by_slot)
+            for key, requests in by_key.items():
+                yield from zip(self._by_name.get(name_of(key), ()), repeat(requests))
+            for slot in whole_slots:
+                yield from zip(self._by_slot.get(slot, ()), repeat([]))
+
     def is_claimed(self, condition: WaitCondition) -> bool:
         """Return whether a blocked request has a claim on a condition, and its queue is making progress."""
         queue, waiters = self._queues.get(condition), self._waiters
@@ -214,6 +253,8 @@ class WaitQueue:
             or self._now_ms() - next(iter(queue.woken.values()), queue.filled_ms) > RESERVED_MS_MAX
         ):
             return False
+        if condition.only_reads:
+            return bool(queue.waiting or queue.woken)
         return any(waiters[ticket].has_claim for _, ticket in queue.waiting) or any(
             waiters[ticket].has_claim for ticket in queue.woken
         )
@@ -222,9 +263,9 @@ class WaitQueue:
         """Return whether the last entry reserves an element that no request claims, which delays reads."""
         reserved = applier.keyspace.reserved
         return reserved is not None and any(
-            not self.is_claimed(each if each.value_type == STREAM else each._replace(after=b""))
-            and reserved.is_met(each)
+            not self.is_claimed(each._replace(after=b"")) and reserved.is_met(each)
             for each in reserved.conditions
+            if not each.only_reads
         )
 
     # ---- waking ----

@@ -232,6 +232,10 @@ ELEMENT_RESERVED_FOR_WAITER = Rule(
     "lists the reserved keys, so all replicas reject the same commands.",
     without_it="A polling client sees or takes the element, and the blocked client keeps waiting.",
 )
+ENTRY_KEPT_FOR_READER = Rule(
+    "While a stream has an entry for a blocked reader, the group rejects the writes that may remove it.",
+    without_it="A trim or a deletion right after `XADD` leaves the reader waiting.",
+)
 RESERVATIONS_LIMITED = Rule(
     "A client gets no reservation if there are enough elements for all waiters and it is woken immediately. "
     "A reservation ends after 250 ms, and a command that has waited that long bypasses it.",

@@ -7,6 +7,10 @@ are requests that have waited for RESERVED_MS_MAX.  They are preceded by:
 
     REDRAFT OVERTAKE count ""    -> OK; the next `count` requests of the run ignore reservations
 
+The readers of a stream have a second protection.  If an entry may remove what they await, it lists their
+conditions as *threatened*, and rejects the writes that would do so (`awaited_entries`).  That is all that
+XREAD needs, so no other entry lists its conditions.
+
 Reservations are not part of the replicated state: each entry carries its own, and reads use those of the
 latest entry.  `redraft.node.blocking.reservations` explains the fairness rule that they enforce.
 """
@@ -14,11 +18,13 @@ latest entry.  `redraft.node.blocking.reservations` explains the fairness rule t
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from redraft.accel.scan import key_slot
 from redraft.base.apply_format import Local, LocalFloat
 from redraft.base.resp import encode_request
+from redraft.commands.blocking.awaited_entries import Awaited, awaited_in
 from redraft.commands.blocking.wait_conditions import WaitCondition, adds_behind, count_available, may_cut_in
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.table.all_commands import COMMANDS
@@ -57,19 +63,23 @@ def is_flush(words: Sequence[bytes]) -> bool:
 class ReservedKeys:
     """The keys that one log entry reserves for blocked clients."""
 
-    __slots__ = ("_by_key", "_reader", "conditions", "slots")
+    __slots__ = ("_by_key", "_reader", "conditions", "slots", "threatened")
 
     def __init__(self, reader: Context, conditions: Sequence[WaitCondition]) -> None:
         """`reader` must be a read-only context that is not shared with other code."""
         self._reader = reader
         self.conditions = conditions
         self._by_key: dict[bytes, list[WaitCondition]] = {}
+        self.threatened: dict[bytes, list[WaitCondition]] = {}
         for condition in conditions:
-            self._by_key.setdefault(condition.key, []).append(condition)
-        self.slots = frozenset(map(key_slot, self._by_key))
+            if not condition.only_reads:
+                self._by_key.setdefault(condition.key, []).append(condition)
+            if condition.only_reads or (condition.group is not None and condition.after):
+                self.threatened.setdefault(condition.key, []).append(condition)
+        self.slots = frozenset(map(key_slot, (*self._by_key, *self.threatened)))
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._by_key
+        return key in self._by_key or key in self.threatened
 
     def holds_any(self, keys: Iterable[bytes]) -> bool:
         """Return whether any of the keys currently contains an element that a blocked client waits for."""
@@ -83,17 +93,28 @@ class ReservedKeys:
         return [each for each in own if each.value_type != STREAM and may_cut_in(push, each.after)]
 
     def is_met(self, condition: WaitCondition, push: Sequence[bytes] = ()) -> bool:
-        """Return whether a wait condition is met, unless `push` adds only behind the members that meet it.
-
-        This has no side effects, such as expiring the key.
-        """
-        keyspace = self._reader.keyspace
-        before = keyspace.now_ms, keyspace.writing, keyspace.budget
-        keyspace.now_ms, keyspace.writing, self._reader.slot = 0, False, key_slot(condition.key)
-        keyspace.budget = RequestBudget()
-        try:
+        """Return whether a wait condition is met, unless `push` adds only behind the members that meet it."""
+        with self._reading(condition.key):
             if not count_available(self._reader, condition):
                 return False
             return not (push and adds_behind(self._reader, list(push), condition.after))
+
+    def awaited(self, key: bytes) -> list[Awaited]:
+        """Return the entries of a stream that its threatened readers have yet to get."""
+        if key not in self.threatened:
+            return []
+        with self._reading(key):
+            found = [awaited_in(self._reader, each) for each in self.threatened[key]]
+        return [each for each in found if each.entries]
+
+    @contextmanager
+    def _reading(self, key: bytes) -> Iterator[None]:
+        """Let the reader see a key without side effects, such as expiring it."""
+        keyspace = self._reader.keyspace
+        before = keyspace.now_ms, keyspace.writing, keyspace.budget
+        keyspace.now_ms, keyspace.writing, self._reader.slot = 0, False, key_slot(key)
+        keyspace.budget = RequestBudget()
+        try:
+            yield
         finally:
             keyspace.now_ms, keyspace.writing, keyspace.budget = before

@@ -61,9 +61,15 @@ class WaitCondition(NamedTuple):
     """The stream ID after which XREAD waits for an entry.
 
     For a list or sorted set that a log entry reserves, it is the ends at which clients pop: FIRST and LAST.
+    For a consumer group, it is then FIRST if the log entry may trim the awaited stream entries.
     """
     group: bytes | None = None
     """The consumer group for which XREADGROUP waits for an entry."""
+
+    @property
+    def only_reads(self) -> bool:
+        """Whether this is a condition of XREAD, which leaves the entries to other readers."""
+        return self.value_type == STREAM and self.group is None
 
 
 class BlockingCommand:
@@ -173,6 +179,13 @@ class BlockingCommand:
         if self.blocks.timeout_at == 1:
             return BlockingCommand([*words[:2], b"%d" % len(keys), *keys, *words[3 + count :]])
         return BlockingCommand([words[0], *keys, words[-1]])
+
+    def after_empty_read(self) -> BlockingCommand:
+        """Return an XREAD that has found nothing, in which `+` now stands for the first entries that come."""
+        count = len(self.keys)
+        if self.written or b"+" not in (ids := self.words[-count:]):
+            return self
+        return BlockingCommand([*self.words[:-count], *(b"0-0" if each == b"+" else each for each in ids)])
 
     def last_id_positions(self) -> list[tuple[bytes, int]]:
         """Return (key, position of its ID argument) for each stream that an XREAD reads from `$`."""

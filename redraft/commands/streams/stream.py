@@ -99,6 +99,11 @@ class Stream:
         return last_id, max_deleted_id, entries_added
 
     @staticmethod
+    def length_in(record: bytes) -> int:
+        """Return `length` of a stream's record."""
+        return int(_EXTRA.unpack_from(collection_of(body_of(record))[1])[-2])
+
+    @staticmethod
     def groups_created_in(record: bytes) -> int:
         """Return `groups_created` of a stream's record."""
         return int(_EXTRA.unpack_from(collection_of(body_of(record))[1])[-1])
@@ -154,6 +159,12 @@ class Stream:
     def count_between(self, start: bytes, end: bytes) -> int:
         """Count the stream entries between two IDs, without either of them."""
         return self.collection.members.count(ENTRY + start + b"\0", ENTRY + end)
+
+    def count_after(self, entry_id: bytes) -> int:
+        """Count the stream entries whose ID is above `entry_id`."""
+        if entry_id < self.first_id:
+            return self.length
+        return self.collection.members.count(ENTRY + entry_id + b"\0", _ENTRIES_END)
 
     def count_before(self, entry_id: bytes, limit: int = UNLIMITED) -> int:
         """Count up to `limit` stream entries whose ID is below `entry_id`."""

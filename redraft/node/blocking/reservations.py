@@ -4,7 +4,7 @@
 Meanwhile, any command that could see or change the element waits, for at most RESERVED_MS_MAX.**
 
 The rule also delays scripts, transactions and the rest of the pipeline that pushed the element, but not
-commands whose long arguments were uploaded in advance.
+commands whose long arguments were uploaded in advance.  XREAD delays only what may remove its entry.
 
 The group enforces the rule.  Its leader lists the reserved keys in its entries
 (`redraft.replica.wait_queue`), and all replicas reject other commands on them
@@ -90,7 +90,7 @@ class _Wakeup(NamedTuple):
 class Reservations:
     """A node's view of which keys are reserved for blocked clients.
 
-    `holds` and `waited_slots` are empty while no client is blocked in a pop.
+    `holds` and `waited_slots` are empty while no client is blocked.
     """
 
     def __init__(self, context: NodeContext, links: Links) -> None:
@@ -98,7 +98,7 @@ class Reservations:
         self._links = links
         self.holds: dict[HoldId, _HeldKeys] = {}
         self.waited_slots: dict[int, float] = {}
-        """Maps each slot that a blocked client of any node will write to the time when that expires."""
+        """Maps each slot that a blocked client of any node will use to the time when that expires."""
         self._popped_ends: dict[tuple[int, bytes], float] = {}
         """Like `waited_slots`, but for the `_place` at which those clients pop."""
         self._announced: set[tuple[int, bytes]] = set()
@@ -181,12 +181,12 @@ class Reservations:
     # ---- for `redraft.node.blocking.blocked_keys` ----
 
     def announce(self, commands: Iterable[BlockingCommand]) -> None:
-        """Tell all nodes the slots of the keys that local blocked clients will write."""
+        """Tell all nodes the slots of the keys that local blocked clients will write or read."""
         places = sorted(
             {
                 _place(key, each.popped_end if at == 0 or each.destination is None else b"")
                 for each in commands
-                for at, key in enumerate(each.written)
+                for at, key in enumerate(each.written or each.keys)
             }
         )
         if not self._announced.issuperset(places) and self._context.semantics >= KEY_RESERVATIONS:

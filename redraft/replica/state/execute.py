@@ -94,6 +94,9 @@ def execute_batch(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) ->
     # The C executor would stop immediately at a transaction step.
     if ctx.write and data.startswith(group_transactions.MARK, len(b"*4\r\n$7")):
         return execute_guarded(ctx, data, runs, execute_served, _execute_step)
+    # It can't tell whether a write set removes an awaited stream entry.
+    if (reserved := ctx.keyspace.reserved) is not None and reserved.threatened and ctx.write:
+        return execute_guarded(ctx, data, runs, execute_served, _execute_step)
     table = native_table(ctx)
     # Opening the keyspace may change replicated state, which a refused request must not do.
     if table is None or (ctx.write and not _is_open_for_writes(ctx)):

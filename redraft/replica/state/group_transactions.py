@@ -80,6 +80,7 @@ from redraft.base.long_reply import Reply
 from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands import transaction
+from redraft.commands.blocking.awaited_entries import may_remove
 from redraft.commands.blocking.reserved_keys import is_flush
 from redraft.commands.context import Context
 from redraft.commands.errors import denied
@@ -540,7 +541,25 @@ def _refusal(
         on_slots = chain.from_iterable(map(_REQUESTS, filter(_WHOLE_SLOTS, branches)))
         if any(map(is_flush, map(split_request, on_slots))):
             used = (each.key for each in reserved.conditions)
-    return RESERVED if _is_reserved(ctx, used) else None
+    return RESERVED if _is_reserved(ctx, used) or _removes_awaited(ctx, branches) else None
+
+
+def _removes_awaited(ctx: Context, branches: list[Branch]) -> bool:
+    """Return whether a transaction may remove a stream entry that a blocked client has yet to read.
+
+    A script that locks a key before it runs may do anything with it.
+    """
+    if (reserved := ctx.keyspace.reserved) is None or ctx.has_priority:
+        return False
+    for branch in branches if reserved.threatened else ():
+        for key in reserved.threatened if branch.whole_slots else branch.keys:
+            for awaited in reserved.awaited(key):
+                requests = map(split_request, branch.requests)
+                own = [words for words in requests if key in words or is_flush(words)]
+                is_unknown = not own and key in branch.keys
+                if is_unknown or any(may_remove(words, awaited, ctx.semantics) for words in own):
+                    return True
+    return False
 
 
 def _check(ctx: Context, branches: Sequence[Branch]) -> bytes | None:

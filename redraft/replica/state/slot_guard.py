@@ -23,6 +23,7 @@ from redraft.accel.scan import LOOSE, key_slot, scan_args
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
 from redraft.commands.blocking import pop_runs
+from redraft.commands.blocking.awaited_entries import are_kept, may_remove
 from redraft.commands.blocking.reserved_keys import PRIORITY, is_flush, observed_keys
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES
 from redraft.commands.context import Context
@@ -30,7 +31,7 @@ from redraft.commands.gates import RESERVED_ENDS
 from redraft.commands.reply import REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
-from redraft.replica.state import group_transactions
+from redraft.replica.state import group_transactions, write_sets
 from redraft.replica.state.request_slots import keys_of_request, slots_of_request
 
 Runs = Sequence[tuple[int, int]]
@@ -122,7 +123,8 @@ def execute_guarded(
             if refusing:
                 if not execute_pending():
                     return replies
-                replies.append(REFUSED)
+                # A script learns of a reservation as of any other conflict.
+                replies.append(group_transactions.CHANGED if reserved and _is_write_set(request) else REFUSED)
                 begin = end = request.end
                 continue
             end = request.end
@@ -150,6 +152,8 @@ def _reserved_among(ctx: Context, request: ScannedRequest) -> list[Callable[[], 
     if (reserved := ctx.keyspace.reserved) is None:
         return []
     found: list[Callable[[], bool]] = []
+    if reserved.threatened and ctx.write:
+        found += _removals(ctx, request)
     for key, push in _used_by(request):
         if key is not None:
             found += (partial(reserved.is_met, each, push) for each in reserved.conditions_on(key, push))
@@ -159,6 +163,34 @@ def _reserved_among(ctx: Context, request: ScannedRequest) -> list[Callable[[], 
                 partial(reserved.is_met, each) for each in reserved.conditions if key_slot(each.key) in slots
             )
     return found
+
+
+def _removals(ctx: Context, request: ScannedRequest) -> Iterator[Callable[[], bool]]:
+    """Yield a test for each write of a request that may remove a stream entry which is awaited."""
+    reserved = ctx.keyspace.reserved
+    assert reserved is not None
+
+    def is_removal(key: bytes, words: Sequence[bytes]) -> bool:
+        return any(may_remove(words, each, ctx.semantics) for each in reserved.awaited(key))
+
+    def is_lost(write: write_sets.KeyWrite) -> bool:
+        record = None if write.is_new else write.record
+        return not all(are_kept(each, record, ctx.now_ms) for each in reserved.awaited(write.key))
+
+    if _is_write_set(request):
+        writes = write_sets.writes_of(request.words)
+        yield from (partial(is_lost, each) for each in writes if each.key in reserved.threatened)
+    elif request.number == _EXEC and len(request.words) > 1:
+        for _count, _proto, requests in segments_of(request.words):
+            for each in requests_of(requests):
+                yield from _removals(ctx, each)
+    else:
+        keys = keys_of_request(request.number, request.words) or ()
+        yield from (partial(is_removal, key, request.words) for key in keys if key in reserved.threatened)
+
+
+def _is_write_set(request: ScannedRequest) -> bool:
+    return request.number == _REDRAFT and request.words[1] == write_sets.NAME
 
 
 def _used_by(request: ScannedRequest) -> Iterator[tuple[bytes | None, Sequence[bytes]]]:

@@ -309,6 +309,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "probe-ignores-locks": (blocking.pop_before_commit_of_push, Checker.QUEUES),
     "probe-counts-for-later-clients": (blocking.worker_joins_during_probe, Checker.QUEUES),
     "pipeline-passes-empty-pop": (blocking.pipeline_has_to_wait, Checker.QUEUES),
+    "removal-overtakes-reader": (blocking.awaited_entries_are_removed, Checker.WAKE_UPS),
     "fast-pop-never-waits": (blocking.pipeline_has_to_wait, Checker.QUEUES),
     "slot-lock-starves-wake-up": (blocking.neighbour_stays_locked, Checker.WAKE_UPS),
     "branches-reply-in-resp2": (clients.both_protocols_with_long_replies, Checker.REPLIES),

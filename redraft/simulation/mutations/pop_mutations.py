@@ -1,4 +1,4 @@
-"""Bugs in the probes of blocked clients, and in pops on the fast path."""
+"""Bugs in the probes and reservations of blocked clients, and in pops on the fast path."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.commands.context import Context
+from redraft.replica import wait_queue
 from redraft.replica.state import slot_guard
 from redraft.replica.state.stored_reads import Emptiness, Finding
 from redraft.server.clients.probes import Findings, Probe, Shares, Waiter
@@ -47,6 +48,12 @@ def probe_counts_for_later_clients() -> Iterator[None]:
 @mutation("a group refuses the commands that follow a pop which has found nothing")
 def pipeline_passes_empty_pop() -> Iterator[None]:
     with replaced(slot_guard, NULL_REPLIES=()):
+        yield
+
+
+@mutation("a write that may remove a stream entry waits for the blocked readers of that entry")
+def removal_overtakes_reader() -> Iterator[None]:
+    with replaced(wait_queue, may_remove=lambda *_: False):
         yield
 
 

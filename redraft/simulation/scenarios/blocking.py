@@ -11,6 +11,7 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.scenarios.transactions import TWO_GROUPS, await_unlocked, step
 from redraft.simulation.workloads.queues import QUEUES_PER_GROUP, REGISTERED_MS
+from redraft.simulation.workloads.tails import FOLLOWERS
 from redraft.simulation.workloads.transactions import LISTS_PER_GROUP
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.server import Session
@@ -61,6 +62,12 @@ def woken_worker_is_cut_off(stage: Stage) -> None:
     stage.await_sent(Match(ForwardBatch, sender=3, group=1))
     stage.isolate(3)
     stage.wait(2000)
+
+
+@scenario(TWO_GROUPS)
+def awaited_entries_are_removed(stage: Stage) -> None:
+    """Pipelines add an entry for a blocked reader, and then remove it in every way."""
+    stage.queues.tails.play(FOLLOWERS)
 
 
 @scenario(ONE_GROUP)

@@ -22,6 +22,7 @@ from redraft.raft.messages import LAGGING
 from redraft.simulation.checkers.queue_history import SERVED_MS, Claim, check_claims, check_queues
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.workloads.tails import FOLLOWERS, Tails
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.machine import Process
@@ -32,6 +33,8 @@ from redraft.tools.consistency.queues import Pop, Push
 
 LIST, SORTED_SET, STREAM = b"list", b"zset", b"stream"
 QUEUES_PER_GROUP = 2
+TAILS = 6
+"""The number of blocked readers whose streams are written again just after their entries come."""
 ALL = 1_000_000
 """A pop count that is large enough to empty any queue."""
 REGISTERED_MS = 80
@@ -55,6 +58,7 @@ class Queues:
             for at in range(QUEUES_PER_GROUP)
         ]
         self.counts = Counter[str]()
+        self.tails = Tails(cluster, rng, self.names)
         self.calm_since_us = math.inf
         """The time since which no fault has affected the queues, or infinity while faults may occur."""
         self.protocols: Sequence[int] = (2,)
@@ -297,7 +301,7 @@ class Queues:
     # ---- final checks ----
 
     def drain(self) -> None:
-        """Let the workers finish, empty the queues, and check that one new element wakes a worker."""
+        """Let the workers finish, empty the queues, and check that new elements reach blocked clients."""
         if not self._pops:
             return
         events = self._cluster.events
@@ -309,6 +313,7 @@ class Queues:
         for name in self.names:
             self.push(self._rng.choice(self._cluster.processes), [name])
         self._empty()
+        self.counts["entry_for_blocked_reader"] += self.tails.play(self._rng.sample(FOLLOWERS, TAILS))
 
     def check(self) -> None:
         if self._pops:

@@ -153,6 +153,7 @@ class Reservations(Protocol):
 
     slots: frozenset[int]
     conditions: Sequence[Any]
+    threatened: dict[bytes, list[Any]]
 
     def __contains__(self, key: bytes) -> bool: ...
 
@@ -161,6 +162,9 @@ class Reservations(Protocol):
 
     def is_met(self, condition: Any, push: Sequence[bytes] = ()) -> bool:
         """Return whether the data that a blocked client is waiting for is available."""
+
+    def awaited(self, key: bytes) -> list[Any]:
+        """Return the entries of a stream that its threatened readers have yet to get."""
 
     def holds_any(self, keys: Iterable[bytes]) -> bool:
         """Return whether any of `keys` currently contains data reserved for a blocked client."""

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import DELEGATED_BYTES_MAX
+from redraft.commands.blocking.awaited_entries import ADD, Awaited, may_remove
 from redraft.commands.blocking.wait_conditions import may_cut_in
 from redraft.commands.gates import MIXED_WRITES, SEQUENCER
 from redraft.commands.table.all_commands import COMMANDS
@@ -31,6 +32,8 @@ _SEEING_ELEMENTS: Final = frozenset(
 )
 """The names of the commands that may see or remove an element for which a client is blocked."""
 _ADDING: Final = frozenset(row.name for row in COMMANDS if row.only_adds)
+SHARED_ADDITIONS: Final = 100
+"""The number of entries that other writes of a batch are assumed to add to a stream."""
 _EDITING: Final = frozenset(row.name for row in COMMANDS if row.edits_at or row.group == "bitmap")
 """The names of the commands whose write sets can be far larger than their requests."""
 _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in COMMANDS if row.trims}
@@ -82,7 +85,11 @@ def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: T
     if way is not Way.SEQUENCED and not _may_share(write, plan, way):
         way = Way.ALONE
     # A workspace serves blocked clients between its jobs, but a whole bundle is one job.
-    if is_awaited and (way is not Way.SEQUENCED or write.count > 1) and _may_see_awaited_element(node, plan):
+    if (
+        is_awaited
+        and (way is not Way.SEQUENCED or write.count > 1)
+        and _may_see_awaited_element(node, plan, write.count)
+    ):
         way = Way.ALONE
     if is_awaited and write.count > write.clients and _may_cut_in(node, plan):
         way = Way.ALONE
@@ -155,11 +162,17 @@ def _may_cut_in(node: NodeApi, plan: Plan) -> bool:
     return False
 
 
-def _may_see_awaited_element(node: NodeApi, plan: Plan) -> bool:
-    """Return whether a planned command may see or remove elements in a slot where clients are blocked."""
+def _may_see_awaited_element(node: NodeApi, plan: Plan, count: int) -> bool:
+    """Return whether one of `count` commands may see or remove elements where clients are blocked."""
     has_waiters = node.reservations.has_waiters
-    return not _SEEING_ELEMENTS.isdisjoint(plan.names) and any(
-        command.row.name in _SEEING_ELEMENTS and has_waiters(slots_of_keys(command.keys))
+    added = Awaited(b"", count + SHARED_ADDITIONS)
+
+    def may_see(command: ClientCommand) -> bool:
+        name = command.row.name
+        return name in _SEEING_ELEMENTS or (name == ADD and may_remove(command.words, added, node.semantics))
+
+    return (ADD in plan.names or not _SEEING_ELEMENTS.isdisjoint(plan.names)) and any(
+        has_waiters(slots_of_keys(command.keys)) and may_see(command)
         for branch in plan.by_group.values()
         if has_waiters(locks_of([branch])[0])
         for command in map(ClientCommand, branch.requests, repeat(2))

@@ -30,6 +30,7 @@ from redraft.base.databases import name_of, prefix_of, split_database
 from redraft.base.limits import KIB, TRANSACTION_BYTES_MAX
 from redraft.base.long_reply import whole
 from redraft.base.resp import CommandError, error
+from redraft.commands.blocking.awaited_entries import Awaited, appended, are_kept
 from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.blocking.wait_conditions import adds_behind, may_cut_in
 from redraft.commands.command import Command, CommandKind
@@ -173,6 +174,8 @@ class Workspace:
         """The slots that contain keys on which clients are blocked."""
         self._filling: set[bytes] = set()
         self._filled: set[bytes] = set()
+        self._appended: dict[bytes, Awaited] = {}
+        """The stream entries that earlier jobs have added, for which clients may be blocked."""
         """The keys in which earlier jobs may have left an element for a blocked client."""
         self.has_seen_push = False
         """Whether a job has read a key that an earlier job filled, and a blocked client should see first."""
@@ -389,8 +392,14 @@ class Workspace:
     def end_job(self) -> None:
         """After a script or transaction, note its footprint, and new keys that blocked clients may want."""
         engine = self.engine
+        for key, awaited in self._appended.items():
+            self.has_seen_push |= not are_kept(awaited, engine.get(key_slot(key), key), self._context.now_ms)
         for key in self._filling:
             record = engine.get(key_slot(key), key) if key in engine.stored else None
+            if record and type_of(record) == STREAM and key not in self._appended:
+                added = appended(engine.stored[key], record)
+                if added.entries > 0 and are_kept(added, record, self._context.now_ms):
+                    self._appended[key] = added
             if record and (_may_have_consumers(record) or not _has_type_of(engine.stored[key], record)):
                 self._filled.add(key)
         self._filling.clear()

@@ -741,3 +741,77 @@ def test_a_client_that_has_left_the_other_end_delays_no_push(served):
     post(pusher, "LPUSH b 1|LPUSH b 2")
     served.run(20)
     assert (len(pusher.messages()), wake()) == (2, 1)
+
+
+READS = ["XREAD BLOCK 0 STREAMS b $", "XREADGROUP GROUP g one BLOCK 0 STREAMS b >"]
+ADD = "XADD b * job first"
+REMOVALS = [
+    "XADD b MAXLEN 1 * job second",
+    "XADD b MINID 99999999999999 * job second",
+    "XADD b * job second|XADD b MAXLEN 2 * job third",
+    "XTRIM b MAXLEN 0",
+    "XDEL b 1 99999999999999",
+    "XDELEX b IDS 1 99999999999999",
+    "DEL b",
+    "DEL a b",
+    "SET b text",
+    "RENAME b {b}2",
+    "RENAME b c",
+    "PEXPIRE b 1",
+    "PEXPIREAT b 1",
+    "FLUSHALL",
+    "MULTI|XTRIM b MAXLEN 0|EXEC",
+    "MULTI|XADD b MAXLEN 1 * job second|INCR a|EXEC",
+    f"{CALL} xtrim 0 MAXLEN 0",
+    f"{CALL} xadd 0 MAXLEN 1 * job second",
+    "EVAL redis.call('incr',KEYS[2])redis.call('del',KEYS[1]) 2 b a",
+]
+
+
+def block_reader(site, client, read):
+    pipeline(client, "DEL a b", "XADD b 1-1 job old", "XGROUP CREATE b g $")
+    post(client, read)
+    site.run(40)
+
+
+@pytest.mark.slow
+@checks(request_rules.ENTRY_KEPT_FOR_READER)
+@pytest.mark.parametrize("read", [*READS, "XREAD BLOCK 0 STREAMS a b $ $"])
+@pytest.mark.parametrize("add", [ADD, f"{CALL} xadd 0 * job first"], ids=["plain", "script"])
+def test_a_blocked_reader_gets_the_next_entry_whatever_follows(site, clients, read, add):
+    """In the pipeline of the XADD, which goes to another node each time."""
+    for number, removal in enumerate(REMOVALS):
+        reader, writer = site.client(1 + number % 3), clients[number // 3 % 3]
+        block_reader(site, reader, read)
+        lines = f"{add.replace('*', '99999999999999') if 'XDEL' in removal else add}|{removal}"
+        post(writer, lines)
+        assert "ERR" not in str(last_reply(writer, lines)), removal
+        site.run(40)
+        assert "first" in str(reader.messages()), removal
+
+
+@checks(request_rules.ENTRY_KEPT_FOR_READER)
+@pytest.mark.parametrize("read", READS)
+def test_only_a_removal_waits_for_a_woken_reader(site, clients, monkeypatch, read):
+    reader, writer, other = clients
+    block_reader(site, reader, read)
+    harmless = [ADD, ADD, "XADD b MAXLEN 3 * job 3", "XADD b MAXLEN ~ 1000 * job 4", "XADD b MINID 1 * job 5"]
+    if read == READS[0]:
+        harmless += ["XLEN b", "XTRIM b MAXLEN 5", "XDEL b 1-1", "EXPIRE b 60", f"{CALL} xtrim 0 MAXLEN 9"]
+    with monkeypatch.context() as patch:
+        patch.setattr(BlockedClient, "_try", never_sent)
+        began_ms = site.cluster.nodes[1].api.now_ms()
+        pipeline(writer, *harmless)
+        assert site.cluster.nodes[1].api.now_ms() - began_ms < RESERVED_MS_MAX / 2
+        post(other, "XADD b MAXLEN 5 * job 6")
+        site.run(40)
+        assert not other.read()
+    assert other.next()
+
+
+def test_a_reader_of_the_last_entry_gets_the_first_that_comes(site, clients):
+    reader, writer, _ = clients
+    post(reader, "XREAD BLOCK 0 STREAMS b +")
+    site.run(40)
+    pipeline(writer, ADD, "XADD b * job second")
+    assert "first" in str(reader.next())
