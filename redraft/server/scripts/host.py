@@ -195,6 +195,7 @@ class ScriptHost(Host[Job]):
     def _publish(self, words: list[bytes], proto: int) -> bytes:
         messages, publish = self._workspace.messages, self._caller.publish
         rank = messages.count = messages.count + 1
+        messages.topics[words[0].lower() == b"spublish", words[1]] = None
         self._after_commit(lambda: publish(words, messages.stamp, rank), words)
         return self._caller.execute_local(words, proto)
 

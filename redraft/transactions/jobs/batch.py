@@ -494,6 +494,9 @@ class Batch(Generic[JobT]):
         attempt.expect_messages(workspace)
         attempt.author = workspace.authors.of_commit() if workspace.authors else 0
         jobs, differ = pending.jobs[: len(outcomes)], self._context.quorums.differ
+        if workspace.messages.count:
+            for origin in {node.node_id, *(each.receipt.origin for each in delegations_of(jobs))}:
+                node.publications.expect(origin)
         if differ:
             self._choice.check_keys(tries, attempt, workspace, jobs)
         if not pending.fill_receipts(tries, workspace, outcomes):
@@ -509,6 +512,11 @@ class Batch(Generic[JobT]):
             if timer is not None:
                 node.scheduler.cancel_timer(timer)
 
+    def _note_failure(self, workspace: Workspace, reply: bytes) -> None:
+        """Report the messages of a commit as lost if it may have taken effect although it has failed."""
+        if workspace.messages.count and workspace.has_written and reply.startswith(b"-TIMEOUT"):
+            self._node.publications.lose(workspace.messages.topics)
+
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         """Commit and answer the jobs that have run.  Return False if they must run again."""
         pending = self._pending
@@ -523,6 +531,7 @@ class Batch(Generic[JobT]):
         except AbortError as failure:
             local = [(at, job) for at, job in enumerate(pending.jobs[: len(outcomes)]) if not job.delegation]
             pending.hand_back(delegations, Delegation.ask_for_recall)
+            self._note_failure(workspace, failure.reply)
             if len(self._failures) > failed_groups and len(outcomes) > 1:
                 return False  # A group hasn't confirmed the reads.  The next run fails only its own jobs.
             # Retry the jobs one by one to find out which is too large.

@@ -185,6 +185,8 @@ class SharedBatch(Batch[JobT]):
         failures: dict[int, _Failure] = {NO_WRITE: None}
         for decided, outcome in verdicts:
             failures |= dict.fromkeys(decided, outcome if isinstance(outcome, Exception) else None)
+            if isinstance(outcome, AbortError):
+                self._note_failure(workspace, outcome.reply)
             senders, waiting, answered, results, unanswered = waiting, [], [], [], []
             for first, jobs in senders:
                 own_writes = writes[first : first + len(jobs)]

@@ -149,6 +149,7 @@ class Messages:
 
     def __init__(self) -> None:
         self.count = 0
+        self.topics: dict[tuple[bool, bytes], None] = {}
         self.stamp: Stamp | None = None
 
 
