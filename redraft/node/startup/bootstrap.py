@@ -24,7 +24,13 @@ from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
-from redraft.commands.gates import ADDRESS_CHANGES, GATHERED_FOUNDING, LOCATED_FOUNDING, SIBLING_PROCESSES
+from redraft.commands.gates import (
+    ADDRESS_CHANGES,
+    GATHERED_FOUNDING,
+    GENERATED_SECRET,
+    LOCATED_FOUNDING,
+    SIBLING_PROCESSES,
+)
 from redraft.node.startup.data_directory import DataDirectory, PeerStart
 from redraft.node.startup.directory_layout import DUPLICATE
 from redraft.node.startup.identity_file import GATHERED_FORMAT, MemberRecord
@@ -270,6 +276,12 @@ class Bootstrap:
             f"{peer.address} lacks the secret of {self._own.client}. Start the initial nodes of a cluster "
             "with the same requirepass and aclfile, and later nodes with --join.",
         )
+
+    def trusts_refusal(self, key: bytes | None) -> bool:
+        """Return whether to act on a refusal that has proved `key`, or that has no valid proof (None)."""
+        if not self.is_formed or self.known_members.semantics < GENERATED_SECRET:
+            return True
+        return bool(key) if self._secret else key is not None
 
     def _check_member_of_any_cluster(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
         """Check an existing cluster's member on behalf of a new node with `auto_join`.

@@ -18,7 +18,8 @@ sends anything else is closed without a reply.
 
 The role is "dialer" or "acceptor", so a proof can't be replayed, reflected or altered.  The channel binding
 is the dialer's TLS Finished message, or empty without TLS.  It keeps another holder of a certificate from the
-same CA, such as a client, from relaying the handshake and reading what follows.
+same CA, such as a client, from relaying the handshake and reading what follows.  A node that refuses an
+authenticated peer adds a MAC with the role "refuser", and with the kind in place of the descriptor.
 
 Without a configured secret, the key is empty, and the dialer adds a MAC for each generated secret that it has
 (`redraft.node.control.cluster_users`).  The acceptor answers with the best key that both have.  If that is
@@ -255,11 +256,12 @@ class Admitted(msgspec.Struct, frozen=True, tag_field="type", tag="admitted"):
     join_info: bytes = msgspec.field(name="charter")
 
 
-class Refused(msgspec.Struct, frozen=True, tag_field="type", tag="refused"):
+class Refused(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="type", tag="refused"):
     """The sender refuses the peer and closes the connection."""
 
     kind: Annotated[str, Meta(max_length=40)]
     reason: Reason
+    mac: bytes = b""
 
 
 HandshakeMessage: TypeAlias = Hello | Challenge | Proof | Welcome | Admitted | Refused
@@ -277,20 +279,22 @@ _descriptor: Final = msgspec.msgpack.Decoder(NodeDescriptor)
 class LocalRefusalError(PeerRefusedError):
     """This node rejects the peer.  `frame` is the reply to send, or empty after a protocol violation."""
 
-    def __init__(self, refusal: Refusal | None, sentence: str = "") -> None:
+    def __init__(self, refusal: Refusal | None, sentence: str = "", mac: bytes = b"") -> None:
         super().__init__(refusal.reason if refusal else sentence)
         self.kind = refusal.kind if refusal else ""
         self.frame = (
-            _encode(Refused(refusal.kind, refusal.reason[:REASON_CHARACTERS_MAX])) if refusal else b""
+            _encode(Refused(refusal.kind, refusal.reason[:REASON_CHARACTERS_MAX], mac)) if refusal else b""
         )
 
 
 class RemoteRefusalError(PeerRefusedError):
     """The peer rejects this node.  Its reason is untrusted, so control characters are replaced."""
 
-    def __init__(self, refusal: Refusal) -> None:
+    def __init__(self, refusal: Refusal, mac: bytes = b"") -> None:
         super().__init__("".join(each if each.isprintable() else "?" for each in refusal.reason))
-        self.kind = refusal.kind
+        self.kind, self.mac = refusal.kind, mac
+        self.key: bytes | None = None
+        """The key that the acceptor has proved with its refusal, if any.  A stranger's is empty."""
 
 
 class HandshakeConfig(NamedTuple):
@@ -357,11 +361,19 @@ def dialer_handshake(config: HandshakeConfig, purpose: Purpose) -> HandshakeStep
         if purpose == Purpose.JOIN and not config.secret and len(each) <= JOIN_PASSWORD_BYTES_MAX
     )
     answer = yield _encode(Proof(purpose, descriptor, mac, tuple(other_macs), passwords[:JOIN_PASSWORDS_MAX]))
-    proof = _decode(answer, Proof)
+    try:
+        proof = _decode(answer, Proof)
+    except RemoteRefusalError as error:
+        for key in keys:
+            if hmac.compare_digest(
+                error.mac, transcript._replace(secret=key).refusal_mac(purpose, error.kind)
+            ):
+                error.key = key
+        raise
     if proof.purpose != purpose:
         raise LocalRefusalError(None, "the peer replied for another purpose")
     transcript = transcript.with_key_of(b"acceptor", proof, keys)
-    peer = _checked_peer(config, proof, is_stranger=not transcript.secret)
+    peer = _checked_peer(config, proof, transcript)
     return HandshakeResult(peer, purpose, transcript.keys(b"dialer", b"acceptor"))
 
 
@@ -380,7 +392,7 @@ def acceptor_handshake(config: HandshakeConfig) -> HandshakeSteps:
     proof = _decode((yield _encode(Challenge(version, nonce))), Proof)
     others = filter(None, (_other_form(config.secret), config.other_secret, _other_form(config.other_secret)))
     transcript = transcript.with_key_of(b"dialer", proof, (*config.secrets, *others))
-    peer = _checked_peer(config, proof, is_stranger=not transcript.secret)
+    peer = _checked_peer(config, proof, transcript)
     descriptor = _encoder.encode(config.descriptor())
     answer = yield _encode(
         Proof(proof.purpose, descriptor, transcript.mac(b"acceptor", proof.purpose, descriptor))
@@ -432,6 +444,9 @@ class _Transcript(NamedTuple):
         authenticated = fixed + self.channel_binding + purpose.encode() + b"\0" + descriptor
         return hmac.digest(self.secret, authenticated, "sha256")
 
+    def refusal_mac(self, purpose: Purpose, kind: str) -> bytes:
+        return self.mac(b"refuser", purpose, kind.encode())
+
     def keys(self, own_role: bytes, other_role: bytes) -> SessionKeys:
         if not self.channel_binding:
             return NO_KEYS
@@ -468,17 +483,17 @@ def _other_form(secret: bytes) -> bytes:
     return secret and BOM_UTF8 + secret
 
 
-def _checked_peer(config: HandshakeConfig, proof: Proof, *, is_stranger: bool) -> NodeDescriptor:
+def _checked_peer(config: HandshakeConfig, proof: Proof, transcript: _Transcript) -> NodeDescriptor:
     """Return the descriptor in a verified proof, or raise LocalRefusalError if the peer isn't accepted."""
     try:
         peer = _descriptor.decode(proof.descriptor)
     except msgspec.MsgspecError as error:
         raise LocalRefusalError(None, f"its node descriptor is invalid: {error}") from None
     refusal = config.check_peer(peer, proof.purpose)
-    if refusal is None and is_stranger:
+    if refusal is None and not transcript.secret:
         refusal = config.check_stranger(peer, proof.purpose)
     if refusal is not None:
-        raise LocalRefusalError(refusal)
+        raise LocalRefusalError(refusal, mac=transcript.refusal_mac(proof.purpose, refusal.kind))
     return peer
 
 
@@ -498,7 +513,7 @@ def _decode(frame: bytes, expected: type[ExpectedT]) -> ExpectedT:
     except msgspec.MsgspecError:
         raise LocalRefusalError(None, "it does not use redraft's peer protocol") from None
     if isinstance(message, Refused):
-        raise RemoteRefusalError(Refusal(message.kind, message.reason))
+        raise RemoteRefusalError(Refusal(message.kind, message.reason), message.mac)
     if not isinstance(message, expected):
         raise LocalRefusalError(None, f"it sent {type(message).__name__} instead of {expected.__name__}")
     return message

@@ -19,6 +19,7 @@ Invariants:
 - `on_down` is called for every `on_up`, before the next `on_up` for the same node.
 - The node that dialed a link also dials its keepalive connection.
 - A link that doesn't match the `tls_cluster` setting is closed and redialed.
+- Anybody can listen on a stopped member's port, so a final refusal that isn't trusted is only a failed dial.
 
 In a large cluster, first contacts and retries are spread out (DIAL_SPACING_MS).  A thousand simultaneous
 handshakes would keep evicting each other (`contacts.HANDSHAKES_MAX`) or timing out together.
@@ -94,6 +95,7 @@ class Membership(Protocol):
     def check_peer(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None: ...
     def check_stranger(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None: ...
     def generated_secrets(self) -> tuple[bytes, ...]: ...
+    def trusts_refusal(self, key: bytes | None) -> bool: ...
 
     def peer_seen(self, peer: NodeDescriptor, ip: str) -> bool:
         """Record the descriptor and address of an accepted node.  Returns whether that changed anything."""
@@ -402,6 +404,9 @@ class Peers:
         try:
             result, connection = await self._contacts.dial(name, host, port, purpose, offers_link=offers_link)
         except RemoteRefusalError as error:
+            if error.kind in FINAL_REFUSALS and not self._membership.trusts_refusal(error.key):
+                self._contacts.log_once(f"the refusal by {name}", "ignoring", "it lacks the cluster's secret")
+                raise PeerRefusedError(str(error)) from None
             if error.kind == RefusalKind.OLDER_COPY:
                 self._membership.mark_older_copy()
             if error.kind == RefusalKind.DUPLICATE:

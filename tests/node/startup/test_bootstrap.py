@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_addresses
 from redraft.base.errors import DirectoryError
+from redraft.commands.gates import GENERATED_SECRET
 from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_6
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
@@ -517,3 +518,13 @@ def test_founders_have_loaded_their_groups_although_a_label_changed(start: Start
         topology = node.initial_cluster.topology
         assert topology.nodes[1].locality == ("zone=b" if rounds == 1 else "zone=a")
         assert loaded[number] == [each.voters for each in topology.groups if number in each.voters]
+
+
+@pytest.mark.parametrize("secret", ["", "derived"])
+def test_member_trusts_only_proven_refusals_once_its_cluster_has_switched(start: Start, secret: str) -> None:
+    """Nodes of 0.9 send no proof, and the empty key is enough only for a node that demands no other."""
+    node = start(0, cluster=THREE[:1], founding_secret=secret)
+    node.known_members.semantics = GENERATED_SECRET - 1
+    assert node.trusts_refusal(None)
+    node.known_members.semantics = GENERATED_SECRET
+    assert [node.trusts_refusal(key) for key in (None, b"", b"derived")] == [False, not secret, True]

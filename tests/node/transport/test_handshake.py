@@ -228,6 +228,30 @@ def test_handshake_sends_the_reason_of_a_refusal(refuser: str) -> None:
     assert run.refusal() == (refuser, RefusalKind.WIPED)
 
 
+@checks(cluster_rules.PEERS_AUTHENTICATE)
+@pytest.mark.parametrize("shared", [SECRET, b""])
+def test_refusal_proves_a_key_only_for_its_kind_and_its_handshake(shared: bytes) -> None:
+    one = config(1, b"")._replace(generated_secrets=lambda: (SECRET,))
+    two = config(2, shared, lambda *_: Refusal(RefusalKind.NOT_READY, "Wait."))
+
+    def proved(*, is_replayed: bool = False, **change: object) -> bytes | None:
+        dialer, acceptor = dialer_handshake(one, Purpose.LINK), acceptor_handshake(two)
+        next(acceptor)
+        challenge = acceptor.send(next(dialer)[4:])[4:]
+        with pytest.raises(LocalRefusalError) as sent:
+            acceptor.send(dialer.send(challenge)[4:])
+        if is_replayed:
+            next(dialer := dialer_handshake(one, Purpose.LINK))
+            dialer.send(challenge)
+        refused = msgspec.structs.replace(handshake._message.decode(sent.value.frame[4:]), **change)
+        with pytest.raises(RemoteRefusalError) as received:
+            dialer.send(handshake._encode(refused)[4:])
+        return received.value.key
+
+    assert proved() == shared
+    assert proved(kind="removed") is proved(mac=b"") is proved(is_replayed=True) is None
+
+
 @pytest.mark.parametrize(("oldest", "newest"), [(7, 9), (1, 1)])
 def test_handshake_refuses_incompatible_versions(
     monkeypatch: pytest.MonkeyPatch, oldest: int, newest: int

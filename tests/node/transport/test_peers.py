@@ -16,7 +16,9 @@ from redraft.base.address import Address
 from redraft.base.errors import AddressError, PeerRefusedError, RemovedError
 from redraft.node.transport import contacts, handshake_io, peers
 from redraft.node.transport.handshake import (
+    LENGTH,
     Admitted,
+    LocalRefusalError,
     NodeDescriptor,
     Purpose,
     Refusal,
@@ -272,6 +274,28 @@ async def test_peers_tell_a_node_that_it_was_removed(removed: int) -> None:
         nursery.start_soon(other.keep_linked)
         with pytest.RaisesGroup(pytest.RaisesExc(RemovedError, match=r"You were removed\.")):
             await gone.keep_linked(other)
+        nursery.cancel_scope.cancel()
+
+
+@checks(cluster_rules.PEERS_AUTHENTICATE)
+@pytest.mark.parametrize("kind", peers.FINAL_REFUSALS)
+async def test_peers_keep_dialing_after_a_refusal_without_proof(kind: RefusalKind) -> None:
+    """Another process has the port of a stopped member."""
+    dials = []
+
+    async def refuse(stream: trio.SocketStream) -> None:
+        dials.append(await stream.receive_some(LENGTH.size))
+        await stream.send_all(LocalRefusalError(Refusal(kind, "Go away.")).frame)
+        async for _ in stream:
+            pass
+
+    async with process(1) as one, trio.open_nursery() as nursery:
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        nursery.start_soon(trio.serve_listeners, refuse, listeners)
+        port = listeners[0].socket.getsockname()[1]
+        nursery.start_soon(one.keep_linked, Member(2, f"{2:040x}", "127.0.0.1", 2, 1, 1, port))
+        await until(lambda: len(dials) >= 2)
+        assert not one.membership.is_older_copy
         nursery.cancel_scope.cancel()
 
 

@@ -63,6 +63,9 @@ class Membership:
     def generated_secrets(self) -> tuple[bytes, ...]:
         return ()
 
+    def trusts_refusal(self, key: bytes | None) -> bool:
+        return key is not None
+
     def last_ip(self, _hex_id: str) -> str:
         return self.ip
 
