@@ -48,7 +48,7 @@ jobs:
         run: |
           image=redraft:$GITHUB_SHA-$ARCHITECTURE
           docker build --pull --tag "$image" .
-          docker run --detach --network none --name node "$image"
+          docker run --detach --network none --env REDRAFT_PROTECTED_MODE=no --name node "$image"
           docker exec node python -c "$(cat tests/deploy/smoke.py)" 6379 || { docker logs node; exit 1; }
           docker save --output "dist/redraft-image-$ARCHITECTURE.tar" "$image"
       - run: sha256sum redraft-* >"SHA256SUMS-$ARCHITECTURE"
