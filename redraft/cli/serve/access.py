@@ -32,7 +32,9 @@ from redraft.node.startup.data_directory import DataDirectory, explaining_errors
 from redraft.node.startup.directory_layout import APPLIED_USERS, GENERATED_SECRET
 from redraft.node.startup.startup_state import AccessSettings
 from redraft.node.transport.handshake import BootstrapStage, Knows, Refusal, RefusalKind
-from redraft.topology.users import DEFAULT_USER, INITIAL_ACL, AclRecord
+from redraft.topology.machines import machine_of
+from redraft.topology.records import Topology
+from redraft.topology.users import DEFAULT_USER, INITIAL_ACL
 
 GUESS_PAUSE_S: Final = 1.0
 """How long a member checks no passwords of joining nodes after one has failed."""
@@ -57,10 +59,10 @@ class Access:
             with explaining_errors(directory.path):
                 self._record.unlink(missing_ok=True)
 
-    def settings(self, acl: AclRecord, local_password: bytes) -> AccessSettings:
-        """Return the settings of the node, now that it is a member whose last known users are `acl`."""
+    def settings(self, topology: Topology, local_password: bytes) -> AccessSettings:
+        """Return the settings of the node, now that it is a member that last knew `topology`."""
         config, identity = self._config, self._directory.identity
-        applied = self._applied(acl)
+        applied = self._applied(topology)
         return AccessSettings(
             identity.protected or config.needs_protection,
             identity.founded_with_users,
@@ -73,14 +75,14 @@ class Access:
             self._directory.save_secret,
         )
 
-    def _applied(self, acl: AclRecord) -> Users:
+    def _applied(self, topology: Topology) -> Users:
         """Return the configured users that count as applied, and make sure that they are recorded."""
         with explaining_errors(self._directory.path):
             applied = recorded = read_applied(self._record)
         if self.users is None:
             applied = {}  # The cluster keeps its users, and the settings apply again if they return.
         elif applied is None:
-            applied = self._first_record(self.users, acl)
+            applied = self._first_record(self.users, topology)
         if applied != recorded:
             try:
                 save_applied(self._record, applied)
@@ -88,12 +90,16 @@ class Access:
                 log.warning("%s can't be written: %s", self._record, error.strerror or error)
         return applied
 
-    def _first_record(self, users: Users, acl: AclRecord) -> Users:
+    def _first_record(self, users: Users, topology: Topology) -> Users:
         """Return what counts as applied at a node's first start, and at its first after release 0.9."""
-        identity, present = self._directory.identity, {user.name: user for user in acl.users}
+        identity, acl = self._directory.identity, topology.acl
+        present = {user.name: user for user in acl.users}
         if identity.founded_with_users and not acl.version:
             return users
-        if identity.founded_with_users and acl.version == 1 and not (self._is_new or identity.restored):
+        # A machine that has joined may always have had other settings, such as only a password.
+        is_founder = machine_of(topology, identity.member_id) in {each.hex_id for each in identity.members}
+        has_first_users = identity.founded_with_users and acl.version == 1 and not identity.restored
+        if is_founder and has_first_users and not self._is_new:
             return present  # The users are still those that the founders were configured with.
         needs_password = not User(users[DEFAULT_USER]).needs_no_password
         return {} if needs_password and User(present[DEFAULT_USER]).needs_no_password else users

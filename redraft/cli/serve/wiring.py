@@ -179,7 +179,7 @@ async def _serve_as_one_node(
                     node_log,
                     store,
                     storage,
-                    access.settings(bootstrap.known_members.topology.acl, password),
+                    access.settings(bootstrap.known_members.topology, password),
                     readers,
                     crash_marker,
                 )
