@@ -217,8 +217,6 @@ class Search:
     def _check_features(self, definition: Definition, old: Definition | None) -> None:
         if any(isinstance(field, GeoField) for field in definition.fields):
             self._require_upgrade(b"a GEO field")
-        if SKIP_SCAN in definition.options:
-            self._require_upgrade(SKIP_SCAN)
         if definition.filter is not None:
             self._require_upgrade(b"FT.CREATE with FILTER")
             if filter_inputs(definition) != filter_inputs(old or definition):

@@ -8,7 +8,7 @@ from typing import Any, Final
 from redraft.base.limits import MIB
 from redraft.commands.reply import array, bulk, double, integer, mapping
 from redraft.search.model.schema import Definition, Field, NumericField, TagField, TextField, VectorField
-from redraft.search.model.schema_parser import flags_of, type_of
+from redraft.search.model.schema_parser import flags_of, options_of, type_of
 from redraft.search.model.selection import Figures
 
 _SHOWN_TUNING: Final[dict[str, dict[bytes, bytes]]] = {
@@ -37,7 +37,7 @@ def info_reply(definition: Definition, figures: Figures, proto: int) -> bytes:
     failed_key, failure = figures.last_failure
     info = {
         "index_name": definition.name,
-        "index_options": definition.options,
+        "index_options": options_of(definition),
         "index_definition": {
             "key_type": "JSON" if definition.on_json else "HASH",
             "prefixes": definition.prefixes,

@@ -59,7 +59,7 @@ SEARCH: tuple[Command, ...] = (
     _search("ft.config", -2, summary="Manages the settings of search", subcommands=_CONFIG),
     _write("ft.create", -2, summary="Creates an index over hashes or JSON documents",
            usage="index-name [ON <HASH|JSON>] [PREFIX count prefix [prefix ...]] [LANGUAGE language] "
-                 "[FILTER filter] [SKIPINITIALSCAN] "
+                 "[FILTER filter] "
                  f"[SCORE score] [SCORE_FIELD field] [STOPWORDS count [word [word ...]]] SCHEMA {_FIELDS}",
            audit=WITH_ARGUMENTS),
     _search("ft.cursor", -2, summary="Manages the cursors of aggregations",

@@ -266,6 +266,7 @@ class Evaluation:
             numbers,
             lambda clause: self._match(clause, rows),
             self._pause,
+            counts_repeats=b"NOFREQS" not in index.definition.options,
         )
         self._pause()
         return scores * np.frombuffer(index.scores)[numbers] if index.has_scores else scores

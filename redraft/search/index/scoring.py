@@ -96,6 +96,8 @@ def scores(
     rows: NDArray[Any],
     match: Callable[[Clause], BitMap],
     pause: Callable[[], None],
+    *,
+    counts_repeats: bool,
 ) -> NDArray[Any]:
     """Return the query's score for each of the ascending `rows`, before document scores are factored in."""
     if scorer == "DOCSCORE":
@@ -110,7 +112,7 @@ def scores(
         for start in range(0, len(found), SCORED_ROWS):
             block = found[start : start + SCORED_ROWS]
             numbers, frequency = np.asarray(block.to_array()), np.ones(len(block))
-            for bit, postings in list(texts.stored.frequency_bits.items()):
+            for bit, postings in list(texts.stored.frequency_bits.items()) if counts_repeats else ():
                 if not isinstance(term, Tags) and (repeated := texts.rows_in(postings, term) & block):
                     frequency[numbers.searchsorted(repeated.to_array())] += 1 << bit
             length, top = _at(texts.stored.lengths, numbers), _at(texts.stored.top_frequencies, numbers)

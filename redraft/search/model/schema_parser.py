@@ -43,9 +43,9 @@ _INDEX_OPTIONS: Final[_Options] = {
     ),
 }
 SKIP_SCAN: Final = b"SKIPINITIALSCAN"
-"""This option skips nothing, because a replica that rebuilds an index can't tell which keys are older."""
-_INDEX_FLAGS: Final = (b"NOFREQS", b"NOFIELDS", b"NOOFFSETS", b"NOHL", b"MAXTEXTFIELDS", SKIP_SCAN)
-_UNSUPPORTED: Final = (b"LANGUAGE_FIELD", b"PAYLOAD_FIELD", b"TEMPORARY")
+"""A replica that rebuilds an index can't tell which keys are older.  Until release 0.9, this was ignored."""
+_INDEX_FLAGS: Final = (b"NOFREQS", b"NOFIELDS", b"NOOFFSETS", b"NOHL", b"MAXTEXTFIELDS")
+_UNSUPPORTED: Final = (b"LANGUAGE_FIELD", b"PAYLOAD_FIELD", SKIP_SCAN, b"TEMPORARY")
 _FIELD_FLAGS: Final = {
     b"CASESENSITIVE": ("is_case_sensitive", True),
     b"SORTABLE": ("is_sortable", True),
@@ -109,7 +109,6 @@ def parse_create(words: Sequence[bytes]) -> Definition:
 def parse_alter(definition: Definition, words: Sequence[bytes]) -> Definition:
     """Return `definition` with the fields that an FT.ALTER command adds, or raise CommandError."""
     arguments = Arguments(words[2:])
-    arguments.accept(SKIP_SCAN)
     if arguments.keyword() != b"SCHEMA" or arguments.keyword() != b"ADD":
         raise arguments.unknown(_UNSUPPORTED)
     return _with_fields(definition, arguments)
@@ -190,11 +189,16 @@ def flags_of(field: Field) -> list[bytes]:
     return [flag for flag, (name, value) in _FIELD_FLAGS.items() if getattr(field, name, None) is value]
 
 
+def options_of(definition: Definition) -> list[bytes]:
+    """Return the flags that are in effect for an index."""
+    return [each for each in definition.options if each != SKIP_SCAN]
+
+
 def create_words(definition: Definition) -> list[bytes]:
     """Return the whole FT.CREATE command for a definition.  Its aliases need commands of their own."""
     words = [b"FT.CREATE", definition.name, b"ON", b"JSON" if definition.on_json else b"HASH"]
     words += (b"PREFIX", *_counted(definition.prefixes), b"LANGUAGE", definition.language.encode())
-    words += (b"SCORE", b"%r" % definition.score, *definition.options)
+    words += (b"SCORE", b"%r" % definition.score, *options_of(definition))
     if definition.filter is not None:
         words += (b"FILTER", definition.filter)
     if definition.score_field is not None:

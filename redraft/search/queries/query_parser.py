@@ -126,7 +126,7 @@ class QueryParser(Struct):
             return self._clause(last, names, depth + 1)
         if rule == "with":
             clause = self._clause(first, scope, depth + 1)
-            return clause and self._with(clause, _attributes(self._tokens[last.value]))
+            return clause and self._allowed(self._with(clause, _attributes(self._tokens[last.value])))
         parts = [part for child in tree.children if (part := self._clause(child, scope, depth + 1))]
         if not parts:
             return None
@@ -134,7 +134,16 @@ class QueryParser(Struct):
             return Not(parts[0]) if rule == "not" else Maybe(parts[0])
         if len(parts) == 1:
             return parts[0]
-        return And(tuple(parts), self.slop, self.in_order) if rule == "all" else Or(tuple(parts))
+        return (
+            self._allowed(And(tuple(parts), self.slop, self.in_order)) if rule == "all" else Or(tuple(parts))
+        )
+
+    def _allowed(self, clause: Clause) -> Clause:
+        """Return a clause, unless it needs the positions of words and the index has NOOFFSETS."""
+        is_positional = isinstance(clause, And) and (clause.slop is not None or clause.in_order)
+        if is_positional and b"NOOFFSETS" in self.definition.options:
+            raise CommandError("Cannot use a phrase, SLOP or INORDER on an index with NOOFFSETS")
+        return clause
 
     def _condition(self, token: re.Match[str], scope: Collection[bytes] | None) -> Clause | None:
         match token.lastgroup:
@@ -213,6 +222,10 @@ class QueryParser(Struct):
             for field in self.definition.fields
             if isinstance(field, TextField) and (scope is None or field.name in scope)
         ]
+        if b"NOFIELDS" in self.definition.options and (
+            0 < len(fields) < sum(isinstance(field, TextField) for field in self.definition.fields)
+        ):
+            raise CommandError("Cannot search only some text fields of an index with NOFIELDS")
         names, text = tuple(field.name for field in fields), token[token.lastgroup or 0]
         size = sum(map(len, names))  # Every term repeats the field names on the wire.
         self._count(0, size)
@@ -226,7 +239,9 @@ class QueryParser(Struct):
             for words in split(text[1:-1], stop_words, self.pause):
                 self._count(len(words), len(words) * size)
                 terms += [Term(names, Word(word)) for word in words]
-            return And(tuple(terms), 0, in_order=True) if len(terms) > 1 else next(iter(terms), _NOTHING)
+            if len(terms) > 1:
+                return self._allowed(And(tuple(terms), 0, in_order=True))
+            return next(iter(terms), _NOTHING)
         if not (word := "" if token.lastgroup == "PHRASE" else fold(self._value(text))):
             _require_empty(fields)
         if word in stop_words and text[0] != "$":

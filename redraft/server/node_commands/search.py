@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
 _SETTINGS: Final = {b"DEFAULT_DIALECT": "search-default-dialect", b"TIMEOUT": "search-timeout"}
 """Maps the options of FT.CONFIG that can change to their names in CONFIG."""
-_IGNORED: Final = (b"MAXEXPANSIONS", b"MAXPREFIXEXPANSIONS")
-"""The limits of patterns in Redis.  They have no meaning here, because a pattern finds all its words."""
 _FIXED: Final = {
     b"DEFAULT_SCORER": "BM25STD",
     b"MAXSEARCHRESULTS": str(RESULTS_MAX),
@@ -129,8 +127,6 @@ def _config_set(connection: Session, args: list[bytes]) -> Value | Reply:
         return config.SUBCOMMANDS[b"set"](connection, [b"CONFIG", b"SET", _SETTINGS[name].encode(), args[3]])
     if name in _FIXED:
         arguments.choice([_FIXED[name]])
-    elif name in _IGNORED:
-        arguments.integer(1)
     else:
         raise unsupported(b"The option " + name)
     return OK
