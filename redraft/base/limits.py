@@ -175,6 +175,8 @@ TRANSACTION_BYTES_MAX: Final[Local] = 64 * MIB
 """The limit on the bytes that MULTI queues or WATCH watches, since a transaction becomes one log entry."""
 TRANSACTION_COMMANDS_MAX: Final = 128 * KIB
 """The maximum number of commands in a transaction, all of which are applied without yielding."""
+LOCKED_QUERIES_MS_MAX: Final = 2000
+"""How long a transaction's search queries may keep all keys locked.  It is half of `leader_wait_ms`."""
 
 # ---- replies ----
 # A client must read its replies before more are produced.  A single reply may exceed these limits.

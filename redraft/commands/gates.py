@@ -417,3 +417,5 @@ GENERATED_SECRET: Final[Peers] = RELEASE_0_10
 """A change of users can carry a secret for the nodes of a cluster that has no configured one."""
 ONE_SERVER: Final[Peers] = RELEASE_0_10
 """Nodes share settings, monitors and the figures of INFO, and answer a peer's command with its errors."""
+WHOLE_READS: Final[Peers] = RELEASE_0_10
+"""A group says whether any key was written after an entry, and lists its keys as of an entry."""

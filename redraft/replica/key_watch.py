@@ -44,7 +44,7 @@ class KeyWatch:
 
         The consumer fills this in, because an import of members does not name their key.
         """
-        self._mark = applier.applied_index
+        self._mark = self._written = applier.applied_index
         self._recorder = recorder_of(self.keyspace)
         self._recorder.watch(self, prefixes)
 
@@ -66,6 +66,7 @@ class KeyWatch:
         else:
             self.keys |= stale
         if stale:
+            self._written = self.keyspace.index
             self._on_stale()
 
     def on_slots(self, slots: Collection[int]) -> None:
@@ -95,6 +96,10 @@ class KeyWatch:
     def is_marked_after(self, index: int) -> bool:
         """Return whether a cross-group transaction may have written watched keys after entry `index`."""
         return self._mark > index
+
+    def may_differ_from(self, index: int) -> bool:
+        """Return whether any watched key may have changed after entry `index`, or is about to."""
+        return max(self._mark, self._written) > index or self.is_locked()
 
     def is_locked(self) -> bool:
         """Return whether a prepared cross-group transaction has locked a watched key.

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 from msgspec import msgpack
@@ -16,8 +17,7 @@ from redraft.base.denial import ANY_TYPE, IndexedPrefixes
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.questions import Answer
-from redraft.node.runtime.scheduler import Event, Task
+from redraft.node.runtime.scheduler import Task
 from redraft.replica.stored_scripts import INDEXES
 from redraft.search.model.limits import DEFINITION_BYTES_MAX, DEFINITIONS_BYTES_MAX
 from redraft.search.model.schema import Definition
@@ -64,19 +64,36 @@ class IndexCatalog(VersionedHash[Definition]):
 
         node.index_files.keep_only(is_wanted)
 
-    def drop_all(self, asked: Event[Answer] | None = None, is_due: Callable[[], bool] = lambda: True) -> None:
-        """Drop every index after a flush, if `is_due`, which may wait.  May raise CommandError.
+    def version_before_flush(self) -> float:
+        """Return the version whose indexes a flush drops if it begins now, or infinity if that is unknown.
 
-        Without indexes, a flush does not need the topology group.
+        A later index must stay, because its client may have created it after seeing the flush.
         """
-        if not (asked or self.cached or self.is_behind() or self._node.has_leader(TOPOLOGY_GROUP)):
-            return
+        if self._may_have_indexes():
+            with suppress(CommandError):
+                self.current()
+                return self.version
+        return inf
+
+    def drop_all(self, version: float = inf, is_due: Callable[[], bool] = lambda: True) -> None:
+        """Drop the indexes up to a version after a flush, if `is_due`, which may wait.
+
+        May raise CommandError.  Without indexes, a flush does not need the topology group.
+        """
+
+        def drop(definitions: dict[bytes, Definition]) -> None:
+            for name in [name for name, each in definitions.items() if each.id <= version]:
+                del definitions[name]
+
         try:
-            if self.current(asked) and is_due():
-                self.change(dict.clear)
+            if self._may_have_indexes() and (self.current() if version == inf else self.cached) and is_due():
+                self.change(drop)
         except CommandError:
             if self.cached or self.is_behind():
                 raise CommandError(INDEXES_MAY_REMAIN) from None
+
+    def _may_have_indexes(self) -> bool:
+        return bool(self.cached) or self.is_behind() or self._node.has_leader(TOPOLOGY_GROUP)
 
     def _try_refresh(self) -> None:
         with suppress(CommandError):

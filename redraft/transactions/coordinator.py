@@ -35,7 +35,7 @@ from redraft.commands.gates import (
 )
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
-from redraft.replica.request import Client, Request
+from redraft.replica.request import Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import Batches, Execute, Item
 from redraft.transactions.batching.contended_keys import ContendedKeys
@@ -140,12 +140,6 @@ class Coordinator:
         write = Transaction(self.node, self.start, [command], then, (), has_priority, is_wanted)
         write.absent, write.author = tuple(absent), author
         self.start(write)
-
-    def read_keyspace(self, command: ClientCommand, then: Then, client: Client | None = None) -> None:
-        """Execute DBSIZE or KEYS outside MULTI, where they needn't see a snapshot of all groups."""
-        transaction = Transaction(self.node, self.start, [command], then)
-        transaction.is_keyspace_read, transaction.client = True, client
-        self.start(transaction)
 
     def submit(self, request: Request) -> None:
         """Execute a bundle or pipeline of cross-group commands, which must be all reads or all writes."""
@@ -275,10 +269,7 @@ class Coordinator:
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
-        read.optimistic_tries = WRITE_TRIES if read.is_keyspace_read else READ_TRIES
-        if read.is_keyspace_read and not read.waits_for_locks:
-            node.scheduler.spawn(self._try_read, single_reads.read_keyspace, read)
-            return
+        read.optimistic_tries = READ_TRIES
         if read.slot_map is not node.group_of_slot or read.plan is None:
             read.slot_map = node.group_of_slot
             read.plan = read.make_plan()

@@ -1,66 +1,107 @@
-"""Briefly pauses cross-group transactions, for reads of all groups that keep conflicting with them.
+"""Briefly locks all keys, for reads of all groups that keep meeting writes.
 
-To begin a pause, the node joins each group's lock queue for all slots, but never takes the locks.
-Earlier transactions finish, later ones queue behind the node, and ordinary commands are unaffected.  A pause
-is only best effort, so the reads must still check for conflicts.  If the node dies, its places in the queues
-expire.
+A pause lasts only until the reads have begun, because each group then keeps their instant by itself.  It may
+end too soon, so the reads must still check that nothing has changed since the log indexes that they are
+given.  The lock is a lease, which ends if the node dies.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
 
 from msgspec import Struct, field
 
-from redraft.base.apply_format import CLAIM_MS
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Round, send_all
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
-from redraft.storage.keyspace.group_votes import TransactionId
-from redraft.topology.slots import slots_in
+from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError, decode_answer
+from redraft.storage.keyspace.group_votes import Branch
+from redraft.topology.slots import encode_ranges
 from redraft.transactions.batching.batches import Done
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
+from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.reads.single_reads import checked
+from redraft.transactions.requests.outcomes import AbortError
+from redraft.transactions.requests.split_commands import for_slots
+from redraft.transactions.requests.transaction import Retries
+
+PAUSE_MS: Final = 5.0
+"""How long a read's first pause lasts once the groups have the request.  It is checked only at ticks."""
+PAUSE_MS_MAX: Final = 500.0
+
+Slots = Mapping[int, Sequence[tuple[int, int]]]
+
+
+def served_slots(node: NodeApi) -> Slots:
+    """Return the slot ranges of each group that has any."""
+    return {group.group_id: group.slots for group in node.groups if group.slots}
+
+
+def ask_indexes(node: NodeApi, groups: Sequence[int]) -> dict[int, int]:
+    """Return the current log index of each group.  Raises AbortError, or ConflictError if one is gone."""
+    answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
+    replies = checked(answers)
+    if not all(each.is_bulk for each in answers.values()):
+        raise ConflictError
+    return {group: decode_answer(reply).index for group, reply in replies.items()}
+
+
+def lock_all(commit: Commit, slots: Slots, branches: Mapping[int, Branch]) -> Replies:
+    """Lock all keys, and return the replies to the groups' read-only branches.
+
+    No key expires while it is locked, so each group first executes RANDOMKEY, which removes expired keys.
+    """
+    parts = {
+        group: [Branch([], [], [for_slots(own, [b"RANDOMKEY"])], whole_slots=True, ranges=encode_ranges(own))]
+        for group, own in slots.items()
+    }
+    for group, branch in branches.items():
+        parts[group].append(branch)
+    return {group: replies[1:] for group, replies in commit.lock(parts).items()}
 
 
 class _Reader(Struct):
     needs_ms: float
     begun: Event[dict[int, int]] = field(default_factory=Event)
+    """Gets each group's log index, or none if the keys could not be locked."""
     answers: Round | None = None
 
 
-class TransactionPauses:
-    """Pauses cross-group transactions for a node's reads.  Concurrent reads share one pause."""
+class Pauses:
+    """Pauses all other commands for a node's reads.  Concurrent reads share one pause."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._node, self._steps = coordinator.node, coordinator.steps
         self._batches = coordinator.new_batches(self._pause)
 
     def send(self, send: Callable[[dict[int, int]], Round], needs_ms: float, until_ms: float) -> Round | None:
-        """Call `send` with each group's log index while cross-group transactions are paused.
+        """Call `send` with each group's log index while all keys are locked.
 
-        Return its result, or None if no pause begins by `until_ms`.  The pause ends when the groups have
-        answered, or about `needs_ms` after they received the request.
+        Return its result, or None if the keys stay locked by others, or no pause begins by `until_ms`.  The
+        pause ends when the groups have answered, or about `needs_ms` after they received the request.
         """
-        reader = _Reader(min(needs_ms, CLAIM_MS / 2))
+        reader = _Reader(min(needs_ms, PAUSE_MS_MAX))
         self._batches.add(None, [reader])
-        if wait(reader.begun, until_ms - self._node.now_ms()):
+        if wait(reader.begun, until_ms - self._node.now_ms()) and reader.begun.value:
             reader.answers = send(reader.begun.value)
         return reader.answers
 
     def _pause(self, readers: list[_Reader], done: Done) -> None:
-        node, steps = self._node, self._steps
-        name = TransactionId(node.node_id, node.incarnation, next(steps.numbers))
-        groups = {group.group_id: group.slots for group in node.groups if group.slots}
-        for group in sorted(groups):  # Transactions also queue in order of group id, so there is no deadlock.
-            steps.lock_waits.wait_in_queue(group, name, slots_in(groups[group]), None, shares=False)
-        asked_ms = node.now_ms()
-        answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
-        indexes = {group: decode_answer(each.reply).index for group, each in answers.items() if each.is_bulk}
+        node, slots, indexes = self._node, served_slots(self._node), {}
+        commit = Commit(self._steps, Retries(node))
+        asked_ms, commit.until_ms = node.now_ms(), node.request_clock_ms() + LOCK_WAIT_MS_MAX
+        with suppress(AbortError, ConflictError):
+            lock_all(commit, slots, {})
+            asked_ms = node.now_ms()
+            indexes = ask_indexes(node, list(slots))
         arrival_ms = node.now_ms() + (node.now_ms() - asked_ms)
         for reader in readers:
             reader.begun.set(indexes)
         for reader in readers:
             if reader.answers is not None and (left_ms := arrival_ms + reader.needs_ms - node.now_ms()) > 0:
                 wait(reader.answers, left_ms)
-        steps.send_all(dict.fromkeys(groups, (b"ABORT", name.encode())))
+        commit.release()
         done(len(readers))

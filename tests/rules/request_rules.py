@@ -361,8 +361,18 @@ QUERY_SEES_WHOLE_TRANSACTIONS = Rule(
     without_it="An answer shows half of a transaction.",
     mutations=("query-ignores-locks", "query-torn"),
 )
+QUERY_SHOWS_ONE_INSTANT = Rule(
+    "With gathered slots, a query is sent again unless the documents of all groups but one have stood still.",
+    without_it="A query sees a write, but misses one that was acknowledged before that was sent.",
+    mutations=("query-mixes-instants",),
+)
+QUEUED_QUERIES_ISOLATED = Rule(
+    "A transaction with a query confirms that no key has changed while it ran, or else locks all keys.",
+    without_it="The query sees writes that the transaction's other commands have missed.",
+    mutations=("queued-query-not-isolated",),
+)
 QUERIES_NOT_STARVED = Rule(
-    "After repeated conflicts, a query holds back new transactions.",
+    "After repeated conflicts, a query briefly locks all keys.",
     without_it="Steady transactions make every query time out.",
     mutations=("transactions-starve-query",),
 )

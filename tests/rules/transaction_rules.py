@@ -202,8 +202,8 @@ READ_LOCKS_CONFIRMED = Rule(
     mutations=("read-locks-unconfirmed",),
 )
 KEYSPACE_READS_WAIT_FOR_LOCKS = Rule(
-    "`DBSIZE` and `KEYS` wait for locked keys, and are repeated if a transaction was executed while they "
-    "ran.",
+    "`DBSIZE` and `KEYS` wait for locked keys, and are repeated if keys in several groups have changed "
+    "while they ran.",
     without_it="They miss an acknowledged `MSET`, or count a renamed key twice.",
     mutations=("keyspace-read-ignores-locks", "keyspace-read-torn"),
 )

@@ -14,6 +14,7 @@ from redraft.search.cluster import pause
 from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
+from redraft.search.model import schema_parser
 from redraft.search.model.places import geohash_of
 from redraft.search.model.query import Circle, Query
 from redraft.search.model.schema_parser import create_words, parse_create
@@ -41,30 +42,17 @@ def keys(client, query, options=""):
     return sorted(client.call("FT.SEARCH", "i", query, "NOCONTENT", *options.split())[1:])
 
 
-@pytest.mark.parametrize("written", [[], [A], [A, B, C]])
-def test_a_query_sees_the_writes_of_its_transaction(client, written):
-    writes = [f"HSET {key} n 1" for key in written]
-    replies = execute(client, CREATE, *writes, COUNT, f"EXISTS {A}", "FT.DROPINDEX i", "FT._LIST")
-    assert replies == ["OK", *[1] * len(written), [len(written)], len(written[:1]), "OK", []]
-
-
-@pytest.mark.parametrize("last", [f"DEL {B}", "EVAL return(1) 0", "FT.DROP i", "FT.CONFIG SET TIMEOUT 1"])
-def test_a_transaction_that_cannot_keep_its_order_does_nothing(client, last):
-    assert execute(client, CREATE, f"HSET {A} n 1", COUNT, last).startswith("EXECABORT")
-    assert (call(client, "DBSIZE"), call(client, "FT._LIST")) == (0, [])
-
-
-def test_a_changed_watched_key_cancels_search_commands(client):
-    call(client, f"WATCH {A}")
-    call(client, f"HSET {A} n 1")
-    assert execute(client, CREATE, COUNT) is None
-    assert call(client, "FT._LIST") == []
+@pytest.mark.parametrize("line", ["FT.DROP i", "FT.CONFIG SET TIMEOUT 1"])
+def test_some_search_commands_are_not_allowed_in_a_transaction(client, line):
+    assert execute(client, line).startswith("EXECABORT")
 
 
 def test_a_transaction_returns_long_replies_and_another_nodes_cursor(client, shared_site):
     long = "x" * 300_000
     opening = "FT.AGGREGATE i * LOAD 1 s WITHCURSOR COUNT 1"
-    cursor = execute(client, CREATE, f"HSET {A} s a", f"HSET {B} s {long}", opening)[-1][1]
+    for line in (CREATE, f"HSET {A} s a", f"HSET {B} s {long}"):
+        call(client, line)
+    cursor = execute(client, COUNT, opening)[-1][1]
     page, pong = execute(shared_site.client(2), f"FT.CURSOR READ i {cursor}", "PING")
     assert (page[0][1], pong) == (["s", long], "PONG")
 
@@ -97,7 +85,7 @@ def test_positions_are_filtered_and_measured(client):
 def test_documents_enter_and_leave_a_filtered_index(client):
     call(client, f"HSET {A} age 20")
     condition = f"@n>9&&!exists(@held)&&@__key!='{C}'"
-    assert call(client, f"FT.CREATE i FILTER {condition} SKIPINITIALSCAN SCHEMA age AS n NUMERIC") == "OK"
+    assert call(client, f"FT.CREATE i FILTER {condition} SCHEMA age AS n NUMERIC") == "OK"
     for line, expected in (
         (f"HSET {C} age 20", [A]),
         (f"HSET {B} other 1", [A]),
@@ -111,9 +99,30 @@ def test_documents_enter_and_leave_a_filtered_index(client):
     assert "Syntax error" in call(client, "FT.CREATE j FILTER @n> SCHEMA n TAG")
 
 
-def test_keys_that_an_index_should_have_skipped_are_not_deleted_with_it(client):
+def test_options_take_effect_or_are_refused(client):
+    call(client, "FT.CREATE i NOFREQS NOFIELDS NOOFFSETS SCHEMA t TEXT u TEXT")
+    client.call("HSET", A, "t", "red red")
+    client.call("HSET", B, "t", "red dog")
+    _, _, twice, _, once = call(client, "FT.SEARCH i red NOCONTENT WITHSCORES")
+    assert twice == once
+    assert "NOFIELDS" in call(client, "FT.SEARCH i @t:red")
+    assert "NOOFFSETS" in call(client, "FT.SEARCH i", '"red dog"')
+    for line in (
+        "FT.CREATE j SKIPINITIALSCAN SCHEMA n NUMERIC",
+        "FT.ALTER i SKIPINITIALSCAN SCHEMA ADD n NUMERIC",
+        "FT.CONFIG SET MAXEXPANSIONS 10",
+        "FT.CONFIG SET MAXPREFIXEXPANSIONS 10",
+    ):
+        assert "not supported" in call(client, line)
+
+
+def test_keys_that_an_older_index_should_have_skipped_are_not_deleted_with_it(client, monkeypatch):
     call(client, f"HSET {A} n 1")
-    call(client, "FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC")
+    with monkeypatch.context() as patch:
+        patch.setattr(schema_parser, "_INDEX_FLAGS", (schema_parser.SKIP_SCAN,))
+        old = parse_create(words := b"FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC".split())
+        client.call(*words)
+    assert parse_create(create_words(old)).options == ()
     for line in ("FT.DROPINDEX i DD", "FT.DROP i"):
         assert "SKIPINITIALSCAN" in call(client, line)
     assert call(client, "FT.DROPINDEX i") == "OK"
@@ -195,7 +204,8 @@ def test_dialect_3_returns_all_matches_of_a_path(client):
 
 
 def test_a_profile_has_the_reply_and_the_time(client, shared_site):
-    execute(client, CREATE, f"HSET {A} n 1")
+    call(client, CREATE)
+    call(client, f"HSET {A} n 1")
     assert call(client, "FT.PROFILE i SEARCH LIMITED QUERY * NOCONTENT")[0] == [1, A]
     reply = call(shared_site.client(proto=3), "FT.PROFILE i AGGREGATE QUERY *")
     assert (reply["Results"]["total_results"], *reply["Profile"]["Coordinator"]) == (1, "Total profile time")

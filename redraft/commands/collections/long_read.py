@@ -37,6 +37,8 @@ class LongRead(bytes):
     slices: Slices
     counts_lookups = False
     """Whether the slices count keyspace hits and misses themselves, because the keys are not yet loaded."""
+    keeps_instant = False
+    """Whether the read waits for its turn as it is, because it couldn't begin again with a later state."""
 
     def __len__(self) -> int:
         return LONG_READ_LENGTH

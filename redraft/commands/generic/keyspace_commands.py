@@ -36,7 +36,7 @@ from redraft.base.databases import PREFIX_BYTES, name_of, split_database
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
-from redraft.commands.collections.long_read import long_read
+from redraft.commands.collections.long_read import LongRead, long_read
 from redraft.commands.collections.member_scan import scan_options
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
@@ -53,7 +53,7 @@ from redraft.commands.generic.database_commands import (
 )
 from redraft.commands.generic.key_listing import list_keys, nth_key
 from redraft.commands.random_window import random_window
-from redraft.commands.reply import NIL, REFUSED, array, bulk, bulk_array, integer
+from redraft.commands.reply import NIL, NULL_ARRAY, REFUSED, array, bulk, bulk_array, integer
 from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, ScanStart, Skips, scan_position
 from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -64,6 +64,8 @@ CURSOR_POSITION_BITS: Final[Format] = 48
 SHOWN_POSITION_BITS: Final[Format] = 32
 
 COMMITS: Final = b"commits"
+WRITTEN: Final = b"written"
+AS_OF: Final = b"as-of"
 SLOT_STATS: Final = b"slot-stats"
 SLOT_FIGURES: Final = struct.Struct("<Hqq")
 """The encoding of a slot's number, key count over all databases, and size in bytes.
@@ -297,8 +299,34 @@ def digest(ctx: Context, _args: list[bytes]) -> bytes:
 
 
 def commits(ctx: Context, _args: list[bytes]) -> bytes:
-    """COMMITS (internal): return the number of cross-group transactions that this group has executed."""
+    """COMMITS (internal, sent until release 0.9): count the cross-group transactions executed here."""
     return integer(ctx.keyspace.transactions.commits)
+
+
+def written(ctx: Context, args: list[bytes]) -> bytes:
+    """WRITTEN index (internal, never logged): return whether a key has changed after that log entry."""
+    return integer(_is_written_after(ctx, int(args[1])))
+
+
+def _is_written_after(ctx: Context, index: int) -> bool:
+    modified = ctx.keyspace.modified
+    if modified is None or ctx.keyspace.changed_index <= index:
+        return False
+    return any(map(index.__lt__, map(modified.__getitem__, ctx.covered_slots)))
+
+
+def as_of(ctx: Context, args: list[bytes]) -> Reply:
+    """AS-OF index command ... (internal, never logged): read the keys as they were after that log entry.
+
+    The reply is a null array if they may have changed since.  The reader has locked all keys, so this
+    command is not refused for locks.
+    """
+    if _is_written_after(ctx, int(args[1])) or ctx.keyspace.transactions.holders(ctx.covered_slots, None):
+        return NULL_ARRAY[ctx.proto]
+    reply = _HANDLERS[args[2].lower()](ctx, args[2:])
+    if isinstance(reply, LongRead):
+        reply.keeps_instant = True
+    return reply
 
 
 def slot_stats(ctx: Context, _args: list[bytes]) -> bytes:
@@ -315,8 +343,10 @@ def slot_stats(ctx: Context, _args: list[bytes]) -> bytes:
 
 
 _HANDLERS: Final[dict[bytes, Callable[[Context, list[bytes]], Reply]]] = {
+    AS_OF: as_of,
     COMMITS: commits,
     SLOT_STATS: slot_stats,
+    WRITTEN: written,
     b"dbsize": dbsize,
     b"flushall": flushall,
     b"flushdb": flushdb,

@@ -366,6 +366,8 @@ class ReadExecutor:
         connection resubmits the commands that follow it.
         """
         read.is_large, (request,) = True, read.requests
+        while long_read.keeps_instant and self._is_slicing:
+            self.wait_for_turn()
         if (self._is_slicing and not request.is_deferred) or not self._has_memory_for(read):
             long_read.slices.close()
             self._line_up(self._long, read, read.requests)

@@ -18,7 +18,7 @@ from collections.abc import Collection, Container, Iterator, Sequence
 from redraft.accel.scan import LOOSE, SEVERAL, key_slot, scan_args
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import CommandError
-from redraft.commands.generic.keyspace_commands import COMMITS, parse_cursor
+from redraft.commands.generic.keyspace_commands import AS_OF, COMMITS, parse_cursor
 from redraft.commands.generic.sort import patterns_leave_slot
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
@@ -64,6 +64,8 @@ def slots_of_request(number: int, slot: int, words: Sequence[bytes]) -> Collecti
     if number == _CLUSTER and len(words) > 2:
         return (int(words[2]),) if words[2].isdigit() and int(words[2]) < SLOTS else ()
     if number == _REDRAFT and len(words) > 3:
+        if words[1] == b"SLOTS" and words[3] == AS_OF:
+            return ()
         if words[1].lower() == b"slots" or (words[1] == change_streams.NAME and words[2]):
             return slot_set_of(words[2])
         if words[1] in {b"UPLOAD", b"UPLOADED"}:

@@ -60,9 +60,8 @@ def answer(indexes: ReplicaIndexes, read: Read) -> bytes:
     try:
         request = _decode_request(split_request(read.requests[0].data)[2])
         until_ms = indexes.node.now_ms() + request.timeout_ms
-        method = GroupQuery.select if request.selection else GroupQuery.figures
         return indexes.query_memory.run(
-            lambda need: pack(method(GroupQuery(indexes, read, request, until_ms, need))), until_ms
+            lambda need: pack(GroupQuery(indexes, read, request, until_ms, need).run()), until_ms
         )
     except CommandError as refused:
         return REFUSED if refused.reply == error(SLOT_MIGRATING) else refused.reply
@@ -93,6 +92,12 @@ class GroupQuery:
         self._loaded_bytes = self._hits_bytes = 0
         self._delays_apply_until_ms = 0.0
         self._slices = self._passes = 0
+        self._has_differed = False
+
+    def run(self) -> GroupReply:
+        reply = self.select() if self._request.selection else self.figures()
+        reply.has_changed = self._has_differed
+        return reply
 
     def figures(self) -> GroupReply:
         """Return the group's statistics for FT.INFO: exact counts, or the progress of a long rebuild."""
@@ -199,6 +204,7 @@ class GroupQuery:
             else:
                 wait(self._read.expiry.applied if obstacle == SLOT_LOCKED else live.available, 0)
             live.wanted.notify()
+        self._has_differed = live.watch.may_differ_from(self._request.known_index)
         return obstacle
 
     def _obstacle(self) -> bytes | None:
@@ -212,7 +218,9 @@ class GroupQuery:
             return _CONFLICT
         if live.watch.is_locked():
             return SLOT_LOCKED
-        if live.deadlines.may_be_due(self._applier.begin_reads(self._read.clock_ms)):
+        if not request.is_locked and live.deadlines.may_be_due(
+            self._applier.begin_reads(self._read.clock_ms)
+        ):
             return _EXPIRING
         return _BUSY if len(live.queries) >= SELECTIONS_MAX else None
 
@@ -298,6 +306,7 @@ class GroupQuery:
         self._delays_apply_until_ms = self._now_ms() + APPLY_DELAY_MS_MAX
         keys, changes.keys = list(filter(self._loaded.__contains__, changes.keys)), {}
         self._load(keys)
+        self._has_differed = True
         return not changes.keys and self._obstacle() is None
 
     def _load(self, keys: list[bytes]) -> None:

@@ -5,13 +5,19 @@ reports a conflict if it has committed a transaction on the indexed keys since t
 answer includes was therefore prepared in all its groups before the round, and the other groups have waited
 for its locks and include it too.
 
-After `OPTIMISTIC_TRIES` conflicts, new transactions are briefly held back so that the query can't starve.  If
-several groups have documents, a scored text query takes a second round with their combined statistics.
+While the node keeps order across groups, as it does with gathered slots, the answers must also show one
+instant.  They do if no group's documents have changed since its index.  They also do if only one group's
+have, and a second round finds that the others' still have not.  With spread slots, most queries on changing
+documents would fail this test and need a pause.
+
+After `OPTIMISTIC_TRIES` conflicts, all keys are briefly locked so that the query can't starve.  If several
+groups have documents, a scored text query takes a second round with their combined statistics.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -24,7 +30,7 @@ from redraft.commands.errors import ABANDONED, KEYS_KEPT_CHANGING, SLOT_MIGRATIN
 from redraft.commands.gates import PAGED_SEARCH
 from redraft.commands.reply import bulk
 from redraft.node.runtime.questions import Answer, Question, Round, Status
-from redraft.node.runtime.scheduler import current_task, sleep, wait
+from redraft.node.runtime.scheduler import Task, current_task, sleep, wait
 from redraft.replica.request import SEARCH_HEAD
 from redraft.search.cluster import pages
 from redraft.search.cluster.group_query import TOO_SLOW, WAIT_MS, answer
@@ -37,15 +43,10 @@ from redraft.search.model.schema import Definition
 from redraft.search.model.selection import Figures, Found, Hit, Selection, add_statistics, merge
 from redraft.topology.slots import SLOTS, slot_count
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.pauses import TransactionPauses
+from redraft.transactions.pauses import PAUSE_MS, Pauses
 from redraft.transactions.requests.plan import WatchedKey
 
 OPTIMISTIC_TRIES: Final = 3
-TRANSACTION_PAUSE_MS: Final = 5
-"""How long a query that keeps conflicting holds back new transactions.
-
-After a further conflict, the time doubles or grows to that of the failed round.  It is checked only at ticks.
-"""
 
 _decode_reply = msgpack.Decoder(GroupReply).decode
 _decode_hits = msgpack.Decoder(list[Hit]).decode
@@ -82,9 +83,19 @@ class Groups:
         self.indexes = ReplicaIndexes(self._node, stored)
         self.answer = partial(answer, self.indexes)
         self.pause = self.indexes.slices.pause
-        self._pauses = TransactionPauses(coordinator)
+        self._pauses = Pauses(coordinator)
         self._known: dict[int, int] = {}
         """Maps each group to the applied index that it last reported."""
+        self._lock_holders: set[Task] = set()
+
+    @contextmanager
+    def while_locked(self) -> Iterator[None]:
+        """Let the current task's queries ignore expiry, which has stopped because it has locked all keys."""
+        self._lock_holders.add(task := current_task())
+        try:
+            yield
+        finally:
+            self._lock_holders.remove(task)
 
     def select(
         self,
@@ -163,15 +174,13 @@ class Groups:
     def _ask(
         self, definition: Definition, selection: bytes, until_ms: float, need: Callable[[int], None]
     ) -> dict[int, GroupReply]:
-        conflicts, reason, needs_ms = 0, error(TOO_SLOW), float(TRANSACTION_PAUSE_MS)
+        conflicts, reason, needs_ms, asked = 0, error(TOO_SLOW), PAUSE_MS, dict[int, GroupRequest]()
         while self._node.now_ms() < until_ms:
-            if conflicts < OPTIMISTIC_TRIES:
-                answers: Round | None = self._send(definition, selection, until_ms, need, {})
-            else:
-                send = partial(self._send, definition, selection, until_ms, need)
-                answers = self._pauses.send(send, needs_ms, until_ms)
+            send = partial(self._send, definition, selection, until_ms, need, asked)
+            paused = self._pauses.send(send, needs_ms, until_ms) if conflicts >= OPTIMISTIC_TRIES else None
+            answers = send({}) if paused is None else paused
             sent_ms = self._node.now_ms()
-            if answers is None or not wait(answers, until_ms + WAIT_MS - sent_ms):
+            if not wait(answers, until_ms + WAIT_MS - sent_ms):
                 break
             for each in answers.value.values():
                 if each.has_error():
@@ -182,12 +191,30 @@ class Groups:
                 continue
             replies = {group: _decode_reply(answer.reply) for group, answer in answers.value.items()}
             self._known |= {group: reply.applied_index for group, reply in replies.items()}
-            if all(reply.found or reply.figures for reply in replies.values()):
+            if all(reply.found or reply.figures for reply in replies.values()) and self._show_one_instant(
+                asked, replies, until_ms
+            ):
                 return replies
-            if conflicts >= OPTIMISTIC_TRIES:
+            if paused is not None:
                 needs_ms = max(2 * needs_ms, self._node.now_ms() - sent_ms)
             conflicts, reason = conflicts + 1, error(KEYS_KEPT_CHANGING)
         raise CommandError.of(reason)
+
+    def _show_one_instant(
+        self, asked: dict[int, GroupRequest], replies: dict[int, GroupReply], until_ms: float
+    ) -> bool:
+        """Return whether a round's answers show the same instant, or needn't."""
+        others = [group for group, reply in replies.items() if not reply.has_changed]
+        if len(others) == len(replies) or not self._node.orders_pipelines:
+            return True
+        if len(others) < len(replies) - 1:
+            return False
+        answers = _Answers(others, lambda _size: None)
+        for group in others:
+            self._send_to(group, replace(asked[group], selection=b""), until_ms, answers)
+        return wait(answers, until_ms + WAIT_MS - self._node.now_ms()) and all(
+            each.is_done and not _decode_reply(each.reply).has_changed for each in answers.value.values()
+        )
 
     def _send(
         self,
@@ -195,18 +222,19 @@ class Groups:
         selection: bytes,
         until_ms: float,
         need: Callable[[int], None],
+        asked: dict[int, GroupRequest],
         known: dict[int, int],
     ) -> Round:
+        """Begin a round, and note its requests in `asked`.  `known` has the log indexes of any pause."""
         node, encoded = self._node, Raw(msgpack.encode(definition))
         slots = {group.group_id: list(group.slots) for group in node.groups if group.slots}
         if sum(map(slot_count, slots.values())) < SLOTS:
             raise CommandError(SLOT_UNSERVED)
-        answers = _Answers(slots, need)
+        answers, is_locked = _Answers(slots, need), bool(known) or current_task() in self._lock_holders
         for group, own in slots.items():
             index = max(node.applied_index(group), self._known.get(group, 0), known.get(group, 0))
-            self._send_to(
-                group, GroupRequest(definition.id, encoded, selection, own, index), until_ms, answers
-            )
+            asked[group] = GroupRequest(definition.id, encoded, selection, own, index, is_locked=is_locked)
+            self._send_to(group, asked[group], until_ms, answers)
         return answers
 
     def _send_to(self, group: int, request: GroupRequest, until_ms: float, answers: _Answers) -> None:

@@ -24,6 +24,8 @@ class GroupRequest(Struct, array_like=True, gc=False):
     known_index: int
     """A log index that the group had already applied before the query was sent to any group."""
     timeout_ms: float = 0.0
+    is_locked: bool = False
+    """Whether all keys were locked for the query, which removed the expired ones and stopped expiry."""
 
 
 class GroupReply(Struct, array_like=True, gc=False):
@@ -39,6 +41,8 @@ class GroupReply(Struct, array_like=True, gc=False):
     figures: Figures | None = None
     loaded_bytes: int = 0
     """The estimated memory that the hits occupy once decoded."""
+    has_changed: bool = False
+    """Whether a document may have changed between the request's `known_index` and the query's instant."""
 
 
 def encode_selection(selection: Selection) -> bytes:

@@ -5,12 +5,12 @@ into a single request (`redraft.commands.transaction`), which joins a pipeline l
 
 Local commands such as PING and CLIENT run after the groups have replied, and not at all if a watched key has
 changed.  They split the other commands into *segments*, and their replies are inserted between the segments'
-replies.  Search commands are local too, so a query sees all writes, and none may be queued after it.
+replies.  Search commands are local too, and have rules of their own (`queued_searches`).
 
 Some local commands must not seem to run that late.  TIME and INFO at the start run before the groups'
 commands, and TIME between those makes the transaction run like a script.  The commands after a login are
-checked for its user beforehand, and SCRIPT sees each EVAL at its place.  A flush drops the search indexes at
-its place among the local commands.
+checked for its user beforehand, and SCRIPT sees each EVAL at its place.  A flush drops the search indexes
+after the commit.
 
 Messages need their transaction's stamp (`redraft.server.pubsub.message_order`).  One group reports its
 position with the replies.  Over several groups, the transaction and its messages run like a script, unless
@@ -57,7 +57,7 @@ from redraft.replica.state.execute import find_command
 from redraft.replica.state.request_slots import slots_of_requests
 from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.execution import command_checks, script_calls
+from redraft.server.execution import command_checks, queued_searches, script_calls
 from redraft.server.execution.long_commands import (
     DIVIDED_TRANSACTION_COPIES,
     TRANSACTION_COPIES,
@@ -97,17 +97,9 @@ _INFO: Final = COMMAND_IDS[b"info"]
 _WITHOUT_EFFECT: Final = STATELESS | {_INFO, COMMAND_IDS[b"select"]}
 """The local commands that INFO may overtake."""
 _EVALS: Final = {COMMAND_IDS[b"eval"], COMMAND_IDS[b"eval_ro"]}
-_SEARCH: Final = ids_of(lambda command: command.group == "search")
-_QUERIES: Final = {
-    COMMAND_IDS[b"ft." + name] for name in b"aggregate cursor hybrid info profile search tagvals".split()
-}
 _DROP, _DROP_INDEX = COMMAND_IDS[b"ft.drop"], COMMAND_IDS[b"ft.dropindex"]
-_MAY_WAIT: Final = _SEARCH | {_SCRIPT, _FUNCTION}
+_MAY_WAIT: Final = queued_searches.SEARCH | {_SCRIPT, _FUNCTION}
 """The local commands that may have to wait for a group."""
-_WRITE_AFTER_QUERY: Final = (
-    b"ERR A write can't follow a search query in a transaction; "
-    b"put the query last, or use a pipeline without MULTI"
-)
 
 
 def applies_to(connection: Session, command: ScannedCommand) -> bool:
@@ -251,15 +243,20 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
         return NULL_ARRAY[connection.proto]
     watched = list(watch.keys.values()) if watch is not None else []
     remote = [each for each in queue.commands if each.group]
-    if len(remote) < len(queue.commands) and _writes_after_query(queue):
-        return error(exec_aborted(_WRITE_AFTER_QUERY))
+    group = _group_of_exec(connection, queue, remote, watched) if remote or watched else 0
+    if isinstance(group, bytes):
+        return group
+    if len(remote) < len(queue.commands) and not queued_searches.SEARCH.isdisjoint(
+        map(_NUMBER, queue.commands)
+    ):
+        if refusal := queued_searches.refusal(connection, queue, watched):
+            return error(exec_aborted(refusal))
+        if queued_searches.must_isolate(queue, watched):
+            return partial(_execute_with_queries, connection, queue, watched)
     if not (remote or watched):
         if _may_share_batch(connection, queue) and STATELESS.issuperset(map(_NUMBER, queue.commands)):
             return array([_run_local(connection, each, 0) for each in queue.commands])
         return partial(_reply, connection, queue, [()] * (len(queue.commands) + 1))
-    group = _group_of_exec(connection, queue, remote, watched)
-    if isinstance(group, bytes):
-        return group
     command.kind = KIND_READ if _WRITES.isdisjoint(map(_NUMBER, remote)) else KIND_WRITE
     if not watched and _may_share_batch(connection, queue):
         command.request = encode_request(encode_exec([(len(remote), connection.proto, _joined(remote))], ()))
@@ -268,7 +265,9 @@ def _way_of_exec(connection: Session, queue: CommandQueue, command: ScannedComma
             _run_early(connection, queue)
         return group
     if group in {JOINED, SCRIPTS}:
-        return partial(_execute_in_several_groups, connection, queue, watched)
+        return partial(
+            _begin, connection, queue, partial(_execute_in_several_groups, connection, queue, watched)
+        )
     return _way_in_group(connection, queue, command, group, watched)
 
 
@@ -369,7 +368,21 @@ def _way_in_group(
             # An array of bulk strings can be parsed like a request.
             _reply(connection, queue, [[each] for each in split_request(reply)], stamped)
 
-    return send
+    return partial(_begin, connection, queue, send)
+
+
+def _begin(connection: Session, queue: CommandQueue, execute: Callable[[], None]) -> None:
+    """Call `execute`, but first note which search indexes exist if the transaction has a flush."""
+
+    def note_indexes() -> None:
+        queue.flushed_version = connection.front.index_catalog.version_before_flush()
+        execute()
+
+    if _drops_indexes(connection, queue):
+        connection.block(BlockedOn.GROUPS)
+        connection.front.node.scheduler.spawn(note_indexes, may_write=True)
+    else:
+        execute()
 
 
 def _is_flush(command: ScannedCommand) -> bool:
@@ -389,11 +402,6 @@ def _drops_indexes(connection: Session, queue: CommandQueue) -> bool:
     if not any(_is_flush(each) for each in commands if each.has_flushed or each.number in _ON_ALL_KEYS):
         return False
     return not connection.standby_owner and split_request(commands[-1].request)[1:2] != [IMPORT_KEY]
-
-
-def _writes_after_query(queue: CommandQueue) -> bool:
-    later = dropwhile(lambda each: each.number not in _QUERIES, queue.commands)
-    return any(each.group and (each.number in _WRITES or each.number in script_calls.CALLS) for each in later)
 
 
 def _joined(commands: list[ScannedCommand]) -> bytes:
@@ -446,9 +454,7 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
 
     def ended(outcome: Outcome) -> None:
         if isinstance(outcome, Executed):
-            replies = iter(outcome.replies)
-            own = [list(islice(replies, len(segment))) for _, segment in segments]
-            _reply(connection, queue, own, stamped, in_order)
+            _reply(connection, queue, _by_segment(outcome, segments), stamped, in_order)
         else:
             if stamped:
                 stamped.end()
@@ -460,6 +466,28 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
     else:
         author, on_stamp = connection.noloop_author, stamped.set if stamped else None
         connection.front.coordinator.execute(commands, ended, watched, author=author, on_stamp=on_stamp)
+
+
+def _execute_with_queries(connection: Session, queue: CommandQueue, watched: list[WatchedKey]) -> None:
+    def execute() -> None:
+        segments = _segments(connection, queue)
+        commands = [ClientCommand(each.request, proto) for proto, segment in segments for each in segment]
+        outcome = queued_searches.execute(
+            connection, queue, commands, watched, partial(_run_local, connection)
+        )
+        if isinstance(outcome, Executed):
+            _reply(connection, queue, _by_segment(outcome, segments))
+        else:
+            connection.reply(reply_to_failed_exec(outcome, connection.proto))
+
+    _run_early(connection, queue)
+    connection.block(BlockedOn.GROUPS)
+    connection.front.node.scheduler.spawn(execute)
+
+
+def _by_segment(outcome: Executed, segments: list[tuple[int, list[ScannedCommand]]]) -> list[list[bytes]]:
+    replies = iter(outcome.replies)
+    return [list(islice(replies, len(segment))) for _, segment in segments]
 
 
 def _execute_as_job(
@@ -514,9 +542,10 @@ def _reply(
     waiting, has_flush = {command.number for command in local} & _MAY_WAIT, _drops_indexes(connection, queue)
     in_order = in_order if _SCRIPT in waiting else None
     runs = [commands for _, commands in _segments(connection, queue)] if has_flush or in_order else []
+    drop = partial(drop_indexes, connection, queue.flushed_version) if has_flush else None
 
     def completed(at: int) -> Sequence[bytes]:
-        return _complete(connection, runs[at], segments[at], in_order, has_flush) if runs else segments[at]
+        return _complete(runs[at], segments[at], in_order, drop) if runs else segments[at]
 
     def reply() -> None:
         pieces, size = [array_head(len(queue.commands)), *completed(0)], 0
@@ -530,17 +559,18 @@ def _reply(
 
     if waiting or has_flush:
         connection.block(BlockedOn.GROUPS)
-        connection.front.node.scheduler.spawn(reply, may_write=has_flush or not waiting <= _QUERIES)
+        connection.front.node.scheduler.spawn(
+            reply, may_write=has_flush or not waiting <= queued_searches.READS
+        )
     else:
         reply()
 
 
 def _complete(
-    connection: Session,
     commands: list[ScannedCommand],
     segment: Sequence[bytes],
     in_order: ScriptsInOrder | None,
-    drops_indexes: bool,
+    drop: Callable[[], bytes] | None,
 ) -> list[bytes]:
     """Do what a committed segment's commands leave to the node, and return their final replies."""
     replies = split_replies(b"".join(segment))
@@ -548,7 +578,7 @@ def _complete(
         if in_order is not None and command.number in _EVALS:
             in_order.evaluated(split_request(command.sent)[1])
         has_flushed = command.has_flushed or (_is_flush(command) and replies[at] == OK)
-        if drops_indexes and has_flushed and (reply := drop_indexes(connection)) != OK:
+        if drop and has_flushed and (reply := drop()) != OK:
             replies[at] = reply
     return replies
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import Final
 
 from redraft.accel.scan import key_slot
@@ -116,10 +117,12 @@ def _read_all(connection: Session, args: list[bytes]) -> Value:
         return 0 if args[0].lower() == b"dbsize" else []
     if len(requests) < 2 or not connection.writes_several_groups:
         return Encoded(merge_replies(args[0].lower(), ask_groups(connection, requests, write=False)))
-    command = ClientCommand(encode_request(args), connection.proto)
-    start = partial(connection.front.coordinator.read_keyspace, command, client=connection)
-    outcome: Outcome = wait_for(connection, BlockedOn.GROUPS, start)
-    return Encoded(outcome.reply)
+    return Encoded(_at_one_instant(connection, args))
+
+
+def _at_one_instant(connection: Session, args: list[bytes]) -> bytes:
+    begin_wait(connection)
+    return connection.front.whole_reads.read_keyspace(args, connection).reply
 
 
 @in_task
@@ -134,18 +137,19 @@ def flush(connection: Session, args: list[bytes]) -> Value:
     if split_database(args)[0] or connection.front.node.semantics < SEARCH_INDEXES:
         return Encoded(_write_all(connection, args))
     catalog = connection.front.index_catalog
-    asked = catalog.ask_version()
+    begin_wait(connection)
+    version = catalog.version_before_flush()
     reply = _write_all(connection, args)
     if reply == OK:
-        catalog.drop_all(asked, partial(_are_all_keys_gone, connection))
+        catalog.drop_all(version, partial(_are_all_keys_gone, connection))
     return Encoded(reply)
 
 
-def drop_indexes(connection: Session) -> bytes:
+def drop_indexes(connection: Session, version: float = inf) -> bytes:
     """Drop the search indexes after a flush in a transaction or a script.  Return OK or an error reply."""
     if connection.front.node.semantics >= SEARCH_INDEXES:
         try:
-            connection.front.index_catalog.drop_all()
+            connection.front.index_catalog.drop_all(version)
         except CommandError as failure:
             return failure.reply
     return OK
@@ -179,7 +183,7 @@ def _randomkey(connection: Session, args: list[bytes]) -> Value:
     """RANDOMKEY: choose a group, weighted by its number of keys, and ask it for a key.
 
     Another group is tried if the chosen group has since become empty, or holds only unfinished uploads
-    (`redraft.commands.strings.uploads`).
+    (`redraft.commands.strings.uploads`).  A null needs all groups to be empty at the same instant.
     """
     slots = _slots(connection)
     sizes = _requests(connection, [b"DBSIZE", *args[1:]], slots)
@@ -193,7 +197,9 @@ def _randomkey(connection: Session, args: list[bytes]) -> Value:
         [reply] = call_groups(connection, [requests[chosen]], write=False)
         if reply not in NIL:
             return Encoded(reply)
-    return None
+    if len(requests) < 2 or not connection.writes_several_groups:
+        return None
+    return None if (reply := _at_one_instant(connection, args)) in NIL else Encoded(reply)
 
 
 def _scan_in_scope(connection: Session, args: list[bytes]) -> Value:

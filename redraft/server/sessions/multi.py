@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -43,7 +44,7 @@ class ScannedCommand(Struct, gc=False):
     user: User | None = None
     """The user as whom a queued command runs, if it follows a login in its transaction."""
     early_reply: bytes = b""
-    """The reply of a queued local command that has run before the groups' commands."""
+    """The reply of a queued local command that has run before or with the groups' commands."""
     has_flushed: bool = False
     """Whether a queued script call has flushed database 0."""
     block: Sequence[ScannedCommand] = ()
@@ -65,6 +66,8 @@ class CommandQueue(Struct):
 
     The script runner records key accesses, and reads the clock, command by command.
     """
+    flushed_version: float = inf
+    """The version of the search indexes before the transaction, if it has a flush command."""
     size: int = 0
     """The total size of the queued requests, in bytes."""
     memory: int = 0

@@ -64,6 +64,7 @@ from redraft.server.sessions import multi
 from redraft.server.sessions.tracking import Tracking
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.reads.whole_reads import WholeReads
 from redraft.transactions.requests.plan import WatchedKey
 
 if TYPE_CHECKING:
@@ -483,6 +484,7 @@ class Services:
         coordinator.run_scripts = partial(self.scripts.receive, self._count_receivers)
         self.joined_pipelines = 0
         """The number of pipelines that are being executed in steps or batches."""
+        self.whole_reads = WholeReads(coordinator)
         self.index_catalog = IndexCatalog(node)
         self.load_search: Callable[[], bool] = unwired
         """A function that returns whether search is loaded, and otherwise starts loading it in a thread."""

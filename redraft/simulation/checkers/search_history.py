@@ -6,7 +6,8 @@ Every shelf must have a cut that explains its part of the result:
 
 - The cut includes each write that was acknowledged, or seen by another query, before the query began.
 - The cut includes all or nothing of a write to both slots.
-- Within a group, no write is included that was sent after a missing write was acknowledged.
+- No write is included that was sent after a missing write was acknowledged.  With spread slots, this holds
+  only within a group, unless the query is in a transaction.
 
 An expiry counts as a write, which is acknowledged when a key with a later expiry time is found to be gone.
 The last rule doesn't apply to expiries, because a query keeps the clock of its read index, like any read.
@@ -75,7 +76,7 @@ class Answer:
     sent_us: float
     done_us: float
     groups: Mapping[bytes, int]
-    """Maps each hash tag to a number.  Tags with equal numbers shared a group throughout the query."""
+    """Maps each hash tag to a number.  The query must show tags with equal numbers at the same instant."""
 
     def position(self, hit: Hit) -> tuple[int, bytes]:
         """Return the value by which a hit is sorted."""

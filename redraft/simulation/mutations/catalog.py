@@ -353,6 +353,8 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "query-ignores-slots": (search.query_with_old_topology, Checker.SEARCH),
     "query-ignores-locks": (search.query_before_late_commit, Checker.SEARCH),
     "query-torn": (search.transaction_during_query, Checker.SEARCH),
+    "query-mixes-instants": (search.writes_during_query, Checker.SEARCH),
+    "queued-query-not-isolated": (search.writes_during_queued_query, Checker.SEARCH),
     "expired-documents-found": (search.documents_expire_beside_lock, Checker.SEARCH),
     "transactions-starve-query": (search.queries_under_transactions, Checker.ANSWERS),
     "outdated-definition-used": (search.index_changes_behind_node, Checker.SEARCH),

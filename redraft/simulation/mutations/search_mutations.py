@@ -17,6 +17,7 @@ from redraft.search.index.index import Index
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.transactions.reads.whole_reads import WholeReads
 from redraft.transactions.versioned_hash import VersionedHash
 
 
@@ -77,6 +78,18 @@ def query_ignores_locks() -> Iterator[None]:
 @mutation("a query is sent again if a transaction was executed meanwhile")
 def query_torn() -> Iterator[None]:
     with replaced(KeyWatch, on_transaction=lambda *_: None):
+        yield
+
+
+@mutation("a query is sent again if documents have changed in several groups")
+def query_mixes_instants() -> Iterator[None]:
+    with replaced(groups.Groups, _show_one_instant=lambda *_: True):
+        yield
+
+
+@mutation("a transaction with a query is repeated if any key has changed meanwhile")
+def queued_query_not_isolated() -> Iterator[None]:
+    with replaced(WholeReads, _count_changed=lambda *_: 0):
         yield
 
 

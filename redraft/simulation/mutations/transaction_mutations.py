@@ -33,7 +33,7 @@ from redraft.transactions.commit.protocol import Branches, Commit
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.step_results import Result, StepAnswer, groups_with
 from redraft.transactions.jobs import attempt
-from redraft.transactions.reads import single_reads
+from redraft.transactions.reads import whole_reads
 from redraft.transactions.requests.plan import Plan
 
 
@@ -345,9 +345,9 @@ def keyspace_read_ignores_locks() -> Iterator[None]:
         yield
 
 
-@mutation("DBSIZE and KEYS are repeated if a transaction was executed meanwhile")
+@mutation("DBSIZE and KEYS are repeated if several groups have changed meanwhile")
 def keyspace_read_torn() -> Iterator[None]:
-    with replaced(single_reads, _confirm=lambda *_: None):
+    with replaced(whole_reads, _confirm=lambda *_: None):
         yield
 
 

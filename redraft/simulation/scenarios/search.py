@@ -133,6 +133,35 @@ def transaction_during_query(stage: Stage) -> None:
     stage.reconnect()
 
 
+@scenario(replace(TWO_GROUPS, settings={**TWO_GROUPS.settings, "ordered_pipelines": True}))
+def writes_during_query(stage: Stage) -> None:
+    """A group that has answered a query gets a write, and then the one that has not gets another."""
+    _write_during_query(stage, "all")
+
+
+@scenario(TWO_GROUPS)
+def writes_during_queued_query(stage: Stage) -> None:
+    """Two groups get a write each while a transaction runs its query."""
+    _write_during_query(stage, "queued")
+
+
+def _write_during_query(stage: Stage, form: str) -> None:
+    writers = stage.searches.writers
+    _indexed_shelf(stage)
+    shelves = writers.new_shelf(writers.tags[:2]), writers.new_shelf(writers.tags[-2:])
+    for shelf in shelves:
+        _rewrite(stage, shelf)
+    stage.wait(50)
+    stage.network.block([(3, 2)])
+    with replaced(searches, LIMITS=(searches.ALL,)):
+        stage.searches.query(stage.process(3), form)
+    stage.wait(30)
+    for shelf in shelves:
+        _rewrite(stage, shelf)
+    stage.wait(30)
+    stage.reconnect()
+
+
 @scenario(TWO_GROUPS)
 def documents_expire_beside_lock(stage: Stage) -> None:
     """A query runs while expired documents are still stored, because another key in their slot is locked."""

@@ -49,6 +49,7 @@ QUERIES_MAX = 6
 """The most queries that may be in flight at a time."""
 ALL = 1000
 """A limit that exceeds the number of documents in any run."""
+LIMITS = (1, 3, 8)
 HYBRID_FORMS = ("hybrid", "hybrid_keys")
 FORMS = ("all", "all", "sorted", "count", "nearest", "aggregate", "queued", *HYBRID_FORMS)
 HIDDEN_RANK = 90
@@ -63,6 +64,7 @@ _CHANGES = {
 _SCHEMA_ERROR = re.compile(
     rb"(?i)-.*(no such index|unknown (index|field)|not found|already exists|duplicate)"
 )
+_QUEUED_HEAD = re.compile(rb"\A\*2\r\n:0\r\n")
 
 Filter = tuple[bytes, Callable[[Document], bool]]
 EVERYTHING: Filter = (b"*", lambda _document: True)
@@ -194,7 +196,7 @@ class Searches:
     ) -> tuple[list[bytes], int, Callable[[Document], int]]:
         """Return a query's command, its result limit, and the sort key that the hits should follow."""
         limit = {"all": ALL, "hybrid": ALL, "hybrid_keys": ALL, "count": 0}.get(
-            form, self._rng.choice((1, 3, 8))
+            form, self._rng.choice(LIMITS)
         )
         center = self._rng.randrange(RANKS) if form == "nearest" else self._rng.choice((0, RANKS))
         by_rank = b"rank DESC" if center else b"rank ASC"
@@ -231,11 +233,12 @@ class Searches:
         of, events, topology = index or self._indexes[-1], self._cluster.events, process.node.topology
         command, limit, order = self._command(form, of.name, wanted[0])
         sent_us, done, epoch = events.now_us, of.done, topology.current.epoch
+        is_ordered = process.node.api.orders_pipelines
         needed = ALTERED if b"@body" in wanted[0] else CREATED
 
         def then(reply: bytes) -> None:
             self._running -= 1
-            reply = reply.removeprefix(b"*1\r\n") if form == "queued" else reply
+            reply = _QUEUED_HEAD.sub(b"", reply) if form == "queued" else reply
             is_refused = bool(_SCHEMA_ERROR.match(reply))
             if not is_refused and outcome_of(reply) is not Outcome.OK:
                 may_fail = not must_succeed or sent_us <= self.fault_us
@@ -256,6 +259,7 @@ class Searches:
             if form == "hybrid_keys":  # The model needs the versions of the hits.
                 return
             place = partial(group_of, process) if topology.current.epoch == epoch else key_slot
+            has_one_instant = form == "queued" or (is_ordered and topology.current.epoch == epoch)
             answer = Answer(
                 command,
                 lambda each: of.covers(each) and wanted[1](each),
@@ -265,7 +269,7 @@ class Searches:
                 None if form in {"nearest", "aggregate"} else total,
                 sent_us,
                 events.now_us,
-                {tag: place(tag) for tag in self.writers.tags},
+                {tag: 0 if has_one_instant else place(tag) for tag in self.writers.tags},
             )
             if form == "all":  # The model doesn't compute scores, so ignore their order.
                 answer.hits.sort(key=answer.position)
@@ -273,7 +277,8 @@ class Searches:
             self.counts[f"query_{form}"] += 1
 
         self._running += 1
-        self.writers.send(process, [[b"MULTI"], command, [b"EXEC"]] if form == "queued" else [command], then)
+        queued = [[b"MULTI"], [b"EXISTS", b"absent" + self.writers.tags[0]], command, [b"EXEC"]]
+        self.writers.send(process, queued if form == "queued" else [command], then)
 
 
 def _hits_in(words: list[bytes], *, is_json: bool) -> list[Hit]:

@@ -166,6 +166,11 @@ class Commit:
         self._phase = phase
 
     @property
+    def is_locked(self) -> bool:
+        """Whether the attempt has taken its locks, and has neither voted nor ended since."""
+        return self._phase is CommitPhase.LOCKED
+
+    @property
     def _is_voting(self) -> bool:
         return self._phase is CommitPhase.VOTING
 

@@ -4,9 +4,8 @@ The node notes a log index for each group, and then sends the reads.  If no key 
 its group's index, the replies show the state at the moment when all indexes were known.  The index is the
 local replica's applied index, so a read takes one round trip, or two on a node without a replica.
 
-    read           any reads: each group executes its part as an EXEC that watches the keys
-    read_locked    the fallback if the keys keep changing, or if all keys are read
-    read_keyspace  DBSIZE and KEYS outside MULTI
+    read         any reads: each group executes its part as an EXEC that watches the keys
+    read_locked  the fallback if the keys keep changing, or if all keys are read
 
 Each function makes one attempt, and returns the outcome or raises ConflictError or AbortError as
 `redraft.transactions.commit.protocol` does.  Cheap reads are first tried in batches
@@ -15,13 +14,12 @@ Each function makes one attempt, and returns the outcome or raises ConflictError
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from itertools import chain
 from typing import TYPE_CHECKING
 
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import SLOT_UNSERVED
-from redraft.commands.generic.keyspace_commands import COMMITS
 from redraft.commands.reply import NULL_ARRAY
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, send_all
@@ -30,7 +28,7 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.outcomes import AbortError, Executed
-from redraft.transactions.requests.split_commands import SPLIT_BY_KEY, for_slots, merge_replies
+from redraft.transactions.requests.split_commands import SPLIT_BY_KEY
 
 if TYPE_CHECKING:
     from redraft.transactions.requests.transaction import Transaction
@@ -64,7 +62,7 @@ def read(steps: Steps, transaction: Transaction) -> Executed:
     if any(answer.reply in NULL_ARRAY for answer in answers.values()):
         raise ConflictError
     return Executed(
-        plan.merge({group: plan.split_exec(group, reply) for group, reply in _checked(answers).items()})
+        plan.merge({group: plan.split_exec(group, reply) for group, reply in checked(answers).items()})
     )
 
 
@@ -79,7 +77,7 @@ def _indexes(node: NodeApi, transaction: Transaction, keys: Mapping[int, list[by
         each.reply == TRYAGAIN for each in answers.values()
     ):
         raise ConflictError  # Slots have migrated, so the indexes may belong to other groups.
-    return {group: int(reply[1:-2]) for group, reply in _checked(answers).items()}
+    return {group: int(reply[1:-2]) for group, reply in checked(answers).items()}
 
 
 def read_locked(steps: Steps, transaction: Transaction) -> Executed:
@@ -91,44 +89,8 @@ def read_locked(steps: Steps, transaction: Transaction) -> Executed:
     return Executed(plan.merge({group: iter(own) for group, own in replies.items()}))
 
 
-def read_keyspace(steps: Steps, transaction: Transaction) -> Executed:
-    """Execute DBSIZE or KEYS so that it sees each cross-group transaction either fully or not at all.
-
-    A group executes the command once none of its keys is locked.  Each group is then asked how many
-    cross-group transactions it has executed.  If the counts equal those known before the read, every
-    transaction visible in one group was prepared in all its groups before the read began, so the other groups
-    have waited for it.  Single-group writes don't count as conflicts, or every DBSIZE would end up locking a
-    busy cluster.
-    """
-    node, (command,) = steps.node, transaction.commands
-    slot_map, slots = (
-        node.group_of_slot,
-        {group.group_id: group.slots for group in node.groups if group.slots},
-    )
-    known = {group: transaction.indexes.get(group, 0) for group in slots}
-    for group in known.keys() & node.replicas.keys():
-        known[group] = max(known[group], node.replicas[group].transactions.commits)
-
-    def ask(words: Sequence[bytes]) -> dict[int, bytes]:
-        requests = {group: for_slots(own, words) for group, own in slots.items()}
-        return _checked(send_all(node.submit, requests, reroutes=True, client=transaction.client).result())
-
-    began_ms = node.request_clock_ms()
-    reply = merge_replies(command.row.name, list(ask(command.words).values()))
-    transaction.ran(node.request_clock_ms() - began_ms, is_rerun=False)  # A long listing may be tried again.
-    commits = {group: int(count[1:-2]) for group, count in ask([COMMITS]).items()}
-    # If the slot map has changed, the counts may have come from other groups.
-    transaction.indexes = commits if node.group_of_slot is slot_map else {}
-    _confirm(transaction.indexes, known)
-    return Executed([reply])
-
-
-def _confirm(commits: Mapping[int, int], known: Mapping[int, int]) -> None:
-    if commits != known:
-        raise ConflictError
-
-
-def _checked(answers: Mapping[int, Answer]) -> dict[int, bytes]:
+def checked(answers: Mapping[int, Answer]) -> dict[int, bytes]:
+    """Return the groups' replies, or raise AbortError if one is an error."""
     for answer in answers.values():
         if answer.has_error():
             raise AbortError(answer.reply)

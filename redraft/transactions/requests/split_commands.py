@@ -17,7 +17,7 @@ from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request, error
 from redraft.commands.command import CommandKind, Merge
 from redraft.commands.errors import NOT_EXECUTED, PARTLY_EXECUTED
-from redraft.commands.generic.keyspace_commands import COMMITS, SLOT_STATS
+from redraft.commands.generic.keyspace_commands import SLOT_STATS, WRITTEN
 from redraft.commands.reply import NIL
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME
 from redraft.topology.slots import decode_ranges, encode_ranges, ranges_of
@@ -27,7 +27,7 @@ GroupRequest = tuple[int, bytes]
 
 SPLIT_BY_KEY = frozenset(row.name for row in COMMANDS if row.divides_by_key and row.merge is Merge.SUM)
 """The names of the commands that can be executed key by key, and whose replies are then summed."""
-_MERGED_LIKE = {COMMITS: b"dbsize", SLOT_STATS: b"keys"}
+_MERGED_LIKE = {WRITTEN: b"dbsize", SLOT_STATS: b"keys"}
 """Maps internal commands to the public commands whose replies are merged in the same way."""
 
 

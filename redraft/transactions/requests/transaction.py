@@ -22,7 +22,6 @@ from redraft.commands.errors import KEYS_KEPT_CHANGING, KEYS_KEPT_LOCKED
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import sleep
 from redraft.node.transport.node_messages import Stamp
-from redraft.replica.request import Client
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.requests.delegation import Delegation
@@ -40,7 +39,7 @@ from redraft.transactions.requests.plan import ClientCommand, Plan, WatchedKey, 
 READ_TRIES: Final = 6
 """The number of optimistic attempts for a read divided among groups, which needs no log entry."""
 WRITE_TRIES: Final = 2
-"""The number of optimistic attempts for a write over several groups, and for DBSIZE and KEYS."""
+"""The number of optimistic attempts for a write over several groups, and for a read of all keys."""
 WORKSPACE_READ_TRIES: Final = 3
 WORKSPACE_WRITE_TRIES: Final = 1
 BARRIER_TRIES: Final = 3
@@ -160,14 +159,11 @@ class Transaction(Retries):
         "absent",
         "author",
         "branches",
-        "client",
         "commands",
         "counted",
         "delegation",
         "has_fallback",
-        "indexes",
         "is_early",
-        "is_keyspace_read",
         "is_wanted",
         "needs_outcomes",
         "on_stamp",
@@ -225,16 +221,8 @@ class Transaction(Retries):
         """The delegation with which another node has sent the transaction, or None if the client is local."""
         self.has_fallback = False
         """Whether the transaction stands for a divided one, which runs instead if it is refused."""
-        self.client: Client | None = None
-        self.is_keyspace_read = False
-        """Whether this is a DBSIZE or KEYS outside MULTI, which needn't see a snapshot of all groups."""
         self.slot_map: Sequence[int] = ()
         """The slot-to-group map from which `plan` and `branches` were computed."""
-        self.indexes: Mapping[int, int] = {}
-        """For DBSIZE and KEYS, each group's commit count as seen by the last attempt.
-
-        A node without a replica has no newer value on which to base the next attempt.
-        """
         self.counted: frozenset[int] = frozenset()
         """The groups that have already counted this read's keyspace hits and misses in an earlier attempt."""
 

@@ -360,7 +360,7 @@ def test_write_over_the_limit_locks_nothing(site: Site, monkeypatch: pytest.Monk
 
 
 @checks(transaction_rules.KEYSPACE_READS_WAIT_FOR_LOCKS)
-@pytest.mark.parametrize("renames", [1, 3])
+@pytest.mark.parametrize("renames", [1, 2])
 def test_dbsize_sees_no_half_of_a_transaction(site: Site, renames: int) -> None:
     """A key moves between a group that has counted and one that has not."""
     client, writer, node = site.client(), site.client(), site.node

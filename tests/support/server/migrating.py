@@ -14,7 +14,7 @@ from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
-from redraft.commands.generic.keyspace_commands import COMMITS
+from redraft.commands.generic.keyspace_commands import AS_OF, WRITTEN
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.replica.request import Request, deliver
 from redraft.replica.state.execute import execute_batch
@@ -107,7 +107,7 @@ class MigratingNode(FakeNode):
         self.executed.append((group, args))
         context = self.contexts[group]
         context.keyspace.index += request.write
-        if args[0] == b"REDRAFT" and args[1] == b"SLOTS" and args[3] != COMMITS:
+        if args[0] == b"REDRAFT" and args[1] == b"SLOTS" and args[3] not in {AS_OF, WRITTEN}:
             return self._for_slots(context, args, request)
         context.begin(now_ms=NOW_UNIX_MS + int(self.clock_ms), write=request.write)
         keyspace = context.keyspace

@@ -42,7 +42,7 @@ from redraft.transactions.jobs import pending_jobs
 from redraft.transactions.jobs.job import Host
 from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.jobs.pending_jobs import PendingJobs
-from redraft.transactions.pauses import TransactionPauses
+from redraft.transactions.pauses import Pauses
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.plan import WatchedKey
@@ -169,7 +169,7 @@ def _outdate_view(_rng: random.Random, latest_clock_ms: Method, reads: ReadSet, 
 
 
 def _miss_pause(
-    _rng: random.Random, send: Method, pauses: TransactionPauses, ask: Method, needs_ms: float, _until: float
+    _rng: random.Random, send: Method, pauses: Pauses, ask: Method, needs_ms: float, _until: float
 ) -> Any:
     """Act as if a query had no time left to wait for its pause."""
     return send(pauses, ask, needs_ms, pauses._node.now_ms())
@@ -255,5 +255,5 @@ REMOTE_SITES = {
     "run ends early": Site(Run, "execute", _end_run, OFTEN),
     "script is slow": Site(ScriptHost, "_call", _slow_down_script, SELDOM),
     "view is outdated": Site(ReadSet, "latest_clock_ms", _outdate_view, SELDOM),
-    "pause comes late": Site(TransactionPauses, "send", _miss_pause, OFTEN),
+    "pause comes late": Site(Pauses, "send", _miss_pause, OFTEN),
 }  # fmt: skip

@@ -1,0 +1,229 @@
+"""Executes reads that may depend on any key, so that they show one instant of all groups.
+
+These are DBSIZE, KEYS and RANDOMKEY outside MULTI, and the transactions that contain a search query.
+
+An optimistic attempt notes a log index for each group, reads, and then asks each group whether a key was
+written after that index.  The group answers once none of its keys is locked, so a prepared transaction
+counts too.  If no group has changed, all reads show the same state.  One group may have changed if it was
+read only once, because the others then stood still at the instant of that read.
+
+Otherwise all keys are locked.  A single command needs that only until it has begun in every group
+(`redraft.transactions.pauses`).  A transaction keeps the lock while its queries run, and UNLOCK confirms that
+it was held throughout.
+
+The methods block, so call them from a task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from math import inf
+from typing import Final
+
+from redraft.accel.scan import key_slot
+from redraft.base.limits import LOCKED_QUERIES_MS_MAX
+from redraft.base.resp import encode_request, error
+from redraft.commands.errors import SLOT_UNSERVED
+from redraft.commands.gates import WHOLE_READS
+from redraft.commands.generic.keyspace_commands import AS_OF, WRITTEN
+from redraft.commands.reply import NULL_ARRAY, REFUSED, ZERO
+from redraft.node.runtime.questions import Round, send_all
+from redraft.node.runtime.scheduler import Event
+from redraft.replica.request import Client
+from redraft.replica.state.stored_reads import ConflictError
+from redraft.transactions.commit.protocol import Commit
+from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.pauses import PAUSE_MS, Pauses, Slots, ask_indexes, lock_all, served_slots
+from redraft.transactions.reads.single_reads import checked
+from redraft.transactions.requests.outcomes import (
+    AbortError,
+    Executed,
+    Outcome,
+    WatchedKeyChanged,
+    outcome_of_error,
+)
+from redraft.transactions.requests.plan import ClientCommand, WatchedKey, make_plan
+from redraft.transactions.requests.split_commands import for_slots, merge_replies
+from redraft.transactions.requests.transaction import WRITE_TRIES, LockedError, Retries
+
+REPEATED_MS_MAX: Final = 20.0
+"""An optimistic attempt that has taken longer isn't repeated, because the next would meet writes too."""
+CONTENDED_MS: Final = 1000.0
+"""After a read has lost its optimistic attempts, the reads of its kind skip them for this long."""
+TOO_LONG_TO_LOCK: Final = error(
+    f"TRYAGAIN The transaction's queries would hold up other clients for over {LOCKED_QUERIES_MS_MAX} ms; "
+    "send them without MULTI"
+)
+
+Queries = Callable[[bool], None]
+"""Runs a transaction's queries, given whether all keys are locked for them.  May raise ConflictError."""
+
+
+class WholeReads:
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator, self._node = coordinator, coordinator.node
+        self._pauses = Pauses(coordinator)
+        self._contended_until_ms: dict[int, float] = {}
+        """Maps the number of changed groups that reads tolerate to the time until which they lock at once."""
+
+    # ---- DBSIZE, KEYS and RANDOMKEY ----
+
+    def read_keyspace(self, words: list[bytes], client: Client | None = None) -> Outcome:
+        """Execute a command on all keys."""
+
+        def read(slots: Slots) -> Outcome:
+            return _merged(words, self._send(dict.fromkeys(slots, words), slots, client))
+
+        if (outcome := self._try_without_locks(read, changed_groups_max=1)) is not None:
+            return outcome
+        if self._node.semantics < WHOLE_READS:
+            return self._execute([ClientCommand(encode_request(words), 2)], ())
+        return self._repeat(partial(self._read_in_pause, words, client))
+
+    def _read_in_pause(self, words: list[bytes], client: Client | None, retries: Retries) -> Outcome:
+        node = self._node
+        slot_map, slots = node.group_of_slot, served_slots(node)
+
+        def send(indexes: dict[int, int]) -> Round:
+            _confirm(node.group_of_slot is slot_map and indexes.keys() == slots.keys())
+            commands = {group: [AS_OF, b"%d" % index, *words] for group, index in indexes.items()}
+            return self._send(commands, slots, client, reroutes=False)
+
+        if (answers := self._pauses.send(send, PAUSE_MS * (1 + retries.conflicts) ** 3, inf)) is None:
+            raise LockedError
+        began_ms = node.request_clock_ms()
+        replies = [each.reply for each in answers.result().values()]
+        retries.ran(node.request_clock_ms() - began_ms, is_rerun=False)  # A long listing may be tried again.
+        _confirm(not any(reply in (*NULL_ARRAY, REFUSED) for reply in replies))
+        return _merged(words, answers)
+
+    # ---- transactions with queries ----
+
+    def read_with_queries(
+        self,
+        commands: Sequence[ClientCommand],
+        watched: Sequence[WatchedKey],
+        queries: Queries,
+        *,
+        locks_at_once: bool = False,
+    ) -> Outcome:
+        """Execute reads that can be divided among groups, and `queries`, unless a watched key has changed."""
+
+        def read(_slots: Slots) -> Outcome:
+            outcome = self._execute(commands, watched) if commands or watched else Executed([])
+            if isinstance(outcome, Executed):
+                queries(False)
+            return outcome
+
+        outcome = None if locks_at_once else self._try_without_locks(read, changed_groups_max=0)
+        return outcome or self._repeat(partial(self._query_locked, commands, watched, queries))
+
+    def _query_locked(
+        self,
+        commands: Sequence[ClientCommand],
+        watched: Sequence[WatchedKey],
+        queries: Queries,
+        retries: Retries,
+    ) -> Outcome:
+        commit, slots = Commit(self._coordinator.steps, retries), served_slots(self._node)
+        slot_map, scheduler = self._node.group_of_slot, self._node.scheduler
+        if any(slot_map[key_slot(each.key)] != each.group for each in watched):
+            return WatchedKeyChanged()
+        if (plan := make_plan(commands, slot_map)) is None:
+            raise AbortError(error("TRYAGAIN The transaction's keys have moved to different groups"))
+        if 0 in plan.by_group:
+            raise AbortError(error(SLOT_UNSERVED))
+        branches = {
+            group: plan.branch(group, [(each.key, each.since) for each in watched if each.group == group])
+            for group in slots
+        }
+        try:
+            replies = lock_all(commit, slots, branches)
+        except LockedError:
+            raise
+        except ConflictError:
+            return WatchedKeyChanged()
+        timer = scheduler.call_later(commit.release, LOCKED_QUERIES_MS_MAX)
+        try:
+            queries(True)
+        except (AbortError, ConflictError):
+            commit.release()
+            raise
+        finally:
+            scheduler.cancel_timer(timer)
+        if not commit.is_locked:
+            raise AbortError(TOO_LONG_TO_LOCK)
+        commit.unlock()
+        return Executed(plan.merge({group: iter(own) for group, own in replies.items()}))
+
+    # ---- attempts ----
+
+    def _execute(self, commands: Sequence[ClientCommand], watched: Sequence[WatchedKey]) -> Outcome:
+        ended: Event[Outcome] = Event()
+        self._coordinator.execute(commands, ended.set, watched)
+        return ended.result()
+
+    def _try_without_locks(
+        self, read: Callable[[Slots], Outcome], *, changed_groups_max: int
+    ) -> Outcome | None:
+        """Return the outcome of `read`, or None if too many groups keep changing while it runs."""
+        node = self._node
+        if node.now_ms() < self._contended_until_ms.get(changed_groups_max, -inf):
+            return None
+        for _ in range(WRITE_TRIES):
+            slot_map, slots, began_ms = node.group_of_slot, served_slots(node), node.now_ms()
+            try:
+                known = {group: node.applied_index(group) for group in slots}
+                known |= ask_indexes(node, [group for group, index in known.items() if not index])
+                outcome = read(slots)
+                if isinstance(outcome, Executed):
+                    _confirm(self._count_changed(slots, known) <= changed_groups_max)
+                    _confirm(node.group_of_slot is slot_map)  # Other groups may have answered otherwise.
+            except ConflictError:
+                if node.now_ms() > began_ms + REPEATED_MS_MAX:
+                    break
+            except AbortError as failure:
+                return outcome_of_error(failure.reply)
+            else:
+                return outcome
+        self._contended_until_ms[changed_groups_max] = node.now_ms() + CONTENDED_MS
+        return None
+
+    def _count_changed(self, slots: Slots, known: Mapping[int, int]) -> int:
+        if self._node.semantics < WHOLE_READS:
+            return sum(index > known[group] for group, index in ask_indexes(self._node, list(slots)).items())
+        answers = self._send({group: [WRITTEN, b"%d" % index] for group, index in known.items()}, slots)
+        return sum(reply != ZERO for reply in checked(answers.result()).values())
+
+    def _repeat(self, attempt: Callable[[Retries], Outcome]) -> Outcome:
+        """Return the outcome of the first attempt without a conflict, or an error once time is up."""
+        retries = Retries(self._node)
+        try:
+            while True:
+                try:
+                    return attempt(retries)
+                except ConflictError as conflict:
+                    retries.wait_for_next(conflict)
+        except AbortError as failure:
+            return outcome_of_error(failure.reply)
+
+    def _send(
+        self,
+        commands: Mapping[int, list[bytes]],
+        slots: Slots,
+        client: Client | None = None,
+        *,
+        reroutes: bool = True,
+    ) -> Round:
+        requests = {group: for_slots(slots[group], words) for group, words in commands.items()}
+        return send_all(self._node.submit, requests, reroutes=reroutes, client=client)
+
+
+def _merged(words: list[bytes], answers: Round) -> Executed:
+    return Executed([merge_replies(words[0].lower(), list(checked(answers.result()).values()))])
+
+
+def _confirm(is_unchanged: bool) -> None:
+    if not is_unchanged:
+        raise ConflictError

@@ -1,0 +1,208 @@
+"""Queries, their transactions, and the commands on all keys show one instant of all groups."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.accel.scan import key_slot
+from redraft.base.limits import LOCKED_QUERIES_MS_MAX
+from redraft.base.resp import encode_request
+from redraft.commands.generic import key_listing, keyspace_commands
+from redraft.node.requests.read_executor import ReadExecutor
+from redraft.node.runtime.scheduler import Event, sleep
+from redraft.search.catalog import IndexCatalog
+from redraft.search.cluster.groups import Groups
+from redraft.transactions.reads.whole_reads import WholeReads
+from redraft.transactions.requests.plan import ClientCommand
+from tests.support.server.served_cluster import ServedCluster
+
+A, B, C = "d:{a}", "d:{b}", "d:{c}"
+CREATE = "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC"
+COUNT = "FT.SEARCH i * LIMIT 0 0"
+
+
+def call(client, line):
+    reply = client.call(*line.split())
+    return str(reply) if isinstance(reply, Exception) else reply
+
+
+def execute(client, *lines):
+    for line in ("MULTI", *lines):
+        call(client, line)
+    return call(client, "EXEC")
+
+
+def start(site, *lines, then=lambda _outcome: None):
+    """Begin a transaction at node 2."""
+    commands = [ClientCommand(encode_request(line.encode().split()), 2) for line in lines]
+    site.cluster.nodes[2].api.transactions.execute(commands, then)
+
+
+def before_queries(monkeypatch, action):
+    select = Groups.select
+    monkeypatch.setattr(Groups, "select", lambda *arguments: (action(), select(*arguments))[1])
+
+
+@pytest.fixture
+def site():
+    with ServedCluster() as site:
+        assert call(site.client(), CREATE) == "OK"
+        site.run(300)
+        yield site
+
+
+@pytest.fixture
+def locking(monkeypatch):
+    monkeypatch.setattr(WholeReads, "_try_without_locks", lambda *_, **__: None)
+
+
+def test_a_transaction_is_isolated_from_writes_before_each_query(site, monkeypatch):
+    client, added = site.client(), []
+
+    def add_document():
+        added.append(f"d:{len(added)}")
+        start(site, f"HSET {added[-1]} n 1", "INCR count")
+        sleep(50)
+
+    before_queries(monkeypatch, add_document)
+    count, first, second = execute(client, "GET count", COUNT, COUNT)
+    assert [int(count)] == first == second
+    site.run(500)
+    assert int(call(client, "GET count")) == len(added) > int(count)
+
+
+def test_the_queries_of_a_transaction_use_the_same_definitions(site, monkeypatch):
+    client, other, calls = site.client(), site.client(), []
+    for line in ("FT.CREATE j PREFIX 1 e: SCHEMA n NUMERIC", "FT.ALIASADD now i", f"HSET {A} n 1"):
+        call(client, line)
+
+    def move_alias():
+        calls.append(1)
+        if len(calls) == 2:
+            other.post("FT.ALIASUPDATE", "now", "j")
+            sleep(100)
+
+    before_queries(monkeypatch, move_alias)
+    assert execute(client, *["FT.SEARCH now * LIMIT 0 0"] * 3) == [[0]] * 3
+
+
+@pytest.mark.parametrize("locks", [False, True])
+def test_a_transaction_with_a_query_respects_watch(site, request, locks):
+    if locks:
+        request.getfixturevalue("locking")
+    client = site.client()
+    for between, expected in ((f"HSET {A} n 1", None), (f"HSET {B} n 1", [[2]])):
+        call(client, f"WATCH {A}")
+        call(client, between)
+        assert execute(client, COUNT) == expected
+
+
+@pytest.mark.usefixtures("locking")
+def test_nothing_expires_between_the_commands_of_a_transaction(site, monkeypatch):
+    client = site.client()
+    execute(client, f"HSET {A} n 1", f"PEXPIRE {A} 500")
+    before_queries(monkeypatch, lambda: sleep(800))
+    assert execute(client, f"EXISTS {A}", COUNT) == [1, [1]]
+    assert execute(client, f"EXISTS {A}", COUNT) == [0, [0]]
+
+
+@pytest.mark.usefixtures("locking")
+def test_a_slow_query_fails_its_transaction_and_no_writer(site, monkeypatch):
+    written = Event()
+
+    def write_and_linger():
+        start(site, f"HSET {A} n 1", then=written.set)
+        sleep(LOCKED_QUERIES_MS_MAX + 300)
+
+    before_queries(monkeypatch, write_and_linger)
+    assert "send them without MULTI" in execute(site.client(), f"EXISTS {A}", COUNT)
+    assert written.value.replies == [b":1\r\n"]
+
+
+def test_a_transaction_that_cannot_be_isolated_does_nothing(site):
+    client, write, other = site.client(), f"HSET {A} n 1", "FT.CREATE j SCHEMA n NUMERIC"
+    for lines in (
+        (write, COUNT),
+        (COUNT, write),
+        (write, "FT.INFO i"),
+        ("EVAL redis.call('set','k',1) 0", COUNT),
+        ("PUBLISH news 1", COUNT),
+        (f"SUNION {A} {B} {C}", COUNT),
+        ("SELECT 0", COUNT, COUNT),
+        (other, write),
+        (other, COUNT),
+        ("FLUSHALL", other),
+        ("FT.DROPINDEX i", other),
+    ):
+        reply = execute(client, *lines)
+        assert reply.startswith("EXECABORT"), lines
+        assert reply.endswith("in a pipeline without MULTI"), lines
+    assert (call(client, "DBSIZE"), call(client, "FT._LIST")) == (0, ["i"])
+    assert execute(client, "PING", other) == ["PONG", "OK"]
+
+
+@pytest.mark.parametrize("lines", [["FLUSHALL"], ["MULTI", "FLUSHALL", "EXEC"]])
+def test_a_flush_spares_an_index_that_was_created_after_it(site, monkeypatch, lines):
+    client, other, created, drop_all = site.client(), site.client(2), Event(), IndexCatalog.drop_all
+    monkeypatch.setattr(IndexCatalog, "drop_all", lambda *each: (created.result(), drop_all(*each)))
+    call(client, f"HSET {A} n 1")
+    for line in lines:
+        client.post(line)
+    site.run(300)
+    assert (call(other, "DBSIZE"), call(other, "FT.CREATE j SCHEMA n NUMERIC")) == (0, "OK")
+    created.set(None)
+    site.run(300)
+    assert call(other, "FT._LIST") == ["j"]
+
+
+@pytest.mark.parametrize("line", ["DBSIZE", "KEYS *", "RANDOMKEY"])
+def test_a_key_is_seen_although_it_keeps_moving_ahead_of_the_reader(site, monkeypatch, line):
+    """Just before a group is read, a client creates a key elsewhere, and then deletes the group's."""
+    client, api, held = site.client(), site.cluster.nodes[1].api, [A]
+    call(client, f"SET {A} 1")
+    submit, moves = api.submit, []
+
+    def write(command):
+        start(site, command, then=(done := Event()).set)
+        done.result()
+
+    def move_and_submit(question):
+        moves.append(1)
+        held.append(B if held[-1] == A else A)
+        write(f"SET {held[-1]} 1")
+        write(f"DEL {held[-2]}")
+        submit(question)
+
+    def intercept(question):
+        is_read = line.split()[0].encode() in question.data and not question.write
+        is_held = is_read and question.group == api.group_of_slot[key_slot(held[-1].encode())]
+        if is_held and keyspace_commands.AS_OF not in question.data:
+            api.scheduler.spawn(move_and_submit, question)
+        else:
+            submit(question)
+
+    if line == "RANDOMKEY":
+        monkeypatch.setattr("redraft.server.node_commands.keyspace.call_groups", lambda *_, **__: [b":0\r\n"])
+    monkeypatch.setattr(api, "submit", intercept)
+    assert call(client, line) not in (0, [], None)
+    assert moves
+
+
+@pytest.mark.usefixtures("locking")
+def test_a_long_listing_keeps_its_instant_without_holding_up_writers(site, monkeypatch):
+    client, read, begun, written = site.client(), key_listing._Listing.read, [], []
+    call(client, f"MSET {A} 1 {B} 1 {C} 1")
+
+    def read_once_written(listing):
+        if not begun:
+            begun.append(listing)
+            site.cluster.nodes[2].api.scheduler.call_later(
+                lambda: start(site, f"DEL {A} {B} {C}", then=written.append)
+            )
+        return read(listing) if written else []
+
+    monkeypatch.setattr(ReadExecutor, "wait_for_turn", lambda _self: sleep())
+    monkeypatch.setattr(keyspace_commands, "LONG_READ_MEMBERS", 0)
+    monkeypatch.setattr(key_listing._Listing, "read", read_once_written)
+    assert sorted(call(client, "KEYS *")) == [A, B, C]
+    assert written[0].replies == [b":3\r\n"]
