@@ -480,8 +480,9 @@ class RandomRun(Run):
             return
         self.batch_faults.start()
         self.rare_outcomes.is_active = True
-        if cluster.has_front_ends and self._has("diagnostics"):
-            self.diagnostics.start(pauses_writes=self._has("deferred writes"))
+        pauses_writes = self._has("deferred writes") and not self._is_timed
+        if cluster.has_front_ends and (pauses_writes or self._has("diagnostics")):
+            self.diagnostics.start(pauses_writes=pauses_writes)
         aimed = self.aimed
         if not self.shape.adaptive:
             aimed.of_nodes.append(aimed.operate)

@@ -117,7 +117,7 @@ class Transactions:
         rng = self._rng
         if self._active and (alive := self._cluster.processes):
             process = rng.choice(alive)
-            names = rng.sample(self.names, rng.choice((2, 2, 3, len(self.names))))
+            names = rng.sample(self.names, min(len(self.names), rng.choice((2, 2, 3, len(self.names)))))
             is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
             rng.choice(kinds if is_upgraded else (self.append, self.read))(process, names)
 
