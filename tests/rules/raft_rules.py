@@ -352,7 +352,7 @@ CLOCK_JUMP_SETS_OFFSET = Rule(
     "groups keep their expiry times in steady time.",
     without_it="The wall clocks were wrong and are corrected. From then on, `EXAT` with a time an hour ahead "
     "is treated as past. Or groups disagree, and a slot that moves between them expires keys.",
-    mutations=("groups-follow-steps-alone",),
+    mutations=("groups-follow-steps-alone", "time-ignores-steps"),
 )
 EARLIEST_CLOCK_ACROSS_GROUPS = Rule(
     "A command that combines keys of several groups uses the earliest of their clocks. A key that it takes "

@@ -81,6 +81,11 @@ PARTIAL_WRITE_NOT_DENIED = Rule(
     without_it="`DEL a b` deletes `a`, but the group of `b` has no leader. The client is told that nothing "
     "was executed.",
 )
+REFUSED_SCRIPT_HAS_NO_EFFECT = Rule(
+    "A script that has begun to write on short disks either finishes, or is aborted as a whole.",
+    without_it="The script deletes a key, and its next write gets `-MISCONF`, which says *not executed*.",
+    mutations=("refused-script-keeps-its-writes",),
+)
 LOG_SPACE_CHECKED_FIRST = Rule(
     "A leader checks for free space in its log before it replicates a write. A reserve is kept for terms, "
     "votes and the first entry of a new leader.",
@@ -126,6 +131,7 @@ ORDERED_PIPELINES = Rule(
     "[Otherwise](../using/transactions.md#pipelines), only the commands for one group keep their order.",
     without_it="A client sends `HSET` for a job and then `LPUSH` to a queue. The queue's group is faster, "
     "and a worker finds a job without data.",
+    mutations=("gathered-pipeline-reordered",),
 )
 CROSS_GROUP_COMMAND_NOT_OVERTAKEN = Rule(
     "A command that spans groups runs alone on its connection, or in one transaction with its neighbors.",

@@ -241,8 +241,10 @@ SHARED_BATCH_SPARES_OTHERS = Rule(
 )
 OUTCOME_NEEDS_ONE_SET_OF_QUORUMS = Rule(
     "Commands, scripts and `MULTI` blocks have the same outcome, or use a common key in one commit, only if "
-    "they need the same quorums or form a chain, in which common keys link them all.",
+    "they need the same quorums or form a chain, in which common keys link them all. The others wait for a "
+    "later commit.",
     without_it="A lost group keeps keys locked that no commands link to it.",
+    mutations=("deferred-write-dropped",),
 )
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "

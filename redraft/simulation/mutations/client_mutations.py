@@ -1,4 +1,4 @@
-"""Mutations of reply encoding, ACL users, memory accounting, and expiry in cross-group commands."""
+"""Mutations of reply encoding, the order of pipelines, ACL users, lack of room, and expiry across groups."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ from collections.abc import Collection, Iterator, Sequence
 
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import LongReply
+from redraft.commands.command import Command
 from redraft.node.control import cluster_users
+from redraft.node.node_api import NodeApi
 from redraft.replica.state import group_transactions, prediction
 from redraft.server.execution.script_calls import LocalCaller
+from redraft.server.scripts.host import ScriptHost
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.workspace import workspace
 from redraft.transactions.workspace.read_set import ReadSet
 
@@ -34,6 +38,12 @@ def long_reply_begins_empty() -> Iterator[None]:
         yield
 
 
+@mutation("a pipeline keeps its order across groups while the slots are gathered")
+def gathered_pipeline_reordered() -> Iterator[None]:
+    with replaced(NodeApi, orders_pipelines=property(lambda node: node.config.ordered_pipelines)):
+        yield
+
+
 @mutation("a change of users is acknowledged only when no node can rely on the old ones")
 def users_changed_within_lease() -> Iterator[None]:
     with replaced(cluster_users, ACL_CHANGE_WAIT_MS=0):
@@ -43,6 +53,20 @@ def users_changed_within_lease() -> Iterator[None]:
 @mutation("the commands of a script need the permissions of its user")
 def script_ignores_permissions() -> Iterator[None]:
     with replaced(LocalCaller, denial=lambda *_arguments, **_options: None):
+        yield
+
+
+@mutation("a script that is refused halfway for lack of disk space has no effect")
+def refused_script_keeps_its_writes() -> Iterator[None]:
+    objection = ScriptHost._objection
+
+    def without_abort(host: ScriptHost, command: Command, words: list[bytes]) -> bytes | str | None:
+        try:
+            return objection(host, command, words)
+        except AbortError as failure:
+            return failure.reply[1:-2]
+
+    with replaced(ScriptHost, _objection=without_abort):
         yield
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from redraft.node.control import migration_driver
 from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.runtime.cluster_time import ClusterTime, Reading
+from redraft.node.runtime.context import NodeContext
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 
@@ -53,4 +54,10 @@ def groups_follow_steps_alone() -> Iterator[None]:
 @mutation("a group that lags logs that without changing its offset from Unix time")
 def lag_moves_expiry_times() -> Iterator[None]:
     with replaced(ClockSync, _is_lag=lambda *_arguments: False):
+        yield
+
+
+@mutation("TIME follows a recorded step, as the Unix times in commands do")
+def time_ignores_steps() -> Iterator[None]:
+    with replaced(NodeContext, wall_ms=lambda context: context.now_ms() + context.cluster_time.followed_ms):
         yield
