@@ -266,6 +266,8 @@ PUBLISHED_BYTES_MAX: Final = 32 * MIB
 """The bytes of PUBLISH messages that may be queued for one peer.  Further messages are dropped."""
 HELD_MESSAGES_BYTES_MAX: Final = 16 * MIB
 """The bytes of messages that a node holds to put them in order.  Beyond that, it delivers them all."""
+TOPICS_BYTES_MAX: Final = 16 * KIB
+"""The size of a list of channels with missing messages.  Beyond that, all channels count as affected."""
 ANSWER_MS_MAX: Final = 1000.0
 """The default time to wait for a peer's answer to a question."""
 WITHHELD_BYTES_MAX: Final = MIB
