@@ -51,7 +51,6 @@ WOKEN_MS_MAX: Final = 1000.0
 SWEPT_KEYS_MAX: Final = 256
 """The maximum number of awaited keys that one periodic sweep checks for changes."""
 
-_ALL_ENTRIES: Final = Awaited(b"", UNLIMITED)
 
 Ticket = tuple[int, int]
 """The identity of a blocked request, as (node id, ticket number on that node)."""
@@ -90,7 +89,8 @@ class _ConditionQueue:
         self.additions = [each for each in self.additions if each[0] > applier.applied_index]
         self.additions.append((index, sum([words[0].lower() == ADD for words in requests])))
         requests = one_of_each_kind(requests)
-        if not any(may_remove(words, _ALL_ENTRIES, NEWEST) for words in requests):
+        any_entries = Awaited(b"", UNLIMITED, wants_last=self.condition.wants_last)
+        if not any(may_remove(words, any_entries, NEWEST) for words in requests):
             return False
         if self.slot in applier.keyspace.foreign:
             return True

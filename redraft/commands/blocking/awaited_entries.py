@@ -41,6 +41,7 @@ class Awaited(NamedTuple):
     added_before: int = 0
     """The number of entries that had been added to the stream before them."""
     is_for_group: bool = False
+    wants_last: bool = False
 
 
 def awaited_in(ctx: Context, condition: WaitCondition) -> Awaited:
@@ -52,11 +53,11 @@ def awaited_in(ctx: Context, condition: WaitCondition) -> Awaited:
     except CommandError:
         stream = None
     if stream is None:
-        return Awaited(after, 0, 0, is_for_group)
+        return Awaited(after, 0, 0, is_for_group, condition.wants_last)
     if condition.group is not None and (group := find_group(stream, condition.group)) is not None:
         after = group.last_id
     entries = stream.count_after(after)
-    return Awaited(after, entries, stream.entries_added - entries, is_for_group)
+    return Awaited(after, entries, stream.entries_added - entries, is_for_group, condition.wants_last)
 
 
 def may_remove(words: Sequence[bytes], awaited: Awaited, version: int) -> bool:
@@ -64,7 +65,7 @@ def may_remove(words: Sequence[bytes], awaited: Awaited, version: int) -> bool:
     name = words[0].lower()
     try:
         if name == ADD:
-            return _may_trim(parse_add(list(words), version).trim, awaited, added=1)
+            return awaited.wants_last or _may_trim(parse_add(list(words), version).trim, awaited, added=1)
         if name == b"xtrim":
             return _may_trim(parse_trim(list(words), version), awaited, added=0)
     except CommandError:
@@ -105,7 +106,8 @@ def are_kept(awaited: Awaited, record: bytes | None, now_ms: int) -> bool:
         return False
     _last_id, max_deleted_id, entries_added = Stream.counters_of(record)
     newer = entries_added - awaited.added_before
-    return max_deleted_id <= awaited.after and awaited.entries <= newer <= Stream.length_in(record)
+    newer_max = awaited.entries if awaited.wants_last else Stream.length_in(record)
+    return max_deleted_id <= awaited.after and awaited.entries <= newer <= newer_max
 
 
 def appended(old: bytes | None, new: bytes) -> Awaited:

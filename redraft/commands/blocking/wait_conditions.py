@@ -71,6 +71,11 @@ class WaitCondition(NamedTuple):
         """Whether this is a condition of XREAD, which leaves the entries to other readers."""
         return self.value_type == STREAM and self.group is None
 
+    @property
+    def wants_last(self) -> bool:
+        """Whether this is a condition of XREAD with `+`, whose entry the next one would hide."""
+        return self.only_reads and not self.after
+
 
 class BlockingCommand:
     """A valid blocking request, with its keys and wait conditions.  Many clients may share it."""
@@ -179,13 +184,6 @@ class BlockingCommand:
         if self.blocks.timeout_at == 1:
             return BlockingCommand([*words[:2], b"%d" % len(keys), *keys, *words[3 + count :]])
         return BlockingCommand([words[0], *keys, words[-1]])
-
-    def after_empty_read(self) -> BlockingCommand:
-        """Return an XREAD that has found nothing, in which `+` now stands for the first entries that come."""
-        count = len(self.keys)
-        if self.written or b"+" not in (ids := self.words[-count:]):
-            return self
-        return BlockingCommand([*self.words[:-count], *(b"0-0" if each == b"+" else each for each in ids)])
 
     def last_id_positions(self) -> list[tuple[bytes, int]]:
         """Return (key, position of its ID argument) for each stream that an XREAD reads from `$`."""

@@ -23,7 +23,7 @@ from redraft.commands.generic.sort import patterns_leave_slot
 from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, MOVABLE_KEY_COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
-from redraft.replica.state import change_streams, group_transactions, write_sets
+from redraft.replica.state import change_streams, write_sets
 from redraft.storage.keyspace.group_votes import slot_set_of
 from redraft.topology.slots import SLOTS
 
@@ -154,31 +154,6 @@ def requests_in(requests: bytes, slots: Container[int]) -> Iterator[tuple[int, i
         first, at = at, at + 2 * argc
         if number >= 0 and (slot < 0 or slot in slots):
             yield number & (LOOSE - 1), slot, [requests[spans[i] : spans[i + 1]] for i in range(first, at, 2)]
-
-
-def keys_in_batch(requests: bytes, slots: Container[int]) -> tuple[list[bytes], list[int]]:
-    """Return the keys that a request batch may write or lock, and the slots in which it may use any key.
-
-    Keys outside `slots` may be omitted.
-    """
-    found: list[bytes] = []
-    whole_slots: list[int] = []
-    for number, slot, words in requests_in(requests, slots):
-        keys: Collection[bytes] | None
-        if slot >= 0 and COMMANDS[number].keys == (1, 1, 1):
-            found.append(words[1])  # Most commands have a single key.
-        elif number == _REDRAFT and words[1] == group_transactions.NAME:
-            locked, keys = group_transactions.locks_of_step(words)
-            found += keys or ()
-            whole_slots += locked if keys is None else ()
-        elif number == _REDRAFT and words[1] == write_sets.NAME:
-            found += write_sets.keys_of_write_set(words)
-        elif (keys := keys_of_request(number, words)) is not None:
-            # The order decides which client is woken first, so it must not depend on hash randomization.
-            found += sorted(keys)
-        else:
-            whole_slots += slots_of_request(number, slot, words)
-    return found, whole_slots
 
 
 def pushed_keys(requests: bytes, slots: Container[int]) -> list[bytes]:

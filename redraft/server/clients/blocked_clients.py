@@ -279,8 +279,6 @@ class BlockedClient(LightTask):
         if reply in NULL_REPLIES:
             self._was_empty = self._found_nothing = True
             self._leave_probe()
-            if (waiting := command.after_empty_read()) is not command:
-                self.command, self._slot_map = waiting, ()
             if self.has_timed_out and command.written:
                 self._probes.found_empty(command, shares, began_ms)
         return reply
