@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from functools import partial
 from itertools import islice
+from math import inf
 from typing import Final
 
 from msgspec import json
@@ -140,6 +141,8 @@ class _Redirection(LightTask):
         self._locks = redirects.coordinator.lock_waits
         self._request = request
         self._waits_at_leader = 0
+        self._refused_ms: dict[tuple[bytes, ...], float] = {}
+        """How long the request had waited when a command on these keys first met a reservation."""
         self._failure, self._failed_ms = b"", 0.0
         """The error for the remaining multi-group commands, and the time spent on failed ones.
 
@@ -207,7 +210,7 @@ class _Redirection(LightTask):
         for command in pending:
             command.reply = _UNSENT
         if by_group := self._route(pending, self._request.proto):
-            has_priority = may_be_reserved and waited_ms > RESERVED_MS_MAX
+            has_priority = may_be_reserved and bool(waited_ms) and self._is_overdue(keys)
             yield from self._send(by_group, _WaitingPart if awaits_lock else Part, has_priority=has_priority)
         elif first.reply == _UNSENT:
             first.reply = self._failure or (
@@ -240,6 +243,19 @@ class _Redirection(LightTask):
     def _waited_ms(self) -> float:
         return self._node.request_clock_ms() - self._request.submitted_ms
 
+    def _yielded_ms(self, keys: Collection[bytes] | None) -> float:
+        """Return how long commands on these keys have given way to blocked clients.
+
+        Each key has its own time, so that a pipeline that serves many waiting clients overtakes none of them.
+        """
+        waited_ms = self._waited_ms()
+        if waited_ms > self._node.config.capped_leader_wait_ms / 2:
+            return inf
+        return waited_ms - self._refused_ms.setdefault(tuple(sorted(keys or ())), waited_ms)
+
+    def _is_overdue(self, keys: Collection[bytes] | None) -> bool:
+        return self._yielded_ms(keys) > RESERVED_MS_MAX
+
     def _wait(
         self,
         group: int,
@@ -260,7 +276,7 @@ class _Redirection(LightTask):
                 return locks.notices[group] > notices and self._waited_ms() <= LOCKS_MS_MAX
             if is_locked:
                 return not locks.is_locked(group, slots, keys)
-            return self._waited_ms() <= RESERVED_MS_MAX and reservations.is_released(keys or ())
+            return not self._is_overdue(keys) and reservations.is_released(keys or ())
 
         if is_locked:
             locks.contend(group)
@@ -270,9 +286,10 @@ class _Redirection(LightTask):
             self._redirects.paused[self] = has_moved, is_released if is_locked or may_be_reserved else None
             delay_ms_max = LOCKED_RETRY_MS_MAX if is_locked else REDIRECT_RETRY_MS_MAX
             holds = reservations.for_woken(keys) if may_be_reserved and keys and not is_locked else ()
-            yield min(max(REDIRECT_RETRY_MS, self._waited_ms() / 2), delay_ms_max)
+            waited_ms = self._yielded_ms(keys) if may_be_reserved and not is_locked else self._waited_ms()
+            yield min(max(REDIRECT_RETRY_MS, waited_ms / 2), delay_ms_max)
             # Until these holds end, the command would be refused again, or overtake a chain of moves.
-            while self._waited_ms() <= RESERVED_MS_MAX and not (
+            while not self._is_overdue(keys) and not (
                 reservations.holds.keys().isdisjoint(holds) or has_moved()
             ):
                 yield REDIRECT_RETRY_MS

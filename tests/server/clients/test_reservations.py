@@ -815,3 +815,18 @@ def test_a_reader_of_the_last_entry_gets_the_first_that_comes(site, clients):
     site.run(40)
     pipeline(writer, ADD, "XADD b * job second")
     assert "first" in str(reader.next())
+
+
+@pytest.mark.slow
+def test_a_pipeline_that_serves_many_clients_overtakes_none(site, clients):
+    """Together, its waits last longer than a reservation."""
+    keys = [f"{{b}}{number}" for number in range(150)]
+    readers, now_ms = [site.client(2) for _ in keys], site.cluster.nodes[1].api.now_ms
+    for reader, key in zip(readers, keys, strict=True):
+        post(reader, f"XREAD BLOCK 0 STREAMS {key} $")
+    site.run(40)
+    began_ms = now_ms()
+    pipeline(clients[2], *(line for key in keys for line in (f"XADD {key} * job first", f"DEL {key}")))
+    assert now_ms() - began_ms > RESERVED_MS_MAX
+    site.run(40)
+    assert all("first" in str(reader.messages()) for reader in readers)
