@@ -405,6 +405,10 @@ ANY_KEY_NAMES: Final[Replay] = RELEASE_0_10
 """A client's key is listed and recorded even if its name begins like that of an upload."""
 RESERVED_ENTRIES: Final[Peers] = RELEASE_0_10
 """An entry can reserve what XREAD awaits, and mark a consumer group's entries as threatened by trimming."""
+EFFECTIVE_OPTIONS: Final[Replay] = RELEASE_0_10
+"""JSON.SET rounds as FPHA asks, and BF.INSERT refuses to create a filter with another TIGHTENING."""
+EXACT_HLEN: Final[Replay] = RELEASE_0_10
+"""HLEN subtracts all expired fields, also where it can't count them in slices."""
 LASTING_CHANGE_STREAMS: Final[Replay] = RELEASE_0_10
 """A new rule's first entry removes its stream's expiry time, whatever the stream contains."""
 PICKS_BEYOND_GAPS: Final[Replay] = RELEASE_0_10

@@ -44,7 +44,7 @@ def reserve(ctx: Context, args: list[bytes]) -> bytes:
     creation = parse_reserve(args)
     if BloomFilter.find(ctx, args[1]) is not None:
         raise CommandError(b"ERR item exists")
-    BloomFilter.new(ctx, args[1], creation.layout())
+    BloomFilter.new(ctx, args[1], creation.layout(ctx.semantics))
     return OK
 
 
@@ -54,7 +54,7 @@ def _add(ctx: Context, key: bytes, items: list[bytes], creation: Creation) -> li
     if bloom is None:
         if not creation.may_create:
             raise CommandError(_NOT_FOUND)
-        bloom = BloomFilter.new(ctx, key, creation.layout())
+        bloom = BloomFilter.new(ctx, key, creation.layout(ctx.semantics))
     states, is_full, _ = bloom.look_up(items, adds=True).partition(bytes([ABSENT]))
     if ADDED in states:
         bloom.save()

@@ -10,9 +10,10 @@ from msgspec import Struct, field
 from redraft.base.apply_format import BLOOM_CAPACITY_MAX, BLOOM_EXPANSION_MAX, Format, FormatFloat
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
-from redraft.commands.bloom.layout import Layout
+from redraft.commands.bloom.layout import TIGHTENING, Layout
 from redraft.commands.command import Executed, Words
 from redraft.commands.errors import SYNTAX, wrong_arity
+from redraft.commands.gates import EFFECTIVE_OPTIONS
 from redraft.commands.sorted_sets.scores import parse_score
 
 ERROR_RATE_MAX: Final[FormatFloat] = 0.25
@@ -31,6 +32,7 @@ class Creation(Struct):
     may_create: bool = True
     scales_to: int = 0
     """The capacity that the filter must be able to grow to (VALIDATESCALETO), or 0."""
+    tightening: float = TIGHTENING
     items: list[bytes] = field(default_factory=list)
 
     @property
@@ -38,8 +40,10 @@ class Creation(Struct):
         """Whether the filter adds a layer when it is full."""
         return self.expansion > 0 and not self.is_nonscaling
 
-    def layout(self) -> Layout:
-        """Return the layout of the new filter.  Raises CommandError if it would be too large."""
+    def layout(self, version: int) -> Layout:
+        """Return the layout of the new filter.  Raises CommandError if there can be no such filter."""
+        if self.scales and self.tightening != TIGHTENING and version >= EFFECTIVE_OPTIONS:
+            raise CommandError(b"ERR only a TIGHTENING of %g is supported" % TIGHTENING)
         layout = Layout.new(self.capacity, self.error_rate, self.expansion, scales=self.scales)
         if layout is None:
             raise CommandError(b"ERR could not create filter: it would be too large")
@@ -72,7 +76,7 @@ def parse_reserve(args: Words) -> Creation:
 
 
 def parse_insert(args: Words) -> Creation:
-    """BF.INSERT key [option ...] [ITEMS item [item ...]]; Valkey's SEED and TIGHTENING have no effect."""
+    """BF.INSERT key [option ...] [ITEMS item [item ...]].  SEED would only vary the false positives."""
     creation, rest = Creation(), iter(args[2:])
     for option in map(bytes.lower, rest):
         match option:
@@ -95,7 +99,7 @@ def parse_insert(args: Words) -> Creation:
             case b"validatescaleto":
                 creation.scales_to = _ranged(_argument(rest), b"capacity", 1, 1 << 63, b"ERR bad capacity")
             case b"tightening":
-                _fraction(
+                creation.tightening = _fraction(
                     _argument(rest), b"ERR bad tightening ratio", b"ERR (0 < tightening ratio range < 1)"
                 )
             case b"seed":

@@ -23,6 +23,7 @@ from redraft.commands.collections.member_scan import scan_members
 from redraft.commands.collections.random_members import Member, count_and_option, pick, pick_from, pick_many
 from redraft.commands.context import Context
 from redraft.commands.errors import NOT_FINITE, NOT_FLOAT, OVERFLOW, wrong_arity
+from redraft.commands.gates import EXACT_HLEN
 from redraft.commands.hashes.fields import Fields, find_hash, open_hash
 from redraft.commands.reply import (
     NIL,
@@ -151,10 +152,17 @@ def hlen(ctx: Context, args: list[bytes]) -> Reply:
     if hidden is None:
         return integer(stored)
     hidden_count, is_exact = collection.count_hidden(HIDDEN_COUNTED_MAX)
-    if is_exact or not ctx.allows_long_reads:
+    if is_exact or not (ctx.allows_long_reads or ctx.semantics >= EXACT_HLEN):
         return integer(stored - hidden_count)
-    counted = count_range(ctx, args[1], collection, hidden, lambda count: integer(stored - count))
-    return counted if counted is not None else integer(stored - collection.members.count(*hidden))
+
+    def without(count: int) -> bytes:
+        return integer(stored - count)
+
+    if not ctx.allows_long_reads:
+        collection.visit(stored)
+    elif (counted := count_range(ctx, args[1], collection, hidden, without)) is not None:
+        return counted
+    return without(collection.members.count(*hidden))
 
 
 def hstrlen(ctx: Context, args: list[bytes]) -> bytes:

@@ -153,6 +153,22 @@ def _cbor_scalar(first: int, reader: PayloadReader) -> Value:
     raise FormatError
 
 
+def rounded(number: float, float_type: bytes) -> float:
+    """Return a number as RedisJSON shows it in an array of one of FPHA's types, or infinity if too large."""
+    single = _single(number)
+    if float_type == b"fp64" or not math.isfinite(single):
+        return float(number) if float_type == b"fp64" else single
+    if float_type == b"fp32":
+        return _shown_single(single)
+    if float_type == b"bf16":
+        bits = int.from_bytes(struct.pack(">f", single))
+        return _shown_half(_BFLOAT16, (bits + 0x7FFF + (bits >> 16 & 1)) >> 16)  # A tie goes to even.
+    try:
+        return _shown_half(_FLOAT16, int.from_bytes(struct.pack(">e", number)))
+    except OverflowError:
+        return math.inf
+
+
 def _finite(number: float) -> float | None:
     """Convert infinity and NaN to null, as RedisJSON does."""
     return number if math.isfinite(number) else None

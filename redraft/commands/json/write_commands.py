@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
-from redraft.base.apply_format import JSON_MERGE_STEPS
+from redraft.base.apply_format import JSON_MERGE_STEPS, Format
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX, wrong_arity
+from redraft.commands.gates import EFFECTIVE_OPTIONS
+from redraft.commands.json import text
+from redraft.commands.json.binary_encodings import rounded
 from redraft.commands.json.document import DELETED, Argument, Document, outermost
 from redraft.commands.json.matches import BOOLEAN, EXPECTED, NUMBER, ROOT, STRING, Kind, Matches, path_at
 from redraft.commands.json.paths.path import Path, parse_path
@@ -17,24 +21,42 @@ from redraft.commands.reply import NIL, OK, ONE, ZERO, bulk, integer
 
 _NOT_AT_ROOT: Final = b"ERR new objects must be created at the root"
 _FLOAT_TYPES: Final = frozenset((b"bf16", b"fp16", b"fp32", b"fp64"))
+_ROUNDING_STEPS: Final[Format] = 80
 
 # ---- JSON.SET, JSON.MSET and JSON.MERGE ----
 
 
 def set_(ctx: Context, args: list[bytes], work: Work) -> bytes:
     """JSON.SET key path value [NX | XX] [FPHA type]."""
-    condition = b""
+    condition = float_type = b""
     rest = map(bytes.lower, args[4:])
     for option in rest:
         if option in {b"nx", b"xx"} and not condition:
             condition = option
-        # This option lets Redis round arrays of floats to save memory.  We only validate it.
         elif option == b"fpha":
-            if next(rest, None) not in _FLOAT_TYPES:
+            if (float_type := next(rest, b"")) not in _FLOAT_TYPES:
                 raise CommandError(b"ERR invalid FPHA type")
         elif option != b"format" or next(rest, None) not in {b"json", b"string"}:
             raise CommandError(SYNTAX)
-    return OK if _set(ctx, args[1:4], work, condition) else NIL[ctx.proto]
+    key, path, value = args[1:4]
+    if float_type and ctx.semantics >= EFFECTIVE_OPTIONS:
+        value = text.write(_with_rounded_arrays(Argument(value, work).value, float_type, work))
+    return OK if _set(ctx, [key, path, value], work, condition) else NIL[ctx.proto]
+
+
+def _with_rounded_arrays(value: Value, float_type: bytes, work: Work) -> Value:
+    """Round the arrays that have only numbers, and a float among them."""
+    if not isinstance(value, dict | list):
+        return value
+    work.spend(len(value) * _ROUNDING_STEPS)
+    if isinstance(value, dict):
+        return {name: _with_rounded_arrays(each, float_type, work) for name, each in value.items()}
+    if set(map(type, value)) - {int} != {float}:
+        return [_with_rounded_arrays(each, float_type, work) for each in value]
+    numbers = [rounded(each, float_type) for each in value]
+    if not all(map(math.isfinite, numbers)):
+        raise CommandError(b"ERR value out of range for " + float_type.upper())
+    return numbers
 
 
 def mset(ctx: Context, args: list[bytes], work: Work) -> bytes:

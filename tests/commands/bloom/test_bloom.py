@@ -188,7 +188,8 @@ def test_filter_stops_growing_at_its_limits(ctx: Context, monkeypatch: pytest.Mo
     [
         ("BF.INFO f ERROR", b"$4\r\n0.01\r\n"),
         ("BF.INFO f TIGHTENING", b"$3\r\n0.5\r\n"),
-        (f"BF.INSERT g TIGHTENING 0.9 SEED {'s' * 32} VALIDATESCALETO 1000000", b"*0\r\n"),
+        ("BF.INSERT g TIGHTENING 0.9", b"-ERR only a TIGHTENING of 0.5"),
+        (f"BF.INSERT g TIGHTENING 0.5 SEED {'s' * 32} VALIDATESCALETO 1000000", b"*0\r\n"),
         ("BF.INSERT g VALIDATESCALETO 10000000000", b"-ERR provided VALIDATESCALETO causes"),
         ("BF.INSERT g NONSCALING VALIDATESCALETO 1", b"-ERR cannot use NONSCALING and"),
         ("BF.INSERT g TIGHTENING 1", b"-ERR (0 < tightening ratio range < 1)"),

@@ -82,6 +82,8 @@ REPLIES = {
     "JSON.SET missing $.a 1": "-ERR new objects must be created at the root",
     "JSON.SET k $ 1 NX XX": "-ERR syntax error",
     "JSON.SET k $ 1 FPHA FP8": "-ERR invalid FPHA type",
+    "JSON.SET k $ [70000.5] FPHA FP16": "-ERR value out of range for FP16",
+    "JSON.SET k $ [1e39] FPHA BF16": "-ERR value out of range for BF16",
     "JSON.SET s $ 1": "-WRONGTYPE Operation",
     "JSON.MSET k t 1 k": "-ERR wrong number of arguments",
     "JSON.MSET k t 1 missing a 1": "-ERR new objects must be created at the root",
@@ -155,6 +157,14 @@ def test_commands_that_change_nothing_reply_as_redisjson(ctx: Context) -> None:
     ("line", "reply", "path", "after"),
     [
         ("JSON.SET k $..a 0 XX FPHA FP32", "OK", "$..a", "[0,0]"),
+        (
+            "JSON.SET k $ [[0.123456789,2049],[2049],0.1234567] FPHA FP16",
+            "OK",
+            ".",
+            "[[0.1235,2048.0],[2049],0.1234567]",
+        ),
+        ('JSON.SET k $ {"a":[0.123456789,0.0]} FPHA FP32', "OK", ".a", "[0.12345679,0.0]"),
+        ("JSON.SET k $ [-3.14159] FPHA BF16", "OK", ".", "[-3.14]"),
         ("JSON.MSET k $ {} k a [] k a [1]", "OK", ".", '{"a":[1]}'),
         ('JSON.MERGE k o {"a":{"b":null},"n":null,"p":1}', "OK", "o", '{"a":{},"s":"é","p":1}'),
         ("JSON.MERGE k t null", "OK", "t", "null"),
