@@ -35,7 +35,7 @@ Some settings have a mark after their description:
 
 - *Live* settings can be [changed on a running node](../operating/diagnostics.md#change-settings). `CONFIG`
   uses `-` instead of `_`, as in `CONFIG SET controller-off slots`.
-- *Cluster-wide* settings change on all nodes with one `CONFIG SET`, and keep that value after a restart.
+- *Cluster-wide* settings are the same on all nodes, and keep a value from `CONFIG SET` after a restart.
 - *No flag* marks secrets, because other users of a machine can read command lines.
 
 `redraft local` chooses `listen`, `cluster`, `dir` and the cluster secret itself, and tells you if it ignores

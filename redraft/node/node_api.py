@@ -330,6 +330,11 @@ class NodeApi:
         return self._topology.cluster.members
 
     @property
+    def peers(self) -> list[int]:
+        """The IDs of the other members."""
+        return [each.node_id for each in self.members if each.node_id != self.node_id]
+
+    @property
     def groups(self) -> Sequence[Group]:
         return self._topology.cluster.groups
 

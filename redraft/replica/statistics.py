@@ -9,9 +9,8 @@ from redraft.base.apply_format import KEY_OVERHEAD_BYTES
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.state.eviction import has_evictable_keys
+from redraft.replica.state.stored_reads import Sizes, sizes_of
 from redraft.storage.engine.value_record import memory_bytes
-from redraft.storage.keyspace.database_counts import totals
-from redraft.storage.keyspace.keyspace import Keyspace
 
 
 def used_bytes(replica: Replica) -> int:
@@ -85,20 +84,17 @@ def counts(appliers: Collection[Applier]) -> dict[str, int]:
 
 def keyspace_section(replicas: Iterable[Replica]) -> dict[str, object]:
     """Return INFO's `keyspace` section, summed over the replicas."""
-    return keyspace_fields(replica.applier.keyspace for replica in replicas)
+    return keyspace_fields(sizes_of(replica.applier.keyspace) for replica in replicas)
 
 
-def keyspace_fields(keyspaces: Iterable[Keyspace]) -> dict[str, object]:
+def keyspace_fields(groups: Iterable[Sizes]) -> dict[str, object]:
     """Return the `INFO keyspace` line of each database that has keys."""
     keys, expiring, hashes = Counter[int](), Counter[int](), Counter[int]()
-    for keyspace in keyspaces:
-        hashes.update(totals(keyspace.databases.with_fields, keyspace.importing))
-        for database, (count, with_deadline) in keyspace.counts_by_database.items():
+    for sizes in groups:
+        for database, (count, with_deadline, with_fields) in sizes.items():
             keys[database] += count
             expiring[database] += with_deadline
-        hidden = keyspace.databases.uploads_in(keyspace.slots)
-        keys[0] -= hidden
-        expiring[0] -= hidden
+            hashes[database] += with_fields
     return {
         f"db{each}": f"keys={keys[each]},expires={expiring[each]},avg_ttl=0,subexpiry={hashes[each]}"
         for each in sorted(+keys)

@@ -38,10 +38,13 @@ from redraft.node.transport.client_messages import (
     ClientCommand,
     Invalidate,
     Metrics,
+    Monitored,
+    Monitoring,
     OrderedCatchUp,
     ReadCursor,
     Readiness,
     Result,
+    SharedChanges,
     Subject,
     Subscribed,
 )
@@ -57,7 +60,7 @@ from redraft.server.execution.fast_path import FastPath
 from redraft.server.execution.planner import execute
 from redraft.server.execution.redirects import Redirects
 from redraft.server.node_commands import execute_for_peer
-from redraft.server.node_commands.config import take_changes
+from redraft.server.node_commands.config import take_changes, take_shared_changes
 from redraft.server.node_commands.info.memory import resident_bytes
 from redraft.server.ports.client_ports import Port
 from redraft.server.ports.client_sockets import EVENTS, set_options
@@ -334,10 +337,7 @@ class FrontEnd(Services):
         self.moving_clients.review()
 
     def _execute_for_peer(self, command: ClientCommand, send: Callable[[Result], None]) -> None:
-        if [word.lower() for word in command.words[:2]] == [b"client", b"unblock"]:  # It may wait.
-            self.node.scheduler.spawn(lambda: send(execute_for_peer(self, command.words)))
-        else:
-            send(execute_for_peer(self, command.words))
+        self.node.scheduler.spawn(lambda: send(execute_for_peer(self, command.words)))
 
     def _answer(self, peer: int, subject: Subject) -> Result:
         """Answer a peer's question about this node's clients."""
@@ -351,6 +351,13 @@ class FrontEnd(Services):
                 return 0
             case ChangedSettings():
                 return take_changes(self, subject)
+            case SharedChanges():
+                return take_shared_changes(self, peer, subject)
+            case Monitoring():
+                self.monitors.add_peer(peer)
+                return 0
+            case Monitored(lines):
+                return self.monitors.received(lines)
             case ReadCursor(index_id, cursor_id, count):
                 return (
                     self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""

@@ -157,7 +157,7 @@ def put_load(port, metrics_port):
         after = scrape(metrics_port)
         client.config_set("maxmemory-policy", "volatile-random")
         client.config_set("maxmemory", 2_000_000)
-        eventually(lambda: client.info()["db0"]["expires"] == 0)
+        eventually(lambda: scrape(metrics_port)["redis_db_keys_expiring", "db0"] == 0)
         evicted = scrape(metrics_port)
         client.config_set("maxmemory", 0)
     return before, after, evicted

@@ -157,7 +157,8 @@ def test_denial_is_logged_once_at_the_origin(site):
         assert isinstance(client.call(*call, "{b}secret"), Exception)
     (entry,) = site.client(ORIGIN, proto=3).call("ACL", "LOG")
     assert [entry[each] for each in ("count", "object", "username")] == [1, "{b}secret", "guest"]
-    assert call_all(site.client(LEADER), ["ACL", "LOG"], ["EXISTS", "{b}secret"]) == [[], 0]
+    assert site.client(LEADER, port="primary_port").call("ACL", "LOG") == []
+    assert site.client(LEADER).call("EXISTS", "{b}secret") == 0
 
 
 @pytest.mark.parametrize("is_recalled", [False, True])
@@ -179,7 +180,7 @@ def test_message_is_published_once_and_counts_all_subscribers(site, is_recalled)
 
 
 def test_monitor_of_the_origin_shows_a_scripts_commands(site):
-    client, here, there = site.client(ORIGIN), site.client(ORIGIN), site.client(LEADER)
+    client, here, there = site.client(ORIGIN), site.client(ORIGIN), site.client(LEADER, port="primary_port")
     call = known(client, COUNT)
     assert here.call("MONITOR") == there.call("MONITOR") == "OK"
     with delegations(COMMITTED):

@@ -26,10 +26,12 @@ from redraft import __version__
 from redraft.base.address import Address
 from redraft.base.configuration.settings import SETTINGS
 from redraft.base.errors import DirectoryError, RedraftError
+from redraft.cli.client.credentials import share_local_login
 from redraft.cli.client.local_path import LocalPath
 from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import CONCURRENT_QUERIES_MAX, address_of, fetch_report
+from redraft.cli.client.tls_options import uses_tls
 from redraft.commands.gates import OWN_STATUS
 from redraft.node.startup.directory_layout import IDENTITY, PEERS, SEMANTICS
 from redraft.node.startup.machine_directory import process_directories
@@ -67,12 +69,15 @@ _PARTS: Final[dict[str, tuple[str, Callable[[Any], str]]]] = {
     "status.json": ("REDRAFT STATUS", _text),
     "controller.json": ("REDRAFT CONTROLLER", _text),
     "log.txt": ("REDRAFT RECENT-LOG", _text),
-    "info.txt": ("INFO everything", lambda reply: _OTHER_ERRORS.sub("", _text(reply))),
     "settings.json": ("CONFIG GET *", _settings),
+    "info.txt": ("INFO everything", lambda reply: _OTHER_ERRORS.sub("", _text(reply))),
     "slowlog.json": (f"SLOWLOG GET {SLOW_COMMANDS_MAX}", _slow_commands),
     "latency.json": ("LATENCY LATEST", partial(json.dumps, default=_text)),
 }
-"""Maps each file in the ZIP to the command that fetches its data and a function that filters the reply."""
+"""Maps each file in the ZIP to the command that fetches its data and a function that filters the reply.
+
+The commands after `settings.json` go to the node's primary port, where they cover that node alone.
+"""
 
 
 @click.command()
@@ -158,6 +163,19 @@ class _Bundle:
                 self.miss(f"node-{node_id}/{name}", reply)
             else:
                 self.files[f"node-{node_id}/{name}"] = keep(reply)
+                if name == "settings.json":
+                    address = await self._primary_port(address, json.loads(keep(reply)))
+
+    async def _primary_port(self, address: Address, settings: dict[str, str]) -> Address:
+        """Return the address of a node's primary port, or its client `address` if that can't be reached."""
+        primary = Address(address.host, int(settings["tls-primary-port" if uses_tls() else "primary-port"]))
+        share_local_login(address, [primary])
+        try:
+            async with self._limiter:
+                await send_command(primary, self._timeout_s, "PING")
+        except NoAnswerError:
+            return address
+        return primary
 
     def add_directory(self, path: Path) -> None:
         """Add a listing of a data directory, and copies of the few files that hold only IDs and addresses."""

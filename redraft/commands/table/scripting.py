@@ -35,7 +35,7 @@ _SCRIPT = (
                usage="[ASYNC|SYNC]", tips=_ALL_NODES, audit=WITH_ARGUMENTS),
     _scripting("script|help", 2, "loading stale", since="5.0.0", summary="Lists the SCRIPT subcommands"),
     _scripting("script|kill", 2, "noscript allow_busy", since="2.6.0",
-               summary="Stops the script running on this node and discards its writes", tips=_ANY_SHARD,
+               summary="Stops a running script and discards its writes", tips=_ANY_SHARD,
                audit=Audit()),
     _scripting("script|load", 3, "noscript stale", since="2.6.0", summary="Stores a script in the cluster",
                complexity="O(N)", usage="script", tips=_ALL_NODES, audit=Audit()),
@@ -51,7 +51,7 @@ _FUNCTION = (
               usage="[ASYNC|SYNC]", tips=_ALL_SHARDS, no_multi=True, audit=WITH_ARGUMENTS),
     _function("function|help", 2, "loading stale", summary="Lists the FUNCTION subcommands"),
     _function("function|kill", 2, "noscript allow_busy",
-              summary="Stops the function running on this node and discards its writes", tips=_ANY_SHARD,
+              summary="Stops a running function and discards its writes", tips=_ANY_SHARD,
               audit=Audit()),
     _function("function|list", -2, "noscript", summary="Lists the libraries and their functions",
               complexity="O(N)", usage="[LIBRARYNAME library-name-pattern] [WITHCODE]",
@@ -63,7 +63,7 @@ _FUNCTION = (
               complexity="O(N)", usage="serialized-value [FLUSH|APPEND|REPLACE]", tips=_ALL_SHARDS,
               no_multi=True, audit=Audit(lambda _words: (3,))),
     _function("function|stats", 2, "noscript allow_busy",
-              summary="Returns the function running on this node and the number of libraries",
+              summary="Returns the running function and the number of libraries",
               tips="nondeterministic_output request_policy:all_shards response_policy:special"),
 )  # fmt: skip
 

@@ -23,9 +23,9 @@ class Subscribed(msgspec.Struct, array_like=True, tag=1):
 
 
 class ClientCommand(msgspec.Struct, array_like=True, tag=2):
-    """Asks the receiver to run its part of a machine-wide or cluster-wide command.
+    """Asks the receiver to run its part of a command that covers all nodes.
 
-    The command is a subcommand of CLIENT or SLOWLOG, or CONFIG RESETSTAT.
+    From release 0.10 on, the result may be an error reply.
     """
 
     words: list[bytes]
@@ -77,6 +77,35 @@ class ChangedSettings(msgspec.Struct, array_like=True, tag=18):
     values: list[tuple[str, str, tuple[int, int]]]
 
 
+class SharedChange(msgspec.Struct, array_like=True):
+    """A change to a setting of all nodes, stamped with (Unix ms, node).  A withdrawn one has no value."""
+
+    name: str
+    value: str | None
+    stamp: tuple[int, int]
+    started_with: dict[int, str]
+    """The setting's value in the configuration of each node that is known to have seen the change."""
+
+
+class SharedChanges(msgspec.Struct, array_like=True, tag=13):
+    """Changes that CONFIG SET has made on a client port.  Requires the version of release 0.10.
+
+    The result is 0 or an error.
+    """
+
+    changes: list[SharedChange]
+
+
+class Monitoring(msgspec.Struct, array_like=True, tag=14):
+    """Asks the receiver for its clients' commands, as `Monitored`.  Requires the version of release 0.10."""
+
+
+class Monitored(msgspec.Struct, array_like=True, tag=15):
+    """Lines for the receiver's monitors, or None if some are lost.  The result 0 asks for no more."""
+
+    lines: bytes | None
+
+
 class ReadCursor(msgspec.Struct, array_like=True, tag=5):
     """Reads from a search cursor at the receiver, or deletes the cursor if `count` is None.
 
@@ -98,6 +127,9 @@ Subject: TypeAlias = (
     | Readiness
     | Metrics
     | ChangedSettings
+    | SharedChanges
+    | Monitoring
+    | Monitored
     | ReadCursor
 )
 Result: TypeAlias = int | bytes | None

@@ -10,7 +10,7 @@ node with a replica calls `Query.read` directly.  The reader's side is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, Final
 
@@ -32,9 +32,11 @@ from redraft.raft.history import History
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.storage.engine.interface import Bounds, MemberMap
 from redraft.storage.engine.value_record import collection_id, collection_size, payload
+from redraft.storage.keyspace.database_counts import totals
 from redraft.storage.keyspace.expiry import is_alive
-from redraft.storage.keyspace.group_votes import GroupVotes
+from redraft.storage.keyspace.group_votes import GroupVotes, Phase
 from redraft.storage.keyspace.keyspace import Keyspace
+from redraft.topology.slots import SLOTS, runs_of
 
 NAME: Final = b"FETCH"
 NOW: Final[Format] = -1
@@ -151,6 +153,35 @@ class LastChange(HistorySince):
 
     def execute(self, ctx: Context, index: int) -> tuple[History, int]:
         return self.read(ctx.keyspace, index), ctx.keyspace.changed_index
+
+
+Sizes = Mapping[int, Sequence[int]]
+"""Maps a database to its numbers of keys, of keys with an expiry time, and of hashes with expiring fields."""
+
+
+def sizes_of(keyspace: Keyspace) -> Sizes:
+    """Count the keys that clients see in a group's slots."""
+    hashes = totals(keyspace.databases.with_fields, keyspace.importing)
+    hidden = {0: keyspace.databases.uploads_in(keyspace.slots)}
+    return {
+        database: (keys - hidden.get(database, 0), expiring - hidden.get(database, 0), hashes[database])
+        for database, (keys, expiring) in keyspace.counts_by_database.items()
+    }
+
+
+class KeyCounts(Query):
+    """A query for a group's slot ranges, prepared transactions and `Sizes`.  Nodes support it since 0.10."""
+
+    among: Sequence[bytes] | None = None
+    """The only transactions to report, or None for all."""
+
+    def read(self, keyspace: Keyspace, _index: int) -> tuple[list[tuple[int, int]], list[bytes], Sizes]:
+        if len(keyspace.foreign) + len(keyspace.slots) > SLOTS:
+            raise ConflictError  # Some slots are frozen, and their next group may already take writes.
+        votes = keyspace.transactions.votes
+        prepared = {name.encode() for name, vote in votes.items() if vote.phase is Phase.PREPARED}
+        awaited = prepared if self.among is None else prepared.intersection(self.among)
+        return [(run[0], run[-1]) for run in runs_of(keyspace.slots)], sorted(awaited), sizes_of(keyspace)
 
 
 class _MemberQuery(Query):
@@ -360,6 +391,7 @@ _decode_query: Final = msgspec.msgpack.Decoder(
     | Emptiness
     | HasChanged
     | KeyUse
+    | KeyCounts
     | HistorySince
     | LastChange
     | MemberValues

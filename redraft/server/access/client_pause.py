@@ -6,10 +6,15 @@ During a pause every connection is marked as restricted, so that its commands pa
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
+from redraft.base.resp import CommandError
+from redraft.node.runtime.scheduler import wait_until
 from redraft.server.clients.connection import Connection
 from redraft.server.clients.connection_set import ConnectionSet
 from redraft.server.clients.waiting import BlockedOn
+
+_EXECUTING: Final = (BlockedOn.GROUPS, BlockedOn.SCRIPT)
 
 
 class ClientPause:
@@ -20,6 +25,8 @@ class ClientPause:
         self.is_on = self.includes_reads = False
         self._writes_until_ms = self._reads_until_ms = 0.0
         self._timer = 0
+        self.in_flight: dict[Connection, object] = {}
+        """The connections whose commands had started before the pause, each with its `calls` at that time."""
 
     def begin(self, duration_ms: int, *, writes_only: bool) -> None:
         """Pause the clients.  A longer or stricter pause that is already in effect continues."""
@@ -28,6 +35,23 @@ class ClientPause:
         if not writes_only:
             self._reads_until_ms = max(self._reads_until_ms, until_ms)
         self.update()
+        if self.is_on:
+            everyone = self._clients.by_number.values()
+            self.in_flight = {each: each.calls for each in everyone if each.blocked_on in _EXECUTING}
+
+    def await_quiet(self) -> None:
+        """Wait in a task for the commands that had started before the pause.  May raise CommandError."""
+
+        def is_quiet() -> bool:
+            self.in_flight = {
+                each: calls
+                for each, calls in self.in_flight.items()
+                if self.is_on and not each.closed and each.blocked_on in _EXECUTING and each.calls is calls
+            }
+            return not self.in_flight
+
+        if not wait_until(is_quiet, self._clients.config.capped_request_timeout_ms):
+            raise CommandError("TIMEOUT The clients are paused, but some earlier commands are still running")
 
     def end(self) -> None:
         """End the pause for both reads and writes."""

@@ -8,7 +8,7 @@ client.  The changes are lost when the supervisor exits.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from redraft.node.node_api import NodeApi
 from redraft.node.peers.peer_questions import Results
@@ -20,24 +20,30 @@ class MachineSettings:
     """The setting changes that this process knows of.  `value_of` returns a setting's value as text."""
 
     def __init__(self, node: NodeApi, siblings: Siblings, value_of: Callable[[str], str]) -> None:
-        self._node, self._siblings, self._value_of = node, siblings, value_of
+        self._node, self._siblings, self.value_of = node, siblings, value_of
         self.stamps: dict[str, tuple[int, int]] = {}
         """Maps a setting's name to the Unix time of its last change, in ms, and the node that made it."""
+        self.latest_ms = 0
+        """The time of the latest change that other machines have made.  Changes here get a later time."""
         self.keep: Callable[[ChangedSettings], None] | None = None
         """The callback that stores the changed settings with the supervisor."""
         # Maps each up-to-date sibling to the id of the link over which it received the changes.
         self._told: dict[int, int] = {}
 
-    def changed(self, names: Iterable[str]) -> None:
-        """Record that a client of this node has changed the named settings."""
-        latest = max((unix_ms for unix_ms, _ in self.stamps.values()), default=0)
-        self.stamps |= dict.fromkeys(names, (max(latest + 1, int(self._node.wall_ms())), self._node.node_id))
+    def changed(self, names: Iterable[str], given: Mapping[str, tuple[int, int]] | None = None) -> None:
+        """Record that the named settings have changed here.  They keep `given` stamps that are new."""
+        latest_ms = max([self.latest_ms, *(unix_ms for unix_ms, _ in self.stamps.values())])
+        stamp = max(latest_ms + 1, int(self._node.wall_ms())), self._node.node_id
+        for name in names:
+            self.stamps[name] = (
+                given[name] if given and given[name] >= self.stamps.get(name, (0, 0)) else stamp
+            )
         self._told = {}
         if self.keep is not None:
             self.keep(self._changes())
 
     def _changes(self) -> ChangedSettings:
-        return ChangedSettings([(name, self._value_of(name), stamp) for name, stamp in self.stamps.items()])
+        return ChangedSettings([(name, self.value_of(name), stamp) for name, stamp in self.stamps.items()])
 
     def tell(self, then: Callable[[dict[int, bytes]], None] = lambda _errors: None) -> None:
         """Send all changes to the sibling processes.  `then` receives their errors, by process number."""

@@ -1,8 +1,7 @@
 """Locates the clients of other nodes by their ids, and sends queries and invalidations to those nodes.
 
 The last digits of a client id are its node's id, which makes it unique in the cluster.  The first digits
-count the node's restarts, because clients elsewhere may still hold ids from before a restart.  The clients of
-an unresponsive node are left out of lists and counts.
+count the node's restarts, because clients elsewhere may still hold ids from before a restart.
 
 Invariant: a client that receives invalidations redirected from another node misses none.  If the link is
 congested, it later gets a full invalidation instead.  If the link breaks, it is disconnected.
@@ -14,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from typing import Final
 
-from redraft.base.limits import ANSWER_MS_MAX
 from redraft.node.peers.peer_questions import PeerQuestions, Results
 from redraft.node.transport.client_messages import Invalidate, Subject
 from redraft.node.transport.reactor import Reactor
@@ -48,34 +46,22 @@ class PeerClients:
         self._redirected: dict[int, set[Connection]] = {}
         questions.on_link_down.append(self._link_down)
 
-    def involves_peers(self, connection: Connection) -> bool:
-        """Return whether a command covers the other nodes, unlike on a cluster port or in a transaction."""
-        return connection.may_wait and not connection.port.cluster_enabled
-
-    def peers(self, connection: Connection, ids: Iterable[int] | None = None) -> list[int]:
-        """Return the peers to ask for a command: all of them, or those that issued the client `ids`."""
-        if not self.involves_peers(connection):
-            return []
-        return self.nodes_of(ids) if ids is not None else sorted(self._questions.link_ids())
+    def peers(self, connection: Connection, ids: Iterable[int]) -> list[int]:
+        """Return the `nodes_of` client ids, or none on a cluster port or in a transaction."""
+        return self.nodes_of(ids) if connection.may_wait and not connection.port.cluster_enabled else []
 
     def nodes_of(self, ids: Iterable[int]) -> list[int]:
         """Return the connected peers that issued any of these client ids."""
         wanted = {number % ID_STEP for number in ids}
         return [peer for peer in sorted(self._questions.link_ids()) if peer % ID_STEP in wanted]
 
-    def ask(
-        self,
-        peers: list[int],
-        subject: Subject,
-        then: Callable[[list[int | bytes]], None],
-        within_ms: float = ANSWER_MS_MAX,
-    ) -> None:
+    def ask(self, peers: list[int], subject: Subject, then: Callable[[list[int | bytes]], None]) -> None:
         """Send a question to the peers, and call `then` with the results of those that answer."""
 
         def received(results: Results) -> None:
             then([results[peer] for peer in peers if peer in results])
 
-        self._questions.ask(dict.fromkeys(peers, subject), received, within_ms)
+        self._questions.ask(dict.fromkeys(peers, subject), received)
         self._reactor.wake()
 
     def invalidate(self, number: int, invalidations: list[Invalidation], if_gone: Callable[[], None]) -> None:

@@ -156,6 +156,7 @@ class JoinedPipeline(LightTask):
         was_paused = connection.front.pause.is_on  # The commands have then been checked against that pause.
         while steps and not connection.closed and connection.user is not None:
             if connection.front.pause.is_on and not was_paused and self._is_paused():
+                connection.front.pause.in_flight.pop(connection, None)
                 yield 0
             elif connection.is_fenced and not self._was_fenced:
                 self._refuse_writes()

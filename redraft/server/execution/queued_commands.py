@@ -65,7 +65,7 @@ from redraft.server.execution.long_commands import (
 )
 from redraft.server.execution.operations import BATCHED_IN_BLOCKS, MESSAGES, SPUBLISH, STATELESS, TIME
 from redraft.server.execution.stamped_exec import StampedBlock, StampedExec
-from redraft.server.node_commands import HANDLERS, is_about_node_memory
+from redraft.server.node_commands import CLUSTER_COMMANDS, HANDLERS, is_about_node_memory
 from redraft.server.node_commands.config import sets_password
 from redraft.server.node_commands.connection import credentials, parse_hello
 from redraft.server.node_commands.keyspace import drop_indexes
@@ -98,8 +98,12 @@ _WITHOUT_EFFECT: Final = STATELESS | {_INFO, COMMAND_IDS[b"select"]}
 """The local commands that INFO may overtake."""
 _EVALS: Final = {COMMAND_IDS[b"eval"], COMMAND_IDS[b"eval_ro"]}
 _DROP, _DROP_INDEX = COMMAND_IDS[b"ft.drop"], COMMAND_IDS[b"ft.dropindex"]
-_MAY_WAIT: Final = queued_searches.SEARCH | {_SCRIPT, _FUNCTION}
-"""The local commands that may have to wait for a group."""
+_MAY_WAIT: Final = queued_searches.SEARCH | {
+    _SCRIPT,
+    _FUNCTION,
+    *(COMMAND_IDS[name.partition(b"|")[0]] for name in CLUSTER_COMMANDS),
+}
+"""The local commands that may have to wait for a group or for other nodes."""
 
 
 def applies_to(connection: Session, command: ScannedCommand) -> bool:
@@ -115,7 +119,12 @@ def way_of(connection: Session, command: ScannedCommand) -> Way:
     if queue is None or (command.number == EXEC and command.argc != 1):
         return error(exec_aborted(wrong_arity(b"exec")))
     if command.number == EXEC:
-        return _way_of_exec(connection, queue, command)
+        way = _way_of_exec(connection, queue, command)
+        return (
+            partial(_start_task, connection, way)
+            if callable(way) and _INFO in map(_NUMBER, queue.commands)
+            else way
+        )
     where = _refusal(connection, command) or _group_of(connection, command)
     if isinstance(where, bytes):
         command.is_refused = queue.failed = True
@@ -316,6 +325,12 @@ def _inner_times(queue: CommandQueue) -> list[ScannedCommand]:
     remote = [at for at, each in enumerate(queue.commands) if each.group]
     inner = queue.commands[remote[0] : remote[-1]] if remote else ()
     return [each for each in inner if each.number == TIME and not each.denial]
+
+
+def _start_task(connection: Session, execute: Callable[[], None]) -> None:
+    """Begin a transaction in a task, so that an INFO at its start can wait."""
+    connection.block(BlockedOn.GROUPS)
+    connection.front.node.scheduler.spawn(execute, may_write=True)
 
 
 def _run_early(connection: Session, queue: CommandQueue) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Final
 
-from redraft.base.resp import encode_request
+from redraft.base.resp import CommandError, encode_request
 from redraft.commands.acl.permissions import User
 from redraft.commands.reply import integer
 from redraft.commands.table.all_commands import COMMAND_IDS
@@ -14,6 +14,8 @@ from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.transport.node_messages import Published, Stamp
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.node_commands import HANDLERS, keyspace, pubsub
+from redraft.server.node_commands.info import sections
+from redraft.server.protocol.resp_encoder import encode
 from redraft.server.protocol.selected_database import Databases
 from redraft.server.scripts.calls import Call, ScriptedExec
 from redraft.server.scripts.delegated_calls import encode_caller
@@ -98,6 +100,11 @@ class LocalCaller:
         connection, name = self._connection, words[0].lower()
         if name.endswith(b"publish"):
             return integer(pubsub.count_receivers(connection, words[1], shard=name == b"spublish"))
+        if name == b"info":  # It may wait, and the connection must be unchanged meanwhile.
+            try:
+                return encode(sections.info(connection, words, is_in_script=True), proto)
+            except CommandError as failure:
+                return failure.reply
         own_proto, connection.proto = connection.proto, proto
         try:
             return run_at_once(connection, HANDLERS[name], words)

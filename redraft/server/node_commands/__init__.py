@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError
-from redraft.commands.table.all_commands import COMMAND_IDS, find_row
+from redraft.commands.gates import ONE_SERVER
+from redraft.commands.table.all_commands import COMMAND_IDS, ROWS, find_row
 from redraft.node.transport.client_messages import Result
 from redraft.server.node_commands import (
     acl,
@@ -36,7 +37,7 @@ from redraft.server.node_commands import (
 )
 from redraft.server.node_commands.info import cluster_probes, memory, sections
 from redraft.server.node_commands.info.server_version import module_list
-from redraft.server.sessions.handler import Handler, MachineCommand, container
+from redraft.server.sessions.handler import ClusterCommand, Handler, container
 from redraft.server.sessions.session import Services
 
 SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
@@ -71,7 +72,7 @@ HANDLERS: dict[bytes, Handler] = {
     b"cluster": cluster_probes.unless_hidden(container(b"cluster", cluster.SUBCOMMANDS)),
     b"command": container(b"command", command.SUBCOMMANDS, alone=command.everything),
     b"debug": debug.debug,
-    b"info": sections.info,
+    b"info": sections.INFO,
     b"memory": memory.memory,  # Groups execute the other MEMORY subcommands.
     b"migrate": migrate.migrate,
     b"monitor": diagnostics.monitor,
@@ -80,23 +81,27 @@ HANDLERS: dict[bytes, Handler] = {
 """Maps lowercase command names to their handlers.  Arity is checked before a handler is called."""
 
 
-def machine_command(row_name: bytes) -> MachineCommand | None:
-    """Return the handler of a command or subcommand if all processes of a machine execute it."""
+def _handler_of(row_name: bytes) -> Handler | None:
     name, _, subcommand = row_name.partition(b"|")
     handlers = memory.SUBCOMMANDS if name == b"memory" else SUBCOMMANDS.get(name)
-    handler = handlers.get(subcommand) if handlers else HANDLERS.get(name)
-    return handler if isinstance(handler, MachineCommand) else None
+    return handlers.get(subcommand) if handlers else HANDLERS.get(name)
+
+
+CLUSTER_COMMANDS: dict[bytes, ClusterCommand] = {
+    row.name: handler for row in ROWS.values() if isinstance(handler := _handler_of(row.name), ClusterCommand)
+}
+"""The commands and subcommands of which other nodes execute a part, by the names of their rows."""
 
 
 def execute_for_peer(front: Services, words: list[bytes]) -> Result:
-    """Return this node's part of the reply to a command that another node has received."""
+    """Return this node's part of the reply to a command that another node has received.  It may wait."""
     row = find_row(words)
-    try:
-        if row is not None and (handler := machine_command(row.name)) is not None:
-            return handler.answer(front, words)
-        return client.execute_for_peer(front, words) if words[0].lower() == b"client" else None
-    except CommandError:  # For example, the command may name a user that this node doesn't know yet.
+    if row is None or row.name not in CLUSTER_COMMANDS:
         return None
+    try:
+        return CLUSTER_COMMANDS[row.name].answer(front, words)
+    except CommandError as failure:
+        return failure.reply if front.node.semantics >= ONE_SERVER else None
 
 
 def is_about_node_memory(number: int, request: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""ACL: shows and changes the cluster's users.  ACL LOG and the ACL file are local to each machine."""
+"""ACL: shows and changes the cluster's users.  ACL LOAD reads the file of the client's node."""
 
 from __future__ import annotations
 
@@ -18,11 +18,20 @@ from redraft.commands.acl import rules
 from redraft.commands.acl.categories import CATEGORIES
 from redraft.commands.acl.permissions import Reason
 from redraft.commands.errors import READ_ONLY
+from redraft.commands.gates import ONE_SERVER
 from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
-from redraft.server.sessions.handler import Handler, MachineCommand, begin_wait, in_task, save_file
+from redraft.server.sessions.handler import (
+    ClusterCommand,
+    Handler,
+    begin_wait,
+    in_task,
+    on_all_nodes,
+    parts_of_peers,
+    save_file,
+)
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.users import DEFAULT_USER
 
@@ -97,19 +106,25 @@ def _load(connection: Session, args: list[bytes]) -> Value:
     return OK
 
 
-@in_task
-def _save(connection: Session, _args: list[bytes]) -> Value:
-    front = connection.front
-    if (path := front.config.aclfile) is None:
+def _save(connection: Session, args: list[bytes]) -> Value:
+    if connection.front.config.aclfile is None:
         raise CommandError(_NO_FILE)
+    _save_here(connection.front, args)
+    parts_of_peers(connection, args, ONE_SERVER)
+    return OK
+
+
+def _save_here(front: Services, _args: list[bytes]) -> None:
+    """Write this node's ACL file, if it has one."""
+    if (path := front.config.aclfile) is None:
+        return
     cluster, saved = front.node.users, Users()
     try:
-        save_file(connection, lambda: saved.update(save_users(cluster.acl.users, path)))
+        save_file(front, lambda: saved.update(save_users(cluster.acl.users, path)))
     except ConfigError as failure:
         raise CommandError(f"ERR {failure}") from None
     if not cluster.has_pending_settings:
         cluster.note_applied(saved)
-    return OK
 
 
 # ---- queries ----
@@ -224,8 +239,8 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"getuser": _getuser,
     b"list": _list,
     b"load": _load,
-    b"log": MachineCommand(_log_entries, _log),
-    b"save": _save,
+    b"log": on_all_nodes(_log_entries, _log),
+    b"save": ClusterCommand(_save, _save_here),
     b"setuser": _setuser,
     b"users": _users,
     b"whoami": _whoami,

@@ -1,25 +1,22 @@
-"""CLIENT: names, lists, pauses and kills connections.
-
-On the client port, LIST covers all nodes, and KILL and UNBLOCK are forwarded to the nodes that own the given
-ids.  KILL without ids, PAUSE and UNPAUSE apply to all processes of the machine.
-"""
+"""CLIENT: names, lists, pauses and kills connections."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
-from redraft.base.limits import ANSWER_MS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import SYNTAX, subcommand_syntax
 from redraft.commands.gates import SIBLING_PROCESSES
+from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.cluster.peer_clients import ID_STEP
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
-from redraft.server.sessions.handler import Handler, MachineCommand, ask_peers, in_task, siblings_for
+from redraft.server.sessions.handler import ClusterCommand, Handler, ask_peers, on_all_nodes, peers_for
 from redraft.server.sessions.moving import has_state
 from redraft.server.sessions.session import Services, Session
 
@@ -93,93 +90,70 @@ def _info(connection: Session, _args: list[bytes]) -> Value:
     return Text(describe(connection) + "\n")
 
 
-def execute_for_peer(front: Services, args: list[bytes]) -> int | bytes:
-    """Run CLIENT LIST, KILL or UNBLOCK on this node's clients for a peer.  May raise CommandError.
-
-    UNBLOCK must be called from a task.
-    """
-    match args[1].lower():
-        case b"list":
-            return _lines(parse_filters(front, args[2:], kills=False).choose(front, None))
-        case b"kill":
-            return _end(None, parse_filters(front, args[2:], kills=True).choose(front, None))
-        case b"unblock":
-            return _unblock_here(front, args, may_wait=True)
-    raise CommandError(SYNTAX)
+def _owners(connection: Session, ids: Iterable[int] | None) -> list[int]:
+    """Return the other nodes that a command covers: those that issued these client ids, or all."""
+    wanted = None if ids is None else {number % ID_STEP for number in ids}
+    peers = peers_for(connection, SIBLING_PROCESSES)
+    return [peer for peer in peers if wanted is None or peer % ID_STEP in wanted]
 
 
-@in_task
 def _list(connection: Session, args: list[bytes]) -> Value:
-    wanted = parse_filters(connection.front, args[2:], kills=False)
-    here = _lines(wanted.choose(connection.front, connection))
-    others = ask_peers(connection, connection.front.peer_clients.peers(connection, wanted.ids), args)
+    here = _list_here(connection.front, args, connection)
+    ids = parse_filters(connection.front, args[2:], kills=False).ids
+    others = ask_peers(connection, _owners(connection, ids), ClientCommand(args))
     return Text(b"".join([here, *others]).decode(errors="surrogateescape"))
 
 
-def _lines(connections: list[Session]) -> bytes:
-    return "".join(f"{describe(each)}\n" for each in connections).encode(errors="surrogateescape")
+def _list_here(front: Services, args: list[bytes], me: Session | None = None) -> bytes:
+    found = parse_filters(front, args[2:], kills=False).choose(front, me)
+    return "".join(f"{describe(each)}\n" for each in found).encode(errors="surrogateescape")
 
 
-@in_task
 def _kill(connection: Session, args: list[bytes]) -> Value:
-    if len(args) == 3:
-        address = args[2].decode("ascii", "replace")
-        found = [each for each in connection.front.connections.values() if each.address == address]
-        by_address = [*args[:2], b"addr", args[2]]
-        if _end(connection, found) or any(ask_peers(connection, siblings_for(connection), by_address)):
-            return OK
-        raise CommandError("ERR No such client")
-    front = connection.front
-    wanted = parse_filters(front, args[2:], kills=True)
-    # Ask the peers first, because the command may kill this connection.
-    if wanted.ids is None:
-        elsewhere: int = sum(ask_peers(connection, siblings_for(connection), args))
-    else:
-        elsewhere = _ask_owners(connection, wanted.ids, args, ANSWER_MS_MAX)
-    return elsewhere + _end(connection, wanted.choose(front, connection))
-
-
-def _ask_owners(connection: Session, ids: Iterable[int], args: list[bytes], within_ms: float) -> int:
-    """Forward a command to the other nodes that issued these client ids, and add up their answers.
-
-    Raises CommandError if one gives no answer, unless it is down: it has no link, and no peer reaches it.
-    """
-    node, peer_clients, total = connection.front.node, connection.front.peer_clients, 0
-    if not peer_clients.involves_peers(connection):
-        return 0
-    wanted = {number % ID_STEP for number in ids}
-    for peer in sorted({each.node_id for each in node.members} - {node.node_id}):
-        if peer % ID_STEP not in wanted:
-            continue
-        answers = ask_peers(connection, peer_clients.nodes_of([peer]), args, within_ms=within_ms)
-        if not answers and (node.questions.link_id(peer) or node.reachability.is_up(peer)):
-            raise CommandError(f"TIMEOUT The client is on node {peer}, which did not answer")
-        total += sum(answers)
-    return total
-
-
-def _end(me: Session | None, found: list[Session]) -> int:
+    words = [*args[:2], b"addr", args[2], b"skipme", b"no"] if len(args) == 3 else args
+    wanted = parse_filters(connection.front, words[2:], kills=True)
+    found = wanted.choose(connection.front, connection)
     for each in found:
-        if each is me:
-            each.close_after_reply()
-        else:
+        if each is not connection:
             each.close()
+    try:
+        peers = _owners(connection, wanted.ids)
+        count: int = len(found) + sum(
+            ask_peers(connection, peers, ClientCommand(words), partial(_late, words))
+        )
+    finally:
+        if connection in found:
+            connection.close_after_reply()
+    if len(args) == 3 and not count:
+        raise CommandError("ERR No such client")
+    return OK if len(args) == 3 else count
+
+
+def _kill_here(front: Services, args: list[bytes]) -> int:
+    found = parse_filters(front, args[2:], kills=True).choose(front, None)
+    for each in found:
+        each.close()
     return len(found)
 
 
-@in_task
+def _late(kill: list[bytes], late_ms: float) -> list[bytes] | None:
+    """Limit a CLIENT KILL to the clients that existed at its time.  One that goes by times is dropped."""
+    if {b"maxage", b"idle"}.isdisjoint(word.lower() for word in kill):
+        return [*kill, b"maxage", b"%d" % max(1, late_ms // 1000)]
+    return None
+
+
 def _unblock(connection: Session, args: list[bytes]) -> Value:
     """CLIENT UNBLOCK client-id [TIMEOUT|ERROR]."""
-    front = connection.front
-    if connection.may_wait:  # With the usual reason, two clients that name each other would both wait.
-        connection.block(BlockedOn.PEERS)
-    if _unblock_here(front, args, may_wait=connection.may_wait):
+    connection.block(
+        BlockedOn.PEERS
+    )  # With the usual reason, two clients that name each other would both wait.
+    if _unblock_here(connection.front, args, may_wait=connection.may_wait):
         return 1
-    # The peer may have to wait for a pop in flight.
-    return _ask_owners(connection, [int(args[2])], args, front.config.capped_request_timeout_ms)
+    return int(any(ask_peers(connection, _owners(connection, [int(args[2])]), ClientCommand(args))))
 
 
-def _unblock_here(front: Services, args: list[bytes], *, may_wait: bool) -> int:
+def _unblock_here(front: Services, args: list[bytes], *, may_wait: bool = True) -> int:
     reason = args[3].lower() if len(args) > 3 else b"timeout"
     if reason not in (b"timeout", b"error"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
@@ -188,7 +162,27 @@ def _unblock_here(front: Services, args: list[bytes], *, may_wait: bool) -> int:
     return int(front.blocked_clients.unblock(target, with_error=reason == b"error", may_wait=may_wait))
 
 
-def _pause(front: Services, args: list[bytes]) -> None:
+def _pause(connection: Session, args: list[bytes]) -> Value:
+    """CLIENT PAUSE timeout [WRITE|ALL]: reply once the commands that had already started have ended."""
+    pause = connection.front.pause
+
+    def rest(late_ms: float) -> list[bytes] | None:
+        left_ms = int(args[2]) - late_ms
+        return [*args[:2], b"%d" % left_ms, *args[3:]] if left_ms > 0 and pause.is_on else None
+
+    connection.block(BlockedOn.PEERS)
+    _begin_pause(connection.front, args)
+    ask_peers(connection, peers_for(connection, SIBLING_PROCESSES), ClientCommand(args), rest)
+    pause.await_quiet()
+    return OK
+
+
+def _pause_here(front: Services, args: list[bytes]) -> None:
+    _begin_pause(front, args)
+    front.pause.await_quiet()
+
+
+def _begin_pause(front: Services, args: list[bytes]) -> None:
     if len(args) > 4:
         raise CommandError(subcommand_syntax(b"CLIENT", args[1]))
     mode = args[3].lower() if len(args) == 4 else b"all"
@@ -233,15 +227,15 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"getname": _getname,
     b"id": _id,
     b"info": _info,
-    b"kill": _kill,
-    b"list": _list,
+    b"kill": ClusterCommand(_kill, _kill_here),
+    b"list": ClusterCommand(_list, _list_here, is_text=True),
     b"maint_notifications": _maint_notifications,
     b"no-evict": _no_evict,
     b"no-touch": _no_touch,
-    b"pause": MachineCommand(_pause, since=SIBLING_PROCESSES),
+    b"pause": ClusterCommand(_pause, _pause_here),
     b"reply": _reply,
     b"setinfo": _setinfo,
     b"setname": _setname,
-    b"unblock": _unblock,
-    b"unpause": MachineCommand(lambda front, _args: front.pause.end(), since=SIBLING_PROCESSES),
+    b"unblock": ClusterCommand(_unblock, _unblock_here),
+    b"unpause": on_all_nodes(lambda front, _args: front.pause.end(), since=SIBLING_PROCESSES),
 }

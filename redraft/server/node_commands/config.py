@@ -2,7 +2,8 @@
 
 The fields of `Config` are shown with dashes for underscores, and with sizes as plain numbers.  Those marked
 `live` can be set.  A change to a `cluster_wide` setting goes through the topology group, and any other change
-goes to all processes of the machine.  `redraft.base.configuration.redis_settings` lists Redis's other names.
+goes to all processes of the machine.  On the client port it also goes to all other nodes, unless it names a
+file.  `redraft.base.configuration.redis_settings` lists Redis's other names.
 """
 
 from __future__ import annotations
@@ -25,15 +26,22 @@ from redraft.base.configuration.redis_settings import (
     RESTRICTED,
     refusal,
 )
-from redraft.base.configuration.setting_types import SIZE
+from redraft.base.configuration.setting_types import OPTIONAL_DIRECTORY, OPTIONAL_PATH, SIZE
 from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import ConfigError
 from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands.acl.rules import with_password
 from redraft.commands.errors import not_upgraded, wrong_arity
-from redraft.commands.gates import CLUSTER_SETTINGS, NEWER_SEARCH_FEATURES, SIBLING_PROCESSES, SPREAD_LAYOUT
-from redraft.node.transport.client_messages import ChangedSettings
+from redraft.commands.gates import (
+    CLUSTER_SETTINGS,
+    NEWER_SEARCH_FEATURES,
+    ONE_SERVER,
+    SIBLING_PROCESSES,
+    SPREAD_LAYOUT,
+)
+from redraft.node.runtime.scheduler import Event
+from redraft.node.transport.client_messages import ChangedSettings, SharedChanges
 from redraft.node.transport.security import RELOADABLE
 from redraft.replica.topology_applier import topology_request
 from redraft.server.clients.waiting import BlockedOn
@@ -44,14 +52,15 @@ from redraft.server.ports import open_files
 from redraft.server.protocol.resp_encoder import OK, Value
 from redraft.server.sessions.handler import (
     Handler,
-    MachineCommand,
     Reply,
+    ask_peers,
     call_groups,
     in_task,
+    on_all_nodes,
+    peers_for,
     reply_when,
     require_semantics,
     save_file,
-    wait_for,
 )
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
@@ -64,6 +73,7 @@ VALUE_BYTES_MAX = 4096
 log = logging.getLogger("redraft.server")
 
 _LIMIT = "client-output-buffer-limit"
+_FILES = frozenset(each.name for each in SETTINGS if each.kind in {OPTIONAL_PATH, OPTIONAL_DIRECTORY})
 _ELSEWHERE = frozenset((*BUFFER_LIMITS["normal"], *BUFFER_LIMITS["pubsub"], "listen"))
 
 
@@ -255,14 +265,16 @@ def _failed(name: str, why: str) -> CommandError:
 
 
 def _change(connection: Session, changes: dict[str, object], ignored: dict[str, str]) -> None:
-    """Change the settings of this process, and then those of the machine's other processes."""
-    front = connection.front
+    """Change the settings of this process, of the machine's other processes, and then of the other nodes."""
+    front, names = connection.front, [*changes, *(ignored.keys() & IGNORED.keys())]
     _apply(front, changes, ignored)
-    front.machine_settings.changed([*changes, *(ignored.keys() & IGNORED.keys())])
-    if not connection.may_wait:
-        front.machine_settings.tell()
-        return
-    for number, error in wait_for(connection, BlockedOn.PEERS, front.machine_settings.tell).items():
+    front.machine_settings.changed(names)
+    peers = peers_for(connection, ONE_SERVER)
+    shared = front.shared_settings.share(name for name in names if peers and name not in _FILES)
+    connection.block(BlockedOn.PEERS)
+    front.machine_settings.tell((errors := Event[dict[int, bytes]]()).set)
+    ask_peers(connection, peers if shared.changes else (), shared)
+    for number, error in errors.result().items():
         # Only some processes have changed, so the audit log records an unknown outcome.
         front.clients.audit.finish(connection, b"")
         raise CommandError(
@@ -272,18 +284,26 @@ def _change(connection: Session, changes: dict[str, object], ignored: dict[str, 
 
 def take_changes(front: Services, message: ChangedSettings) -> int | bytes:
     """Apply the settings that a sibling process has changed.  Return 0, or an error reply."""
-
-    def apply(values: dict[str, str]) -> None:
-        ignored = {name: value for name, value in values.items() if name not in SETTING_BY_NAME}
-        own = [name for name in values if name not in ignored and not SETTING_BY_NAME[name].cluster_wide]
-        _apply(front, {name: values[name] for name in own}, ignored)
-
     try:
-        front.machine_settings.take(message, apply)
+        front.machine_settings.take(message, partial(_apply_from_peer, front))
     except CommandError as failure:
-        log.warning("this process rejected a setting that another process changed: %s", failure)
         return failure.reply
     return 0
+
+
+def take_shared_changes(front: Services, peer: int, message: SharedChanges) -> int | bytes:
+    """Apply the settings that were changed for all nodes.  Return 0, or an error reply."""
+    return front.shared_settings.take(peer, message, partial(_apply_from_peer, front))
+
+
+def _apply_from_peer(front: Services, values: dict[str, str]) -> None:
+    ignored = {name: value for name, value in values.items() if name not in SETTING_BY_NAME}
+    own = [name for name in values if name not in ignored and not SETTING_BY_NAME[name].cluster_wide]
+    try:
+        _apply(front, {name: values[name] for name in own}, ignored)
+    except CommandError as failure:
+        log.warning("this node rejected a setting that another one changed: %s", failure)
+        raise
 
 
 def _apply(front: Services, changes: dict[str, object], ignored: dict[str, str]) -> None:
@@ -310,9 +330,7 @@ def _resetstat(front: Services, _args: list[bytes]) -> None:
     front.logins.denials.totals.clear()
 
 
-@in_task
-def _rewrite(connection: Session, _args: list[bytes]) -> Value:
-    front = connection.front
+def _rewrite(front: Services, _args: list[bytes]) -> None:
     if (path := front.config.file) is None:
         raise CommandError("ERR The server is running without a config file")
 
@@ -321,15 +339,14 @@ def _rewrite(connection: Session, _args: list[bytes]) -> Value:
         rewrite_config(path, front.config, names)
 
     try:
-        save_file(connection, rewrite)
+        save_file(front, rewrite)
     except ConfigError as error:
         raise CommandError(f"ERR Rewriting config file: {error}") from None
-    return OK
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {
     b"get": _get,
-    b"resetstat": MachineCommand(_resetstat, since=SIBLING_PROCESSES),
-    b"rewrite": _rewrite,
+    b"resetstat": on_all_nodes(_resetstat, since=SIBLING_PROCESSES),
+    b"rewrite": on_all_nodes(_rewrite, since=ONE_SERVER),
     b"set": _set,
 }

@@ -11,12 +11,13 @@ from typing import Any, Final
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import subcommand_syntax
-from redraft.commands.gates import SIBLING_PROCESSES
+from redraft.commands.gates import ONE_SERVER, SIBLING_PROCESSES
+from redraft.node.transport.client_messages import Monitoring
 from redraft.server.diagnostics.command_log import CommandLog
 from redraft.server.diagnostics.latency import History
 from redraft.server.diagnostics.shown_commands import short_requests
 from redraft.server.protocol.resp_encoder import OK, Text, Value
-from redraft.server.sessions.handler import Handler, MachineCommand
+from redraft.server.sessions.handler import Handler, ask_peers, in_task, on_all_nodes, peers_for
 from redraft.server.sessions.session import Services, Session
 
 _CAUSES: Final = {
@@ -28,10 +29,20 @@ _CAUSES: Final = {
 _BARS: Final = "_.-=#"
 
 
+@in_task
 def monitor(connection: Session, _args: list[bytes]) -> Value:
     if not connection.may_wait:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
-    connection.front.monitors[connection] = None
+    monitors = connection.front.monitors
+    if peers := peers_for(connection, ONE_SERVER):
+        monitors.of_cluster[connection] = None
+        try:
+            ask_peers(connection, peers, Monitoring())
+        except CommandError:
+            monitors.remove(connection)
+            raise
+    if not connection.closed:
+        monitors[connection] = None
     return OK
 
 
@@ -68,13 +79,13 @@ def _newest_entries(_connection: Session, args: list[bytes], parts: list[Any]) -
 
 
 COMMAND_LOG: dict[bytes, Handler] = {
-    b"get": MachineCommand(_entries, _newest_entries, SIBLING_PROCESSES),
-    b"len": MachineCommand(
+    b"get": on_all_nodes(_entries, _newest_entries, SIBLING_PROCESSES),
+    b"len": on_all_nodes(
         lambda front, args: len(_log(front, args).entries),
         lambda _connection, _args, counts: sum(counts),
         SIBLING_PROCESSES,
     ),
-    b"reset": MachineCommand(lambda front, args: _log(front, args).entries.clear(), since=SIBLING_PROCESSES),
+    b"reset": on_all_nodes(lambda front, args: _log(front, args).entries.clear(), since=SIBLING_PROCESSES),
 }
 """The subcommands of COMMANDLOG and of SLOWLOG."""
 
@@ -85,7 +96,7 @@ def _samples(front: Services, _args: list[bytes]) -> list[tuple[int, int, bytes,
 
 
 def _with_histories(show: Callable[[Session, list[bytes], dict[bytes, History]], Value]) -> Handler:
-    """Return a handler that merges the latency events of the machine's processes and calls `show`."""
+    """Return a handler that merges the latency events of the nodes and calls `show`."""
 
     def join(connection: Session, args: list[bytes], parts: list[Any]) -> Value:
         histories: dict[bytes, History] = {}
@@ -95,7 +106,7 @@ def _with_histories(show: Callable[[Session, list[bytes], dict[bytes, History]],
             history.longest_ms = max(history.longest_ms, longest_ms)
         return show(connection, args, histories)
 
-    return MachineCommand(_samples, join)
+    return on_all_nodes(_samples, join)
 
 
 def _latest(_connection: Session, _args: list[bytes], histories: dict[bytes, History]) -> Value:
@@ -151,5 +162,5 @@ LATENCY: dict[bytes, Handler] = {
     b"histogram": _histogram,
     b"history": _with_histories(_history),
     b"latest": _with_histories(_latest),
-    b"reset": MachineCommand(_latency_reset, lambda _connection, _args, names: len(set(chain(*names)))),
+    b"reset": on_all_nodes(_latency_reset, lambda _connection, _args, names: len(set(chain(*names)))),
 }

@@ -17,7 +17,7 @@ from redraft.base.resp import CommandError, error
 from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import NOT_BETWEEN, SYNTAX
-from redraft.commands.gates import PROGRESS_REQUESTS
+from redraft.commands.gates import MORE_SIBLING_COMMANDS, PROGRESS_REQUESTS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime import scheduler
 from redraft.node.runtime.questions import send_all
@@ -26,13 +26,14 @@ from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Status, Value
 from redraft.server.sessions.handler import (
+    ClusterCommand,
     Handler,
-    MachineCommand,
     Reply,
     call_groups,
     in_task,
+    on_all_nodes,
+    parts_of_peers,
     reply_when,
-    siblings_for,
 )
 from redraft.server.sessions.moving import may_have_moved
 from redraft.server.sessions.session import Services, Session
@@ -132,27 +133,34 @@ def _save_state(front: Services, _args: list[bytes]) -> dict[str, int]:
 
 
 def _lastsave(_connection: Session, _args: list[bytes], states: list[dict[str, int]]) -> Value:
-    """LASTSAVE: return the oldest of the last save times of the machine's processes."""
+    """LASTSAVE: return the oldest of the last save times of the nodes."""
     return min(each["last_unix_s"] for each in states)
 
 
-def _begin_save(front: Services, args: list[bytes]) -> dict[str, int]:
+def _refuse_second_save(front: Services) -> None:
+    """Fail if the client's own node is saving.  Any other node simply starts again."""
     if front.node.saves.began_ms is not None:
         raise CommandError("ERR Background save already in progress")
+
+
+def _begin_save(front: Services, args: list[bytes]) -> dict[str, int]:
     front.node.saves.begin()
     return _save_state(front, args)
 
 
-def _wait_for_saves(connection: Session, args: list[bytes], begun: list[dict[str, int]]) -> Value | Reply:
-    """Reply to SAVE once every process that began a save has finished it or has died."""
-    front, states = connection.front, {each["node"]: each for each in begun}
+def _save(connection: Session, args: list[bytes]) -> Value | Reply:
+    """SAVE: reply once every node that began a save has finished it or has died."""
+    front = connection.front
+    _refuse_second_save(front)
+    begun = [_begin_save(front, args), *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]
+    states = {each["node"]: each for each in begun}
 
     def received(results: list[Any]) -> None:
         states.update({each["node"]: each for each in map(msgspec.msgpack.decode, results)})
 
     def have_ended() -> bool:
         states[front.node.node_id] = _save_state(front, args)
-        saving = [peer for peer in siblings_for(connection) if peer in states and states[peer]["is_running"]]
+        saving = [peer for peer in front.node.questions.link_ids() if states.get(peer, {}).get("is_running")]
         if saving:
             front.peer_clients.ask(saving, ClientCommand([b"LASTSAVE"]), received)
         return not saving and front.node.saves.began_ms is None
@@ -160,17 +168,15 @@ def _wait_for_saves(connection: Session, args: list[bytes], begun: list[dict[str
     def reply() -> Value:
         if all(states[each["node"]]["count"] > each["count"] for each in begun):
             return OK
-        return Encoded(error("ERR The save has failed: see the node's log"))
+        return Encoded(error("ERR The save has failed: see the nodes' logs"))
 
     return reply_when(connection, BlockedOn.SAVE, have_ended, reply, 0)
 
 
-def _bgsave(front: Services, args: list[bytes]) -> bool:
+def _bgsave_here(front: Services, args: list[bytes]) -> bool:
     """Execute BGSAVE [SCHEDULE|CANCEL], and return whether that had an effect."""
     match [word.lower() for word in args[1:]]:
-        case []:
-            _begin_save(front, args)
-        case [b"schedule"]:
+        case [] | [b"schedule"]:
             front.node.saves.begin()
         case [b"cancel"]:
             if front.node.saves.began_ms is None or front.clients.blocked(BlockedOn.SAVE):
@@ -181,8 +187,12 @@ def _bgsave(front: Services, args: list[bytes]) -> bool:
     return True
 
 
-def _bgsave_reply(connection: Session, args: list[bytes], effects: list[bool]) -> Value:
-    if not any(effects):
+def _bgsave(connection: Session, args: list[bytes]) -> Value:
+    if len(args) == 1:
+        _refuse_second_save(connection.front)
+    if not any(
+        [_bgsave_here(connection.front, args), *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]
+    ):
         raise CommandError("ERR Background saving is currently not in progress or scheduled")
     if args[-1].lower() == b"cancel":
         return Status("Background saving cancelled")
@@ -239,10 +249,10 @@ def _group_at_risk(connection: Session) -> int | None:
 
 
 HANDLERS: dict[bytes, Handler] = {
-    b"bgrewriteaof": MachineCommand(lambda front, _args: front.node.saves.begin(), _bgrewriteaof_reply),
-    b"bgsave": MachineCommand(_bgsave, _bgsave_reply),
-    b"lastsave": MachineCommand(_save_state, _lastsave),
-    b"save": MachineCommand(_begin_save, _wait_for_saves),
+    b"bgrewriteaof": on_all_nodes(lambda front, _args: front.node.saves.begin(), _bgrewriteaof_reply),
+    b"bgsave": ClusterCommand(_bgsave, _bgsave_here),
+    b"lastsave": on_all_nodes(_save_state, _lastsave),
+    b"save": ClusterCommand(_save, _begin_save),
     b"shutdown": shutdown,
     b"wait": wait,
     b"waitaof": waitaof,

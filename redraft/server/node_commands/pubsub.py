@@ -109,10 +109,16 @@ def count_receivers(connection: Session, channel: bytes, *, shard: bool) -> int:
     return here + _remote_receivers(connection, channel, shard=shard)
 
 
+def _require_all_nodes(connection: Session) -> None:
+    if not connection.port.cluster_enabled and (peers := connection.front.all_nodes.out_of_reach()):
+        raise CommandError(f"TRYAGAIN No answer from node {peers[0]}, which may have subscribers")
+
+
 def _names(connection: Session, kind: ChannelKind) -> list[bytes]:
     here = connection.front.channels.subscribers[kind]
     if connection.port.cluster_enabled:
         return list(here)
+    _require_all_nodes(connection)
     return [*here, *connection.front.peer_subscriptions.names(kind).difference(here)]
 
 
@@ -138,6 +144,7 @@ def _numsub(kind: ChannelKind) -> Handler:
     def numsub(connection: Session, args: list[bytes]) -> Value:
         """PUBSUB (SHARD)NUMSUB [channel ...]."""
         front, counts = connection.front, list[Value]()
+        _require_all_nodes(connection)
         for channel in args[2:]:
             remote = 0 if connection.port.cluster_enabled else front.peer_subscriptions.count(kind, channel)
             counts += (channel, front.channels.count(kind, channel) + remote)

@@ -15,10 +15,12 @@ from redraft.accel.glob import compile_pattern
 from redraft.accel.words import split_request
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import OVER_MEMORY, subcommand_syntax
+from redraft.commands.gates import ONE_SERVER
 from redraft.commands.reply import ONE, array, bulk
+from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.protocol.resp_encoder import OK, Members, Status, Value
 from redraft.server.scripts.catalog import Catalog
-from redraft.server.sessions.handler import Handler, MachineCommand, in_task
+from redraft.server.sessions.handler import ClusterCommand, Handler, ask_peers, in_task, on_all_nodes
 from redraft.server.sessions.session import Services, Session
 from redraft.topology.scripts import LibraryRecord
 from redraft.transactions.scripting.programs import dump_libraries, dumped_libraries, sha1hex
@@ -29,7 +31,7 @@ LOOKUPS: Final = frozenset((b"exists", b"show"))
 
 
 def _kill(front: Services, args: list[bytes]) -> bytes | None:
-    """Kill this process's long-running script or function.  Return None, or the error reply on failure."""
+    """Kill this node's long-running script or function.  Return None, or the error reply on failure."""
     try:
         front.scripts.long_scripts.kill(args[0].upper().decode())
     except CommandError as failure:
@@ -107,6 +109,8 @@ def _script_flush(connection: Session, args: list[bytes]) -> Value:
     connection.found_scripts.clear()
     catalog.flush_scripts()
     catalog.catch_up()
+    if (node := connection.front.node).semantics >= ONE_SERVER:  # The scripts are the cluster's on any port.
+        ask_peers(connection, node.peers, ClientCommand(args), lambda _late_ms: args)
     return OK
 
 
@@ -225,8 +229,8 @@ def _stats(connection: Session, args: list[bytes], parts: list[Any]) -> Value:
 
 SCRIPT: Final[dict[bytes, Handler]] = {
     b"exists": in_task(_script_exists),
-    b"flush": in_task(_script_flush),
-    b"kill": MachineCommand(_kill, _ok_if_killed),
+    b"flush": ClusterCommand(_script_flush, lambda front, _args: front.scripts.catalog.forget_scripts()),
+    b"kill": on_all_nodes(_kill, _ok_if_killed),
     b"load": in_task(_script_load),
     b"show": in_task(_script_show),
 }
@@ -234,11 +238,11 @@ FUNCTION: Final[dict[bytes, Handler]] = {
     b"delete": in_task(_delete),
     b"dump": in_task(_dump),
     b"flush": in_task(_flush),
-    b"kill": MachineCommand(_kill, _ok_if_killed),
+    b"kill": on_all_nodes(_kill, _ok_if_killed),
     b"list": in_task(_list),
     b"load": in_task(_load),
     b"restore": in_task(_restore),
-    b"stats": MachineCommand(_running_functions, _stats),
+    b"stats": on_all_nodes(_running_functions, _stats),
 }
 
 

@@ -149,8 +149,12 @@ class Catalog:
         return [ONE in both for both in zip(*replies, strict=True)]
 
     def flush_scripts(self) -> None:
-        """Delete all stored scripts.  Other nodes clear their caches once they have applied the entry."""
+        """Delete all stored scripts.  Other nodes clear their caches by the time they apply the entry."""
         write(self._node, FlushScripts())
+        self.forget_scripts()
+
+    def forget_scripts(self) -> None:
+        """Clear the cache, so that each script is looked up again."""
         self._scripts = {}
 
     def catch_up(self) -> None:

@@ -3,31 +3,32 @@
 The handlers themselves are in `node_commands`.  Most return a value, which is encoded in the connection's
 RESP version.  A handler that waits for groups or peers is decorated with `in_task`.  If the client can make a
 wait arbitrarily long, the handler returns `reply_when(...)` instead, so that the wait doesn't occupy a task.
+
+A command about a node's clients, settings or files has a `ClusterCommand` as its handler.  It covers all
+nodes on the client port, and one node on a primary or replica port, as in Redis Cluster.
 """
 
 from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import Enum, auto
-from functools import partial
 from typing import Any, Protocol, TypeVar
 
 import msgspec
 
 from redraft.base.address import Audience
-from redraft.base.limits import ANSWER_MS_MAX
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
 from redraft.commands.errors import NOT_IN_TRANSACTION, not_upgraded, unknown_subcommand, wrong_arity
-from redraft.commands.gates import MORE_SIBLING_COMMANDS, SIBLING_PROCESSES
+from redraft.commands.gates import MORE_SIBLING_COMMANDS
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.hosting.jobs import run_job
 from redraft.node.runtime.scheduler import Event
-from redraft.node.transport.client_messages import ClientCommand
+from redraft.node.transport.client_messages import ClientCommand, Subject
 from redraft.server.clients.waiting import BlockedOn, Wait, keep_waiting
 from redraft.server.ports.client_ports import Port
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value, encode
@@ -117,8 +118,8 @@ def wait_for(
     return done.result()
 
 
-def save_file(connection: Session, save: Callable[[], None]) -> None:
-    """Write a configuration file in the worker, or at once in a transaction, which can't wait.
+def save_file(front: Services, save: Callable[[], None]) -> None:
+    """Write a configuration file in the worker, and wait for that.
 
     `save` must itself read what it writes, so that a delayed call can't bring back older contents.
     """
@@ -127,11 +128,7 @@ def save_file(connection: Session, save: Callable[[], None]) -> None:
         with _SAVING:
             save()
 
-    if connection.may_wait:
-        begin_wait(connection)
-        run_job(connection.front.node.submit_save, save_alone)
-    else:
-        save_alone()
+    run_job(front.node.submit_save, save_alone)
 
 
 def ask_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, write: bool) -> list[bytes]:
@@ -149,21 +146,6 @@ def call_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, w
     if failure := merge_errors(replies, write=write):
         raise CommandError.of(failure)
     return replies
-
-
-def ask_peers(
-    connection: Session, peers: list[int], args: list[bytes], *, within_ms: float = ANSWER_MS_MAX
-) -> list[Any]:
-    """Forward a command to peers, and wait for their partial results.
-
-    A transaction or a script can't wait, so it gets no results.
-    """
-    ask = partial(connection.front.peer_clients.ask, peers, ClientCommand(args), within_ms=within_ms)
-    if peers and connection.may_wait:
-        return wait_for(connection, BlockedOn.PEERS, ask)
-    if peers:
-        ask(lambda _results: None)
-    return []
 
 
 def require_semantics(connection: Session, version: int, what: bytes) -> None:
@@ -195,43 +177,92 @@ def reply_when(
     return Reply.LATER
 
 
-def siblings_for(connection: Session, since: int = SIBLING_PROCESSES) -> list[int]:
-    """Return the ids of the other processes that share a client's port.
+# ---- commands that cover all nodes ----
 
-    The list is empty until the cluster has reached semantics version `since`.
-    """
-    if connection.port.cluster_enabled or connection.front.node.semantics < since:
-        return []
-    return connection.front.siblings.linked()
+Part = Callable[["Services", list[bytes]], Any]
+"""A function that does one node's share of a command in a task, and returns plain data."""
+Repeat = Callable[[float], list[bytes] | None]
+"""A function that returns what a node must still execute if it gets a command so many milliseconds late."""
 
 
-class MachineCommand(msgspec.Struct, frozen=True):
-    """The handler of a command that every process executes when it arrives on a machine's shared port."""
+class ClusterCommand(msgspec.Struct, frozen=True):
+    """The handler of a command that involves all nodes.  It runs in a task, even inside a transaction."""
 
-    part: Callable[[Services, list[bytes]], Any]
-    """The function that does one process's share of the work and returns plain data.
-
-    If it raises CommandError in the client's own process, that error is the reply and no other process is
-    asked.  Any other process in which it raises CommandError is left out of the result.
-    """
-    join: Callable[[Session, list[bytes], list[Any]], Value | Reply] = lambda _connection, _args, _parts: OK
-    """The function that builds the reply from all processes' results.  The local result comes first."""
-    since: int = MORE_SIBLING_COMMANDS
-    """The first semantics version in which other processes can execute their part of this command."""
+    execute: Handler
+    """The function that runs at the client's node, and calls `ask_peers`."""
+    part: Part
+    """The function that runs at the other nodes."""
+    is_text: bool = False
+    """Whether `part` returns bytes that are sent as they are."""
 
     def __call__(self, connection: Session, args: list[bytes]) -> Value | Reply:
-        return in_task(self._execute)(connection, args)
-
-    def _execute(self, connection: Session, args: list[bytes]) -> Value | Reply:
-        own = self.part(connection.front, args)
-        results = ask_peers(connection, siblings_for(connection, self.since), args)
-        others = [each if isinstance(each, int) else msgspec.msgpack.decode(each) for each in results]
-        return self.join(connection, args, [own, *others])
+        return in_task(self.execute)(connection, args)
 
     def answer(self, front: Services, args: list[bytes]) -> int | bytes:
-        """Execute this process's part of a command that a sibling process has received."""
+        """Execute this node's part of a command that a peer has received.  May raise CommandError."""
         part = self.part(front, args)
-        return part if type(part) is int else msgspec.msgpack.encode(part)
+        return part if type(part) is int or self.is_text else msgspec.msgpack.encode(part)
+
+
+def on_all_nodes(
+    part: Part,
+    join: Callable[[Session, list[bytes], list[Any]], Value | Reply] = lambda _connection, _args, _parts: OK,
+    since: int = MORE_SIBLING_COMMANDS,
+) -> ClusterCommand:
+    """Return the handler of a command that every node executes in the same way, from version `since` on.
+
+    If `part` fails at the client's node, no other is asked.  `join` builds the reply from the nodes' results,
+    of which the local one comes first.
+    """
+
+    def execute(connection: Session, args: list[bytes]) -> Value | Reply:
+        own = part(connection.front, args)
+        return join(connection, args, [own, *parts_of_peers(connection, args, since)])
+
+    return ClusterCommand(execute, part)
+
+
+def peers_for(connection: Session, since: int) -> Collection[int]:
+    """Return the other nodes that a client's command covers, if they know it since version `since`."""
+    node = connection.front.node
+    return () if connection.port.cluster_enabled or node.semantics < since else node.peers
+
+
+def parts_of_peers(connection: Session, args: list[bytes], since: int) -> list[Any]:
+    """Have the other nodes that a command covers execute their parts, and return the results."""
+    results = ask_peers(connection, peers_for(connection, since), ClientCommand(args))
+    return [each if isinstance(each, int) else msgspec.msgpack.decode(each) for each in results]
+
+
+def ask_peers(
+    connection: Session, peers: Collection[int], subject: Subject, repeat: Repeat | None = None
+) -> list[Any]:
+    """Ask other nodes from a task, and return their answers.
+
+    Raises CommandError if a node answers with an error, or doesn't answer although it isn't down.  With
+    `repeat`, a node that hasn't answered gets the command over its next link.
+    """
+    if not peers:
+        return []
+    front, began_ms = connection.front, connection.front.node.now_ms()
+    connection.block(BlockedOn.PEERS)
+    results = front.all_nodes.ask(peers, subject, front.config.capped_request_timeout_ms)
+    missing = [peer for peer in peers if peer not in results and peer in front.node.peers]
+    if repeat is not None and missing:
+        front.all_nodes.owe(
+            missing,
+            lambda: ClientCommand(words) if (words := repeat(front.node.now_ms() - began_ms)) else None,
+        )
+    for peer, result in sorted(results.items()):
+        if isinstance(result, bytes) and result.startswith(b"-"):
+            front.clients.audit.finish(connection, b"")  # The outcome is neither a success nor a refusal.
+            raise CommandError(b"%b (on node %d; the command has run on others)" % (result[1:-2], peer))
+    if silent := [str(peer) for peer in missing if not front.all_nodes.is_down(peer)]:
+        raise CommandError(
+            f"TIMEOUT No answer from node {', '.join(silent)}, so the command may not have covered all "
+            "nodes. To address one node, use its primary port"
+        )
+    return [results[peer] for peer in sorted(results)]
 
 
 def container(name: bytes, handlers: Mapping[bytes, Handler], *, alone: Handler | None = None) -> Handler:

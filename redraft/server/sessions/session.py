@@ -38,12 +38,15 @@ from redraft.server.clients.pipeline import fan_out, single_commands
 from redraft.server.clients.rdb_sync import RdbSync
 from redraft.server.clients.script_bursts import ScriptBursts
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.cluster.all_nodes import AllNodes
 from redraft.server.cluster.machine_settings import MachineSettings
 from redraft.server.cluster.migration_history import MigrationHistory
 from redraft.server.cluster.peer_clients import PeerClients, cursor_ids
 from redraft.server.cluster.reply_cache import ReplyCache
 from redraft.server.cluster.sentinel import SentinelPort, SentinelReplicaPort
+from redraft.server.cluster.shared_settings import SharedSettings
 from redraft.server.cluster.siblings import Siblings
+from redraft.server.cluster.totals import Totals
 from redraft.server.diagnostics.command_log import CommandLogs
 from redraft.server.diagnostics.command_stats import CommandStats
 from redraft.server.diagnostics.latency import LatencyEvents
@@ -182,7 +185,7 @@ class Session(Connection):
         if self.subscriptions is not None:
             self.subscriptions.end(self)
         self.stop_tracking()
-        self.front.monitors.pop(self, None)
+        self.front.monitors.remove(self)
 
     def stop_tracking(self) -> None:
         """Turn CLIENT TRACKING off."""
@@ -452,6 +455,8 @@ class Services:
         self.migrations = MigrationHistory(node)
         self.reply_cache = ReplyCache(clients, self.leaders)
         self.peer_clients = PeerClients(node.questions, reactor)
+        self.all_nodes = AllNodes(node, reactor)
+        self.totals = Totals(node, self.all_nodes)
 
         self.channels = Channels()
         self.peer_subscriptions = PeerSubscriptions(
@@ -469,7 +474,7 @@ class Services:
         )
 
         self.command_logs = CommandLogs(node)
-        self.latency_events, self.monitors = LatencyEvents(node), Monitors(node)
+        self.latency_events, self.monitors = LatencyEvents(node), Monitors(node, reactor.wake)
         self.stats = CommandStats(node, self.command_logs, self.latency_events, self.key_events.missed)
         coordinator.jobs.count = self.stats.count_workspace
         coordinator.lookups.count = self.stats.count_lookups
@@ -495,6 +500,7 @@ class Services:
         self.ignored_settings: dict[str, str] = {}
         self.siblings = Siblings(node, reactor)
         self.machine_settings = MachineSettings(node, self.siblings, self._setting_as_text)
+        self.shared_settings = SharedSettings(node, self.machine_settings)
         self.overview: Callable[[Session, list[bytes]], Any] = unwired
         """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
 

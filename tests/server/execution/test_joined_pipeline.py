@@ -336,10 +336,12 @@ def test_client_pause_holds_the_later_steps(site):
     client, other = site.client(), site.client()
     site.node.held = True
     post(client, f"INCR b; {CALL} b INCR")
-    assert other.ask("CLIENT", "PAUSE", "60000", "WRITE") == OK
+    post(other, "CLIENT PAUSE 60000 WRITE")
     site.node.held = False
     site.node.release()
     site.tick(100)
+    site.tick(100)
+    other.expect(OK)
     assert other.ask("GET", "b") == bulk(b"1")
     other.ask("CLIENT", "UNPAUSE")
     site.tick(100)

@@ -101,15 +101,17 @@ def test_client_may_leave_the_fast_path_while_it_waits(site):
     client.expect(b":2\r\n:3\r\n")
 
 
-def test_no_wave_starts_after_client_pause_was_answered(site):
+def test_no_wave_starts_after_client_pause(site):
     send_together(site, 10, "SET", "b", "1")
     [client] = send_together(site, 1, "INCR", "b")
-    assert site.client().ask("CLIENT", "PAUSE", "10000", "WRITE") == b"+OK\r\n"
+    (admin := site.client()).send(request("CLIENT", "PAUSE", "10000", "WRITE"))
     started = sizes(site)
     run_timers(site, WAVE_MS)
     assert sizes(site) == started
     site.node.release()
     assert client.reply() == b":2\r\n"
+    site.tick()
+    admin.expect(b"+OK\r\n")
 
 
 def test_transaction_publishes_although_its_client_was_killed_in_the_wave(site):

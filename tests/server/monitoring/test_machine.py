@@ -20,7 +20,7 @@ from redraft.server.diagnostics.latency import History
 from redraft.server.monitoring.http_port import HttpPort
 from redraft.server.monitoring.screen import screen_of
 from redraft.server.monitoring.vitals import Overview
-from redraft.server.node_commands import machine_command
+from redraft.server.node_commands import CLUSTER_COMMANDS
 from redraft.topology.state import TOPOLOGY_GROUP, Place
 from tests.support.node import cluster_in_memory
 from tests.support.server.sentinel import instances
@@ -116,7 +116,8 @@ def test_settings_reach_all_processes_and_one_that_restarts(site, tmp_path):
     def value(node, name="maxmemory"):
         return site.client(node).call("CONFIG", "GET", name)[1]
 
-    assert site.client(2).call("CONFIG", "SET", "maxmemory", "1gb", "activerehashing", "no") == "OK"
+    own = site.client(2, port="primary_port")
+    assert own.call("CONFIG", "SET", "maxmemory", "1gb", "activerehashing", "no") == "OK"
     assert [value(node) for node in (1, 2, 3)] == [str(1 << 30), str(1 << 30), "0"]
     one, other = site.client(1), site.client(2)
     one.post("CONFIG", "SET", "timeout", 100)
@@ -130,11 +131,11 @@ def test_settings_reach_all_processes_and_one_that_restarts(site, tmp_path):
     assert (value(2), value(2, "activerehashing")) == (str(1 << 30), "no")
     (file := tmp_path / "redraft.toml").write_text("")
     as_process(site, 2, file=file)
-    assert site.client(2).call("CONFIG", "REWRITE") == "OK"
+    assert site.client(2, port="primary_port").call("CONFIG", "REWRITE") == "OK"
     assert file.read_text() == 'maxmemory = "1gb"\nmaxmemory_policy = "allkeys-lru"\ntimeout = 300\n'
 
 
-def test_clients_and_slow_log_are_the_machines_on_the_shared_port(site):
+def test_clients_and_slow_log_are_the_clusters_on_the_shared_port(site):
     admin, own = site.client(1), site.client(1, port="primary_port")
     near, far = site.client(2), site.client(3)
     assert admin.call("CONFIG", "SET", "slowlog-log-slower-than", 0) == "OK"
@@ -144,7 +145,7 @@ def test_clients_and_slow_log_are_the_machines_on_the_shared_port(site):
         return ["ECHO", "there"] in [entry[3] for entry in client.call("SLOWLOG", "GET", -1)]
 
     assert (is_logged(admin), is_logged(own)) == (True, False)
-    entries = sum(len(site.fronts[node].command_logs.slow.entries) for node in (1, 2))
+    entries = sum(len(site.fronts[node].command_logs.slow.entries) for node in site.fronts)
     assert admin.call("SLOWLOG", "LEN") == entries
     assert (admin.call("SLOWLOG", "RESET"), is_logged(admin)) == ("OK", False)
     assert admin.call("CONFIG", "RESETSTAT") == "OK"
@@ -154,13 +155,14 @@ def test_clients_and_slow_log_are_the_machines_on_the_shared_port(site):
 
     assert admin.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
     near.post("SET", "a", 1)
-    assert far.call("SET", "a", 2) == "OK"
-    assert not near.read()
-    assert (admin.call("CLIENT", "UNPAUSE"), near.next()) == ("OK", "OK")
+    far.post("SET", "a", 2)
+    site.run(200)
+    assert near.read() == far.read() == b""
+    assert (admin.call("CLIENT", "UNPAUSE"), near.next(), far.next()) == ("OK", "OK", "OK")
 
     assert "No such client" in str(admin.call("CLIENT", "KILL", "127.0.0.1:1"))
-    assert admin.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "no") == 3
-    assert [len(site.fronts[node].connections) for node in (2, 3)] == [0, 1]
+    assert admin.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "no") == 4
+    assert [len(site.fronts[node].connections) for node in (2, 3)] == [0, 0]
 
 
 ANY_PROCESS_WILL_DO = re.compile(
@@ -174,12 +176,12 @@ ANY_PROCESS_WILL_DO = re.compile(
 """These concern the cluster or the connection, or only tools that choose their process send them."""
 
 
-def test_the_manual_says_which_processes_each_operator_command_reaches():
+def test_the_manual_says_which_nodes_each_operator_command_reaches():
     """A new command needs a decision: a row in the manual's table, or a place in the pattern above."""
     page = (Path(__file__).parents[3] / "docs/operating/diagnostics.md").read_text()
     reach = {
         name.lower().replace(" ", "|"): text
-        for names, text in re.findall(r"(?m)^\| (.*) \| (.*) \|$", page.partition("## On a machine")[2])
+        for names, text in re.findall(r"(?m)^\| (.*) \| (.*) \|$", page.split("\n## ")[1])
         for name in re.findall("`(.*?)`", names)
     }
     for row in ROWS.values():
@@ -188,12 +190,12 @@ def test_the_manual_says_which_processes_each_operator_command_reaches():
             continue
         if "admin" in row.categories or row.group in {"server", "scripting"}:
             text = reach.get(name) or reach.get(name.partition("|")[0])
-            assert text, f"With --processes, {name} reaches a random process. Is that right?"
-            assert text.startswith("The machine on the client port") == bool(machine_command(row.name)), name
+            assert text, f"Behind a load balancer, {name} reaches a random node. Is that right?"
+            assert text.startswith("All nodes") or row.name not in CLUSTER_COMMANDS, name
 
 
 @pytest.mark.parametrize(("kind", "other"), [("SCRIPT", "FUNCTION"), ("FUNCTION", "SCRIPT")])
-def test_a_script_is_killed_through_another_process(site, kind, other):
+def test_a_script_is_killed_through_another_node(site, kind, other):
     admin, runner, endless = site.client(1), site.client(2), "while true do redis.call('time') end"
     admin.call(
         "FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function('spin', function() {endless} end)"
@@ -206,19 +208,18 @@ def test_a_script_is_killed_through_another_process(site, kind, other):
     site.run(200)
     assert ("spin" in str(admin.call("FUNCTION", "STATS"))) == (kind == "FUNCTION")
     assert f"You can only call {kind} KILL" in str(admin.call(other, "KILL"))
-    for elsewhere in (site.client(1, port="primary_port"), site.client(3)):
-        assert "NOTBUSY" in str(elsewhere.call(kind, "KILL"))
-    assert admin.call(kind, "KILL") == "OK"
+    assert "NOTBUSY" in str(site.client(1, port="primary_port").call(kind, "KILL"))
+    assert site.client(3).call(kind, "KILL") == "OK"
     assert "Script killed" in str(runner.next())
 
 
-def test_denials_and_latency_events_are_those_of_the_machine(site):
+def test_denials_and_latency_events_are_those_of_all_nodes(site):
     admin = site.client(1)
     for node in (1, 2, 3):
         site.client(node).call("AUTH", f"user{node}", "wrong")
         site.run(10)
-    assert [entry[9] for entry in admin.call("ACL", "LOG")] == ["user2", "user1"]
-    assert [entry[9] for entry in admin.call("ACL", "LOG", 1)] == ["user2"]
+    assert [entry[9] for entry in admin.call("ACL", "LOG")] == ["user3", "user2", "user1"]
+    assert [entry[9] for entry in admin.call("ACL", "LOG", 1)] == ["user3"]
     assert (admin.call("ACL", "LOG", "RESET"), site.client(2).call("ACL", "LOG")) == ("OK", [])
 
     site.fronts[1].latency_events.histories[b"command"] = History(deque([(2, 10), (3, 30)]), 30)
@@ -228,16 +229,16 @@ def test_denials_and_latency_events_are_those_of_the_machine(site):
     assert (admin.call("LATENCY", "RESET"), site.client(2).call("LATENCY", "LATEST")) == (1, [])
 
 
-def test_all_processes_save_once_the_cluster_is_upgraded(site):
+def test_all_nodes_save_once_the_cluster_is_upgraded(site):
     def counts_after(command):
         site.client(1).call(command)
         site.run(500)
         return [site.fronts[node].node.saves.count for node in (1, 2, 3)]
 
     for number, command in enumerate(("SAVE", "BGSAVE", "BGREWRITEAOF"), 1):
-        assert counts_after(command) == [number, number, 0]
+        assert counts_after(command) == [number] * 3
     site.cluster.nodes[1].context.semantics = RELEASE_0_3
-    assert counts_after("BGSAVE") == [4, 3, 0]
+    assert counts_after("BGSAVE") == [4, 3, 3]
 
 
 @pytest.mark.slow

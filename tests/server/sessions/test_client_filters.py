@@ -58,8 +58,8 @@ def test_filters_reach_the_clients_of_all_nodes(served):
     clients["b"].call("SELECT", 2)
     assert names(admin.call("CLIENT", "LIST", "NOT-DB", 2)) == ["a", "c"]
     assert names(admin.call("CLIENT", "LIST", "ID", *ids[:2], "NOT-NAME", "a")) == ["b"]
-    assert admin.call("CLIENT", "KILL", "NAME", "b") == 0  # without an id it concerns this machine
-    assert admin.call("CLIENT", "KILL", "ID", *ids, ids[0], "NOT-NAME", "c") == 2
+    assert admin.call("CLIENT", "KILL", "NAME", "b") == 1
+    assert admin.call("CLIENT", "KILL", "ID", *ids, ids[0], "NOT-NAME", "c") == 1
     assert names(admin.call("CLIENT", "LIST")) == ["c"]
 
 

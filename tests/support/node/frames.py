@@ -10,9 +10,13 @@ from redraft.node.transport.client_messages import (
     CatchUp,
     ClientCommand,
     Invalidate,
+    Monitored,
+    Monitoring,
     OrderedCatchUp,
     PeerAnswer,
     PeerQuestion,
+    SharedChange,
+    SharedChanges,
     Subscribed,
 )
 from redraft.node.transport.crash_messages import Decision, SetAside
@@ -163,6 +167,13 @@ GOLDEN: list[tuple[int, Message, str]] = [
         "12:4 59 00 65535:2 9207 9301 91 9301c4016302 c2",
     ),
     (65535, PeerQuestion(7, ClientCommand([b"c"])), "8:4 59 00 65535:2 92 07 92 02 91 c4 01 63"),
+    (65535, PeerQuestion(7, Monitoring()), "4:4 59 00 65535:2 92 07 91 0e"),
+    (65535, PeerQuestion(7, Monitored(b"c")), "7:4 59 00 65535:2 92 07 92 0f c4 01 63"),
+    (
+        65535,
+        PeerQuestion(7, SharedChanges([SharedChange("n", "v", (1, 2), {3: "w"})])),
+        "17:4 59 00 65535:2 9207 920d 91 94 a16e a176 920102 8103a177",
+    ),
     (65535, PeerQuestion(7, Invalidate(5, [None])), "7:4 59 00 65535:2 92 07 93 03 05 91 c0"),
     (
         65535,

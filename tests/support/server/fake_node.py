@@ -40,6 +40,7 @@ from redraft.replica.replica import Replica
 from redraft.replica.request import Request, deliver, postpone_rest
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.stored_reads import sizes_of
 from redraft.replica.statistics import keyspace_fields
 from redraft.replica.topology_applier import decode_requests
 from redraft.replica.wait_queue import WaitQueue
@@ -268,6 +269,8 @@ class FakeNode:
         self.role, self.drains_writes = ClusterRole(), False
 
     stamps_messages = NodeApi.stamps_messages
+    peers = ()
+    """The other members have no front ends to ask."""
 
     @property
     def denial(self) -> bool:
@@ -500,6 +503,6 @@ class FakeNode:
         keyspaces = [context.keyspace for context in self.contexts.values()]
         return {
             "memory": {"used_memory": sum(keyspace.used_bytes for keyspace in keyspaces)},
-            "keyspace": keyspace_fields(keyspaces),
+            "keyspace": keyspace_fields(map(sizes_of, keyspaces)),
             "raft": {"raft_groups": len(self.map.groups)},
         }

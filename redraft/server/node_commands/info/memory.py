@@ -14,7 +14,7 @@ from redraft.node.runtime.scheduler import wait_until
 from redraft.replica import statistics
 from redraft.replica.stored_scripts import EVALUATED, LIBRARIES, LOADED
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value
-from redraft.server.sessions.handler import Handler, MachineCommand, Reply, Requester, begin_wait
+from redraft.server.sessions.handler import Handler, Reply, Requester, begin_wait, on_all_nodes
 from redraft.server.sessions.session import Session
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -126,7 +126,7 @@ def _await_purge(connection: Session, _args: list[bytes], _parts: list[None]) ->
 
 
 SUBCOMMANDS: Final[dict[bytes, Handler]] = {
-    b"purge": MachineCommand(lambda front, _args: front.node.memory.purge(), _await_purge),
+    b"purge": on_all_nodes(lambda front, _args: front.node.memory.purge(), _await_purge),
     b"stats": memory_stats,
 }
 

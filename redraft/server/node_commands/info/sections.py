@@ -1,7 +1,7 @@
 """INFO, with the same fields as Redis, and REDRAFT STATUS.
 
 The front end supplies the fields about clients and traffic.  Those about keys, memory and Raft come from
-`redraft.node.status.info_of`.
+`redraft.node.status.info_of`.  On the client port, `whole_cluster` then replaces some of them.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ from redraft.server.diagnostics import audit_log
 from redraft.server.node_commands.info.cluster_probes import cluster_refusal
 from redraft.server.node_commands.info.memory import memory_fields
 from redraft.server.node_commands.info.server_version import module_lines
+from redraft.server.node_commands.info.whole_cluster import count_blocked, own_figures, widen
 from redraft.server.node_commands.info.zero_fields import ZERO_FIELDS
 from redraft.server.ports.known_leaders import endpoints
 from redraft.server.protocol.resp_encoder import Text, Value
 from redraft.server.pubsub.channels import ChannelKind
-from redraft.server.sessions.handler import Handler, Requester, in_task, wait_for
+from redraft.server.sessions.handler import ClusterCommand, Handler, Requester, in_task, wait_for
 from redraft.server.sessions.refusals import refusals
 from redraft.server.sessions.session import Session
 
 Fields = dict[str, object]
-_COUNT_AS_BLOCKED = (BlockedOn.PAUSE, BlockedOn.REPLICAS, BlockedOn.SAVE, BlockedOn.PEERS)
 
 
 def _server(connection: Requester) -> Fields:
@@ -103,8 +103,7 @@ def _clients(connection: Requester) -> Fields:
         "client_recent_max_output_buffer": max(
             (c.output.waiting for c in front.connections.values()), default=0
         ),
-        "blocked_clients": front.blocked_clients.waiting_count
-        + sum(len(front.clients.blocked(reason)) for reason in _COUNT_AS_BLOCKED),
+        "blocked_clients": count_blocked(front),
         "total_blocking_keys": front.blocked_clients.count_keys(),
         "total_blocking_keys_on_nokey": front.blocked_clients.count_keys(of_consumers=True),
         "tracking_clients": len(front.tracking.clients),
@@ -316,10 +315,12 @@ SECTIONS: dict[str, Callable[[Requester], Fields]] = {
 _NOT_BY_DEFAULT = ("commandstats", "latencystats", "search")
 
 
-def info(connection: Session, args: list[bytes]) -> Value:
+def info(connection: Session, args: list[bytes], *, is_in_script: bool = False) -> Text:
     """INFO [section ...]."""
     wanted = {arg.decode("ascii", "replace").lower() for arg in args[1:]} or {"default"}
     found = dict(sections(connection, wanted))
+    if not connection.is_cluster_client:
+        widen(connection.front, found, wanted, is_in_script=is_in_script)
     if "Cluster" in found and cluster_refusal(connection):
         found["Cluster"]["cluster_enabled"] = 0
     return Text(
@@ -330,6 +331,9 @@ def info(connection: Session, args: list[bytes]) -> Value:
             for title, fields in found.items()
         )
     )
+
+
+INFO = ClusterCommand(info, own_figures)
 
 
 def sections(connection: Requester, wanted: set[str]) -> Iterator[tuple[str, Fields]]:
