@@ -48,6 +48,8 @@ _OTHER_ERRORS: Final = re.compile(
     re.MULTILINE,
 )
 """Matches INFO's counters for nonstandard error codes, which scripts choose and may fill with user data."""
+_SECRET: Final = re.compile(r'(?<="secret":")[^"]*')
+"""Matches the generated secret in an identity file, which may be too damaged to decode."""
 
 
 def _text(reply: bytes) -> str:
@@ -178,7 +180,7 @@ class _Bundle:
         return primary
 
     def add_directory(self, path: Path) -> None:
-        """Add a listing of a data directory, and copies of the few files that hold only IDs and addresses."""
+        """Add a listing of a data directory, and copies of the few files with its IDs and addresses."""
         if not os.access(path, os.R_OK):
             raise DirectoryError(
                 f"{path} is missing, or can't be read: pass a node's data directory with --dir."
@@ -192,7 +194,7 @@ class _Bundle:
             for file in (directory / name for name in (IDENTITY, PEERS, SEMANTICS)):
                 name = f"directory/{file.relative_to(path)}"
                 try:
-                    self.files[name] = _text(file.read_bytes())
+                    self.files[name] = _SECRET.sub("(hidden)", _text(file.read_bytes()))
                 except OSError as error:
                     self.miss(name, error)
 

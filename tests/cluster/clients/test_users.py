@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import zipfile
 from pathlib import Path
 
 import click
@@ -67,6 +68,12 @@ def test_node_joins_only_with_the_password_or_the_generated_secret(directory: Pa
         assert shared <= {"revision", "peers", "clock", "semantics", "reserve", "log-end"}
 
         cluster.join(first)
+        login = ["--at", f"{HOST}:{first.port}", "--node-dir", str(first.directory)]
+        assert run(["debug", str(directory / "report.zip"), "--dir", str(first.directory), *login]) == 0
+        with zipfile.ZipFile(directory / "report.zip") as report:
+            assert b'"secret":"(hidden)"' in report.read("directory/identity")
+            assert not any(file.read_bytes().strip() in report.read(name) for name in report.namelist())
+
         cluster.environment["REDRAFT_REQUIREPASS"] = "weak"
         stranger = cluster.join(first, wait=False).process
         assert stranger.wait(READY_S) != 0
