@@ -423,3 +423,5 @@ ONE_SERVER: Final[Peers] = RELEASE_0_10
 """Nodes share settings, monitors and the figures of INFO, and answer a peer's command with its errors."""
 WHOLE_READS: Final[Peers] = RELEASE_0_10
 """A group says whether any key was written after an entry, and lists its keys as of an entry."""
+PROVEN_REFUSALS: Final[Peers] = RELEASE_0_10
+"""A refusal in the peer handshake proves the cluster secret."""

@@ -27,8 +27,8 @@ from redraft.commands import semantics
 from redraft.commands.gates import (
     ADDRESS_CHANGES,
     GATHERED_FOUNDING,
-    GENERATED_SECRET,
     LOCATED_FOUNDING,
+    PROVEN_REFUSALS,
     SIBLING_PROCESSES,
 )
 from redraft.node.startup.data_directory import DataDirectory, PeerStart
@@ -279,7 +279,7 @@ class Bootstrap:
 
     def trusts_refusal(self, key: bytes | None) -> bool:
         """Return whether to act on a refusal that has proved `key`, or that has no valid proof (None)."""
-        if not self.is_formed or self.known_members.semantics < GENERATED_SECRET:
+        if not self.is_formed or self.known_members.semantics < PROVEN_REFUSALS:
             return True
         return bool(key) if self._secret else key is not None
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from redraft.base.address import Address, parse_addresses
 from redraft.base.errors import DirectoryError
-from redraft.commands.gates import GENERATED_SECRET
+from redraft.commands.gates import PROVEN_REFUSALS
 from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_6
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
@@ -524,7 +524,7 @@ def test_founders_have_loaded_their_groups_although_a_label_changed(start: Start
 def test_member_trusts_only_proven_refusals_once_its_cluster_has_switched(start: Start, secret: str) -> None:
     """Nodes of 0.9 send no proof, and the empty key is enough only for a node that demands no other."""
     node = start(0, cluster=THREE[:1], founding_secret=secret)
-    node.known_members.semantics = GENERATED_SECRET - 1
+    node.known_members.semantics = PROVEN_REFUSALS - 1
     assert node.trusts_refusal(None)
-    node.known_members.semantics = GENERATED_SECRET
+    node.known_members.semantics = PROVEN_REFUSALS
     assert [node.trusts_refusal(key) for key in (None, b"", b"derived")] == [False, not secret, True]
