@@ -55,6 +55,7 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
 @checks(request_rules.CROSS_GROUP_COMMAND_NOT_OVERTAKEN)
 @checks(request_rules.MISSED_CHANGES_INVALIDATE_ALL)
 @checks(request_rules.SCRIPTS_OBEY_PERMISSIONS)
+@checks(request_rules.REFUSED_SCRIPT_HAS_NO_EFFECT)
 @checks(raft_rules.BUSY_PEER_KEEPS_LINK)
 @checks(raft_rules.EARLIEST_CLOCK_ACROSS_GROUPS)
 @checks(storage_rules.SHORTAGE_IS_NOT_DAMAGE)
