@@ -47,6 +47,8 @@ class NodeApi:
         self.node_id = node.context.node_id
         self.now_ms = node.context.now_ms
         self.request_clock_ms = node.context.request_clock.patient_ms
+        self.running_ms = node.context.request_clock.now_ms
+        """Returns a time that excludes this node's pauses."""
         self.submit = node.requests.submit
         self.withdraw = node.requests.withdraw
         self.latches = node.requests.holds.latches
@@ -99,6 +101,10 @@ class NodeApi:
     def stamps_messages(self) -> bool:
         """Whether the messages of transactions get stamps.  A standby has no writers to compete."""
         return self.semantics >= ORDERED_MESSAGES and not self.role.is_standby
+
+    def unlinked(self, peers: Iterable[int]) -> set[int]:
+        """Return those of some peers to which this node has no link."""
+        return set(peers) - self._node.links.by_peer.keys()
 
     def script_record(self, key: bytes) -> bytes | None:
         """Return a stored script record from the local topology replica, or None if there is none.

@@ -36,17 +36,22 @@ from redraft.node.transport.client_messages import (
     CatchUp,
     ChangedSettings,
     ClientCommand,
+    Confirm,
     Invalidate,
+    Leaving,
     Metrics,
     Monitored,
     Monitoring,
     OrderedCatchUp,
+    Publishing,
     ReadCursor,
     Readiness,
     Result,
+    Settled,
     SharedChanges,
     Subject,
     Subscribed,
+    Unconfirmed,
 )
 from redraft.node.transport.listening import listen_unix
 from redraft.node.transport.reactor import Reactor
@@ -93,6 +98,8 @@ class FrontEnd(Services):
             # ---- the cluster and its other nodes ----
             (LEADERS_REFRESH_MS, self.refresh),
             (LEADERS_REFRESH_MS, self.peer_subscriptions.review_peers),
+            (LEADERS_REFRESH_MS, self.confirmations.review),
+            (LEADERS_REFRESH_MS, self.losses.review),
             (EVERY_TICK, self.peer_clients.send_owed),
             (EVERY_TICK, self.key_events.review_tracking),
             (sentinel.EVENTS_MS, self.sentinel_port.announce_changes),
@@ -254,6 +261,8 @@ class FrontEnd(Services):
             self.peer_subscriptions.flush()
         if self.message_order.held:
             self.message_order.flush()
+        if self.confirmations.current:  # The turn ends after the callbacks of the next cycle.
+            self.reactor.wake()
         if clients.pushed:
             clients.send_pushed()
         if self.reply_cache.is_used:
@@ -342,6 +351,11 @@ class FrontEnd(Services):
     def _answer(self, peer: int, subject: Subject) -> Result:
         """Answer a peer's question about this node's clients."""
         match subject:
+            case Confirm():
+                return 0
+            case Unconfirmed() | Settled() | Publishing() | Leaving():
+                self.losses.received(peer, subject)
+                return 0
             case Subscribed():
                 self.peer_subscriptions.received(peer, subject)
                 return 0

@@ -156,12 +156,13 @@ PUBLISH_AFTER_EARLIER_COMMANDS = Rule(
 MESSAGES_IN_COMMIT_ORDER = Rule(
     "A subscriber's node holds the message of a transaction until every node has published the transactions "
     "that it had in flight. It then delivers messages by the log positions at which their transactions had "
-    "their common keys, and those of a connection in the order in which they were sent.",
+    "their common keys, and those of a connection in the order in which they were sent. If an earlier "
+    "commit's message still comes too late, the subscribers are disconnected.",
     without_it="Two nodes run a script that increments a counter and publishes it. The subscriber hears 2 "
     "and then 1, and keeps the old value.",
     mutations=(
         "publications-not-awaited",
-        "plain-message-overtakes",
+        "late-commit-delivered",
         "stamp-of-view",
         "positions-without-era",
     ),
@@ -178,6 +179,25 @@ REPLIES_IN_COMMAND_ORDER = Rule(
 
 PUBSUB = Section("Pub/sub and tracking")
 
+ACKNOWLEDGED_MESSAGES_COME_FIRST = Rule(
+    "A publisher gets its reply once the subscribers' nodes have confirmed its messages. There, a message "
+    "queues behind those that are held for the same subscriber.",
+    without_it="One client publishes that an order was created. Another then publishes that it was deleted, "
+    "and the subscriber hears that first.",
+    mutations=("messages-unconfirmed", "plain-message-overtakes"),
+)
+LOST_MESSAGES_DISCONNECT = Rule(
+    "If a node doesn't confirm a message, the publisher's reply waits until a majority relays a notice to "
+    "it. A node disconnects the subscribers that such messages may miss or overtake, and all subscribers if "
+    "it is cut off, or if a node whose transactions publish has vanished.",
+    without_it="A subscriber stays connected, and never learns that it must reload its state.",
+    mutations=("notices-not-relayed", "publisher-unannounced"),
+)
+EVENTS_AT_ONE_MASTER = Rule(
+    "A cluster port publishes only the keyspace events of the groups that it serves, and disconnects their "
+    "subscribers if a change of masters leaves doubt.",
+    without_it="A cluster client that subscribes at every master acts on each expiry several times.",
+)
 SUBSCRIPTION_KNOWN_BEFORE_CONFIRMED = Rule(
     "A node sends a peer every pub/sub message until the peer has listed all its subscriptions. A "
     "subscription is not confirmed, and no later reply is sent, until all responsive peers know of it.",

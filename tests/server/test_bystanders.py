@@ -92,13 +92,13 @@ def test_a_message_goes_to_the_nodes_with_subscribers_for_it():
         by_pattern.call("PSUBSCRIBE", "n*", "*s")
         by_shard.call("SSUBSCRIBE", "news")
         assert publisher.call("PUBLISH", "news", "1") == 3
-        assert served.take("Published") == {2: 1, 3: 1}
+        assert served.take("Ordered") == {2: 1, 3: 1}
         assert publisher.call("SPUBLISH", "news", "2") == 1
-        assert served.take("Published") == {4: 1}
+        assert served.take("Ordered") == {4: 1}
         assert [texts(each) for each in (by_name, by_pattern, by_shard)] == [["1"], [2, "1", "1"], ["2"]]
         by_name.call("UNSUBSCRIBE")
         assert [publisher.call("PUBLISH", channel, "3") for channel in ("news", "other")] == [2, 0]
-        assert served.take("Published") == {3: 1}
+        assert served.take("Ordered") == {3: 1}
 
 
 def test_a_busy_channel_spares_other_nodes_and_leaves_the_budget_to_quiet_ones():
@@ -106,9 +106,9 @@ def test_a_busy_channel_spares_other_nodes_and_leaves_the_budget_to_quiet_ones()
     with CountingCluster() as served:
         publisher, subscriber = served.client(1), served.client(2)
         publisher.send(request("PUBLISH", "busy", "x") * 500)
-        assert sum(served.take("Published").values()) == BURST_FRAMES
+        assert sum(served.take("Ordered").values()) == BURST_FRAMES
         publisher.send(request("PUBLISH", "busy", "x") * 500)
-        assert served.take("Published") == {}
+        assert served.take("Ordered") == {}
         served.cluster.paused.add(2)
         subscriber.post("SUBSCRIBE", "quiet")
         publisher.send(request("PUBLISH", "quiet", "early"))
@@ -130,9 +130,9 @@ def test_a_peer_gets_all_messages_until_it_has_named_its_subscribers_on_a_new_li
         publisher.call("PUBLISH", "news", "x")
         served.run(200)
         assert texts(subscriber) == ["x"]
-        served.take("Published")
+        served.take("Ordered")
         publisher.call("PUBLISH", "other", "x")
-        assert served.take("Published") == {}
+        assert served.take("Ordered") == {}
 
 
 @pytest.mark.usefixtures("no_budget")
@@ -143,11 +143,11 @@ def test_a_node_that_serves_a_redis_replica_gets_all_messages():
         served.fronts[2].rdb_sync.replicas.add(connection)
         served.run(200)
         publisher.call("PUBLISH", "news", "x")
-        assert served.take("Published") == {2: 1}
+        assert served.take("Ordered") == {2: 1}
         replica.sock.close()
         served.run(200)
         publisher.call("PUBLISH", "news", "x")
-        assert served.take("Published") == {}
+        assert served.take("Ordered") == {}
 
 
 @pytest.mark.usefixtures("no_budget")

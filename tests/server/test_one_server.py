@@ -140,6 +140,9 @@ def test_a_node_that_hangs_is_waited_for_briefly_and_stops_counting(served):
     served.cluster.paused.add(2)
     began_ms = now_ms()
     assert client.call("PUBLISH", "news", "x") == 1
+    assert now_ms() - began_ms <= ANSWER_MS_MAX + 10 * TICK_MS
+    began_ms = now_ms()
+    assert client.call("PUBLISH", "news", "x") == 1
     assert now_ms() == began_ms
     subscriber.post("SUBSCRIBE", "other")
     assert subscriber.next() == ["subscribe", "other", 1]

@@ -176,7 +176,10 @@ def test_message_is_published_once_and_counts_all_subscribers(site, is_recalled)
             reconnect(site)
         assert client.next() == 3
     site.run(100)
-    assert [each.messages() for each in subscribers] == [[["message", "news", "hello"]]] * 3
+    # Each end of a broken link disconnects its subscribers, since the other may have crashed.
+    staying = [not (is_recalled and node in {LEADER, ORIGIN}) for node in site.fronts]
+    assert [each.messages() for each in subscribers] == [[["message", "news", "hello"]] * n for n in staying]
+    assert [front.channels.count_receivers(b"news", shard=False) for front in site.fronts.values()] == staying
 
 
 def test_monitor_of_the_origin_shows_a_scripts_commands(site):

@@ -45,7 +45,7 @@ KEPT_MS: Final = 5000.0
 class ChangeListener(Protocol):
     """The local consumer of key changes."""
 
-    def changed(self, change: KeyChange, author: Authorship) -> None:
+    def changed(self, group: int, change: KeyChange, author: Authorship) -> None:
         """Handle a key change.  `author` is `Request.author` of the local request that made it, or 0."""
 
     def missed(self, keys: list[bytes]) -> None:
@@ -296,7 +296,8 @@ class ChangeFeed:
                 if self._is_subscribed and change.events and change.events[0][0] == DROPPED:
                     self.dropped_events += int(change.events[0][1])
                     self.on_gap()
-                self.listener.changed(change, self._author(group, change.author) if change.author else 0)
+                author = self._author(group, change.author) if change.author else 0
+                self.listener.changed(group, change, author)
 
     def before_reply(self, peer: int, group: int) -> None:
         """Warn tracking clients if a leader answers a write before it has begun or resumed its reports."""

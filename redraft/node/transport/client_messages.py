@@ -11,7 +11,7 @@ from typing import TypeAlias
 import msgspec
 
 from redraft.base.checks import Check, StopStep
-from redraft.node.transport.node_messages import Ordered
+from redraft.node.transport.node_messages import Ordered, Topic
 
 
 class Subscribed(msgspec.Struct, array_like=True, tag=1):
@@ -54,7 +54,46 @@ class OrderedCatchUp(msgspec.Struct, array_like=True, tag=6):
 
 
 class AwaitPublications(msgspec.Struct, array_like=True, tag=7):
-    """Is answered once the receiver's open publications have ended.  Requires the version of release 0.8."""
+    """Is answered once the receiver's open publications have ended, with the number of overdue ones.
+
+    Requires the version of release 0.8.
+    """
+
+
+class Confirm(msgspec.Struct, array_like=True, tag=11):
+    """Is answered at once, which confirms the messages before it.  This and the next four require 0.10."""
+
+
+class Unconfirmed(msgspec.Struct, array_like=True, tag=12):
+    """A notice that `origin` answers its publishers although `target` may lack their messages."""
+
+    origin: int
+    incarnation: int
+    number: int
+    target: int
+    topics: list[Topic] | None
+    """None stands for all topics."""
+    is_lost: bool
+    """Whether the messages were dropped.  Otherwise they are on the link."""
+
+
+class Settled(msgspec.Struct, array_like=True, tag=10):
+    """Follows all messages that were sent under the sender's notices up to `number`."""
+
+    incarnation: int
+    number: int
+    lost: list[Topic] | None
+    """The topics of the messages that the receiver may never get, as on a new link.  None stands for all."""
+
+
+class Publishing(msgspec.Struct, array_like=True, tag=9):
+    """The transactions of a node's clients publish, so a crash of that node may lose messages."""
+
+    origin: int
+
+
+class Leaving(msgspec.Struct, array_like=True, tag=8):
+    """The sender is stopping, and has published all that its transactions have committed."""
 
 
 class Readiness(msgspec.Struct, array_like=True, tag=16):
@@ -124,6 +163,11 @@ Subject: TypeAlias = (
     | CatchUp
     | OrderedCatchUp
     | AwaitPublications
+    | Confirm
+    | Unconfirmed
+    | Settled
+    | Publishing
+    | Leaving
     | Readiness
     | Metrics
     | ChangedSettings

@@ -13,8 +13,8 @@ The multiplexer accepts the input of one socket read entirely or not at all, as 
   (`redraft.transactions.requests.bundles`), along with the rest of its pipeline.
 - WATCH on one group, at the start of a pipeline, joins that group's bundle.  The rest of the pipeline follows
   its reply.
-- PING, ECHO, TIME and PUBLISH are answered by the node in the same turn.  A PUBLISH at the end of a pipeline
-  or transaction on one group runs after the group has replied.
+- PING, ECHO, TIME and PUBLISH are executed by the node in the same turn.  A PUBLISH at the end of a pipeline
+  or transaction on one group runs after the group has replied.  Its reply may wait for other nodes.
 - A pipeline on one group with blocking pops joins a bundle of its own, unless the queue seems empty
   (`pop_bundles`).
 - A script outside a pipeline goes to the node's script runner.  Scripts that finish together are answered
@@ -104,10 +104,20 @@ _NUMBER, _COUNT, _SIZE = map(itemgetter, (0, 2, 3))
 class FastPath:
     """Attaches connections to the multiplexer, and submits their bundles."""
 
-    __slots__ = ("_continued", "_denial", "_front", "_may_pop", "_multiplexer", "_pops", "waves")
+    __slots__ = (
+        "_continued",
+        "_denial",
+        "_front",
+        "_may_pop",
+        "_multiplexer",
+        "_pops",
+        "unconfirmed",
+        "waves",
+    )
 
     def __init__(self, front: Services) -> None:
         self._front = front
+        self.unconfirmed = front.confirmations.awaited
         self._denial = front.node.group_denial
         self._may_pop = front.blocked_clients.may_pop
         self._pops: dict[int, PopBundle] = {}
@@ -243,7 +253,7 @@ class FastPath:
             if role == Role.EXEC and b"publish" in requests.lower() and front.node.stamps_messages:
                 shares = shares or bundle.data_by_connection()
                 *earlier, last = split_requests(shares[position]) if count > 1 else (shares[position],)
-                stamped = StampedExec(connection, last)
+                stamped = StampedExec(connection, last, split_requests(requests))
                 shares[position] = b"".join([*earlier, stamped.request])
                 members[position] = number, fd, count, size - len(last) + len(stamped.request)
             bundle.afterwards[ends[position] - 1] = Afterwards(connection, role, requests, stamped)
@@ -386,6 +396,22 @@ class FastPath:
 
         request.on_replies = on_replies
 
+    def reply_when_confirmed(self, bundle: Bundle, replies: list[bytes]) -> None:
+        """Send a bundle's replies, but to each publisher only once other nodes have its messages."""
+        shares: dict[object, tuple[list[tuple[int, ...]], list[bytes]]] = {}
+        rest = iter(replies)
+        for member in MEMBER.iter_unpack(bundle.members):
+            members, own = shares.setdefault(self.unconfirmed.get(_NUMBER(member)), ([], []))
+            members.append(member)
+            own += islice(rest, _COUNT(member))
+        for turn, (members, own) in shares.items():
+            packed = b"".join(starmap(MEMBER.pack, members))
+            part = Bundle(self, (bundle.group, b"", len(own), bundle.proto, False, packed, False, False, []))
+            if turn is None:
+                self.reply(part, own)
+            else:
+                self._front.confirmations.after(_NUMBER(members[0]), partial(self.reply, part, own))
+
     def reply(self, bundle: Bundle, replies: list[bytes]) -> None:
         """Send a bundle's replies to its clients, and detach those that the multiplexer can't finish."""
         front = self._front
@@ -472,7 +498,10 @@ class Bundle(Request):
                 sent[at] = commands.finish(replies[at], self.group)
                 if commands.role == Role.WATCH:
                     self._fast_path.update_watch(commands.connection)
-        self._fast_path.reply(self, sent)
+        if self._fast_path.unconfirmed:
+            self._fast_path.reply_when_confirmed(self, sent)
+        else:
+            self._fast_path.reply(self, sent)
         self._fast_path.count(self, replies)
 
     def complete_first(self, replies: list[bytes], progress: Progress) -> None:

@@ -325,7 +325,7 @@ class JoinedPipeline(LightTask):
         groups = []
         for each in waiting:
             if each.block and self._is_stamped(each):
-                self._stamped.append(StampedExec(connection, each.request))
+                self._stamped.append(StampedExec(connection, each.request, each.block))
                 each.request = self._stamped[-1].request
             if each.group != LOCAL:
                 groups.append(JOINED if is_divided else each.group)

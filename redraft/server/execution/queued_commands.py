@@ -367,7 +367,8 @@ def _way_in_group(
 
     def send() -> None:
         _run_early(connection, queue)
-        stamped = StampedExec(connection, command.request) if _is_stamped(connection, queue) else None
+        queued = (each.request for each in queue.commands)
+        stamped = StampedExec(connection, command.request, queued) if _is_stamped(connection, queue) else None
         requests = [(group, stamped.request if stamped else command.request)]
         connection.fan_out(requests, write=command.kind == KIND_WRITE, then=partial(answered, stamped))
 
@@ -463,17 +464,19 @@ def _execute_in_several_groups(connection: Session, queue: CommandQueue, watched
     segments = _segments(connection, queue)
     commands = [ClientCommand(each.request, proto) for proto, segment in segments for each in segment]
 
-    stamped = (
-        StampedBlock(connection) if _is_stamped(connection, queue) and not queue.runs_as_script else None
-    )
+    stamped = None
+    if _is_stamped(connection, queue) and not queue.runs_as_script:
+        stamped = StampedBlock(connection, (each.request for each in queue.commands))
 
     def ended(outcome: Outcome) -> None:
         if isinstance(outcome, Executed):
             _reply(connection, queue, _by_segment(outcome, segments), stamped, in_order)
         else:
+            reply = reply_to_failed_exec(outcome, connection.proto)
             if stamped:
+                stamped.note_reply(reply)
                 stamped.end()
-            connection.reply(reply_to_failed_exec(outcome, connection.proto))
+            connection.reply(reply)
 
     connection.block(BlockedOn.GROUPS)
     if queue.runs_as_script:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import Final
+
 from msgspec import json
 
 from redraft.accel.words import split_request
@@ -19,14 +22,27 @@ from redraft.server.sessions.session import Session
 from redraft.transactions.requests.folded_transactions import split_requests
 from redraft.transactions.requests.plan import ClientCommand
 
+_UNKNOWN: Final = b"-TIMEOUT"
+_SHARDED: Final = {b"publish": False, b"spublish": True}
+
 
 class StampedBlock:
     """The publication of a MULTI block.  Execute the block, `set` its stamp, publish, and call `end`."""
 
-    __slots__ = ("_connection", "_number")
+    __slots__ = ("_commands", "_connection", "_number")
 
-    def __init__(self, connection: Session) -> None:
-        self._connection, self._number = connection, connection.front.node.publications.begin()
+    def __init__(self, connection: Session, commands: Iterable[bytes]) -> None:
+        """`commands` includes the block's PUBLISH and SPUBLISH.  It is read only if the block fails."""
+        node = connection.front.node
+        self._connection, self._commands, self._number = connection, commands, node.publications.begin()
+        node.publications.expect(node.node_id)
+
+    def note_reply(self, reply: bytes) -> None:
+        """Report the block's messages as lost if its reply leaves open whether it has taken effect."""
+        if reply.startswith(_UNKNOWN):
+            messages = [words for words in map(split_request, self._commands) if words[0].lower() in _SHARDED]
+            topics = [(_SHARDED[words[0].lower()], words[1]) for words in messages]
+            self._connection.front.node.publications.lose(topics)
 
     def set(self, stamp: Stamp | None) -> None:
         """Stamp the connection's messages until `end`."""
@@ -42,14 +58,15 @@ class StampedExec(StampedBlock):
 
     __slots__ = ("_count", "_keys", "request")
 
-    def __init__(self, connection: Session, request: bytes) -> None:
-        super().__init__(connection)
+    def __init__(self, connection: Session, request: bytes, commands: Iterable[bytes]) -> None:
+        super().__init__(connection, commands)
         words = split_request(request)
         self._keys, self._count = _keys_of(words), ask_for_position(words)
         self.request = encode_request(words)
 
     def take(self, reply: bytes) -> bytes:
         """Set the stamp, and return the reply without its position."""
+        self.note_reply(reply)
         reply, last = take_position(reply, self._count)
         if last.startswith(b"+@"):
             name = self._connection.front.node.publications.new_name()

@@ -321,7 +321,7 @@ def _operations(node: Node) -> Iterator[Family]:
 def _messages(info: Mapping[str, object]) -> Iterator[Family]:
     for field, description in (
         ("pubsub_messages_dropped", "Messages and keyspace events that did not reach a subscribed node."),
-        ("pubsub_event_gaps", "Gaps in the keyspace events, after which subscribers were disconnected."),
+        ("pubsub_event_gaps", "Gaps in messages or keyspace events, which disconnected subscribers."),
     ):
         yield single(f"redraft_{field}_total", description, number_of(info[field]))
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from redraft.accel.glob import matching_texts
 from redraft.base.resp import CommandError
@@ -23,6 +24,8 @@ from redraft.server.pubsub.channels import ChannelKind, may_see
 from redraft.server.sessions import subscriptions
 from redraft.server.sessions.handler import Handler, Reply
 from redraft.server.sessions.session import Session
+
+CUT_OFF: Final = "CLUSTERDOWN This node is cut off from the majority, so it can't publish. Not executed"
 
 
 def _subscribe(verb: bytes, kind: ChannelKind) -> Handler:
@@ -84,17 +87,17 @@ def _change_subscriptions(
     subscriptions.in_slices(connection, len(names), change_slice)
 
 
-def _publish(connection: Session, args: list[bytes]) -> Value:
-    return connection.publish(Published(False, args[1], args[2])) + _remote_receivers(
-        connection, args[1], shard=False
-    )
+def _publish(connection: Session, args: list[bytes], *, shard: bool = False) -> Value:
+    # The message of a block with a stamp belongs to a commit that has already taken effect.
+    if connection.front.confirmations.is_cut_off and connection.stamp is None:
+        raise CommandError(CUT_OFF)
+    here = connection.publish(Published(shard, args[1], args[2]))
+    return here + _remote_receivers(connection, args[1], shard=shard)
 
 
 def _spublish(connection: Session, args: list[bytes]) -> Value:
     _groups_serving(connection, args[1:2])
-    return connection.publish(Published(True, args[1], args[2])) + _remote_receivers(
-        connection, args[1], shard=True
-    )
+    return _publish(connection, args, shard=True)
 
 
 def _remote_receivers(connection: Session, channel: bytes, *, shard: bool) -> int:

@@ -18,7 +18,7 @@ from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.acl.permissions import User
 from redraft.commands.errors import ARGUMENT_TOO_LONG
-from redraft.commands.gates import NUMBERED_DATABASES
+from redraft.commands.gates import NUMBERED_DATABASES, ORDERED_MESSAGES
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
@@ -32,9 +32,9 @@ from redraft.server.access.client_pause import ClientPause
 from redraft.server.access.logins import Logins
 from redraft.server.clients.blocked_clients import BlockedClients
 from redraft.server.clients.client_memory import Holder
-from redraft.server.clients.connection import Connection
+from redraft.server.clients.connection import Connection, Resumable
 from redraft.server.clients.connection_set import ConnectionSet
-from redraft.server.clients.pipeline import fan_out, single_commands
+from redraft.server.clients.pipeline import Pipeline, fan_out, single_commands
 from redraft.server.clients.rdb_sync import RdbSync
 from redraft.server.clients.script_bursts import ScriptBursts
 from redraft.server.clients.waiting import BlockedOn
@@ -57,8 +57,10 @@ from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.server.ports.listeners import Listeners
 from redraft.server.ports.moved_slots import IdleClients, Scans, SeenMasters
 from redraft.server.protocol.selected_database import Databases
-from redraft.server.pubsub.channels import ChannelKind, Channels
+from redraft.server.pubsub.channels import ChannelKind, Channels, Receivers
+from redraft.server.pubsub.confirmations import Confirmations
 from redraft.server.pubsub.key_events import KeyEvents
+from redraft.server.pubsub.losses import Losses
 from redraft.server.pubsub.message_order import MessageOrder
 from redraft.server.pubsub.peer_subscriptions import PeerSubscriptions
 from redraft.server.pubsub.tracking import TrackingTable
@@ -107,7 +109,7 @@ class Session(Connection):
 
     __slots__ = (
         "_fast_path", "asked_with_state", "author", "bursts", "capabilities", "connected_ms", "database",
-        "dialect", "found_scripts", "front", "has_stamped", "has_waited", "is_checked", "is_restricted",
+        "dialect", "found_scripts", "front", "has_waited", "is_checked", "is_restricted",
         "last_command", "last_subcommand", "lib_name", "lib_version", "muted", "name", "needs_admission",
         "no_evict", "no_touch", "readonly", "replies_ahead", "scanner", "seen_masters", "stamp",
         "standby_owner", "subscriptions", "tracking", "transaction", "user", "wants_functions_only",
@@ -136,7 +138,6 @@ class Session(Connection):
         """The scripts that SCRIPT LOAD (True) or EXISTS has found since the current commands arrived."""
         self.bursts: ScriptBursts | None = None
         self.stamp: Stamp | None = None  # This is set while the messages of a MULTI block are published.
-        self.has_stamped = False  # Whether other nodes may hold messages that later ones must follow.
         self.transaction: multi.CommandQueue | None = None  # This is set between MULTI and EXEC.
         self.watched: multi.WatchedKeys | None = None
         self.subscriptions: Subscriptions | None = None
@@ -276,15 +277,26 @@ class Session(Connection):
 
     def publish(self, message: Published, stamp: Stamp | None = None, rank: int = 0) -> int:
         """Publish the client's message, and return the number of local receivers."""
-        if (stamp := stamp or self.stamp) or self.has_stamped:
+        if (stamp := stamp or self.stamp) or self.front.node.semantics >= ORDERED_MESSAGES:
             message = Ordered(message.shard, message.channel, message.message, self.number, stamp, rank)
-            self.has_stamped = True
         pushed = self.pushed
         at = len(pushed.ready)
-        count = self.front.publish(message)
+        count = self.front.publish(message, self.number)
         if pushed.own_at is None and len(pushed.ready) > at:
             pushed.own_at = at
         return count
+
+    def hold_replies(self, replies: Sequence[Reply], rest: Resumable | None) -> None:
+        if self._wait is not None:
+            self._end_wait(self._wait)
+        self.blocked_on = BlockedOn.PEERS
+
+        def send() -> None:
+            self.send_replies(replies, rest, is_due=True)
+            if self.closed and isinstance(rest, Pipeline):
+                rest.close()
+
+        self.front.confirmations.after(self.number, send)
 
     # ---- WATCH and MULTI, whose bytes count as client memory ----
 
@@ -467,10 +479,29 @@ class Services:
             lambda: bool(self.rdb_sync.replicas),
             is_member=lambda peer: any(each.node_id == peer for each in node.members),
         )
-        self.message_order = MessageOrder(node, self._deliver, reactor.wake)
+        receivers = Receivers(self.channels, lambda: self.rdb_sync.replicas)
+        self.confirmations = Confirmations(node, reactor, self._close_client)
+        clients.unconfirmed = self.confirmations.awaited
+        node.publisher.on_missed = lambda peer, message: self.confirmations.sent(0, message, (), (peer,))
+        self.losses = Losses(node, receivers, self.confirmations, reactor)
+        self.message_order = MessageOrder(
+            node,
+            receivers,
+            deliver=self._deliver,
+            disconnect=self.losses.disconnect,
+            lacks_links=lambda: self.confirmations.lacks_links,
+            wake=reactor.wake,
+        )
         self.tracking = TrackingTable(lambda: clients.config.tracking_table_max_keys)
         self.key_events = KeyEvents(
-            node, self.channels, self.tracking, self.publish, self.peer_subscriptions.when_known
+            node,
+            self.channels,
+            self.tracking,
+            self.ports,
+            refresh_ports=self.refresh,
+            publish=self.publish,
+            disconnect=self.losses.disconnect,
+            when_peers_know=self.peer_subscriptions.when_known,
         )
 
         self.command_logs = CommandLogs(node)
@@ -503,6 +534,10 @@ class Services:
         self.shared_settings = SharedSettings(node, self.machine_settings)
         self.overview: Callable[[Session, list[bytes]], Any] = unwired
         """The handler of REDRAFT OVERVIEW, which `redraft.server.monitoring` sets."""
+
+    def _close_client(self, number: int) -> None:
+        if (connection := self.connections.get(number)) is not None:
+            connection.close()
 
     def _count_receivers(self, channel: bytes, shard: bool) -> int:
         here = self.channels.count_receivers(channel, shard=shard)
@@ -568,29 +603,41 @@ class Services:
             for port in self.ports:
                 port.refresh()
             self.orders_pipelines = self.node.orders_pipelines
+            self.key_events.follow_masters()
             self._on_new_leaders()
 
     def _on_new_leaders(self) -> None:
         raise NotImplementedError
 
-    def publish(self, message: Published) -> int:
+    def publish(self, message: Published, client: int = 0) -> int:
         """Send a message to the subscribers on all nodes, and return the number of local receivers."""
         peers = self.peer_subscriptions.peers_for(message.channel, shard=message.shard)
-        self.node.publisher.publish(message, peers)
+        reached, missed = self.node.publisher.publish(message, peers)
+        self.confirmations.sent(client, message, reached, missed)
         self.peer_subscriptions.count_unreachable(message)
         return self.published(message)
 
     def published(self, message: Published) -> int:
         """Deliver a message to this node's subscribers and Redis replicas.  Return the subscriber count."""
+        if self.losses.notices:
+            self.losses.check(message)
         if type(message) is not Ordered:
-            return self._deliver(message)
-        count = self.channels.count_receivers(message.channel, shard=message.shard)
+            return self._deliver(message, self.key_events.ports_skipping(message))
+        is_due = message.stamp is None and not self.message_order.held
+        count = (
+            self._deliver(message)
+            if is_due
+            else self.channels.count_receivers(message.channel, shard=message.shard)
+        )
         if count or self.rdb_sync.messages:
-            self.message_order.add(message)
+            self.losses.note(message)
+            if not is_due:
+                self.message_order.add(message)
         return count
 
-    def _deliver(self, message: Published) -> int:
+    def _deliver(self, message: Published, skipped: Sequence[Port] = ()) -> int:
         if self.rdb_sync.messages:
             self.rdb_sync.published(message)
-        publish = self.channels.publish_shard if message.shard else self.channels.publish
-        return publish(message.channel, message.message)
+        if message.shard:
+            return self.channels.publish_shard(message.channel, message.message)
+        return self.channels.publish(message.channel, message.message, skipped)

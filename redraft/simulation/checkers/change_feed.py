@@ -57,10 +57,10 @@ class _Listener:
         self.warnings = self.last_unsubscribed = 0
         """The number of warnings, and that of the last one while the node had no subscribers."""
 
-    def changed(self, change: KeyChange, author: Authorship) -> None:
+    def changed(self, group: int, change: KeyChange, author: Authorship) -> None:
         self.arrived.append(change)
         if self._inner is not None:
-            self._inner.changed(change, author)
+            self._inner.changed(group, change, author)
 
     def missed(self, keys: list[bytes]) -> None:
         if self._inner is not None:

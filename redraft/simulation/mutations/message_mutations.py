@@ -1,4 +1,4 @@
-"""Mutations of the order of messages."""
+"""Mutations of the order of messages, and of the news of their loss."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from redraft.node.peers.publications import Publications
-from redraft.node.transport.node_messages import Ordered
-from redraft.server.pubsub.message_order import MessageOrder
+from redraft.server.pubsub.confirmations import Confirmations
+from redraft.server.pubsub.message_order import EarlyCommits, MessageOrder
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -20,17 +20,33 @@ def publications_not_awaited() -> Iterator[None]:
         yield
 
 
-@mutation("a plain message waits for the held messages of its connection")
+@mutation("a plain message waits for the held messages of its subscribers")
 def plain_message_overtakes() -> Iterator[None]:
-    add = MessageOrder.add
+    with replaced(MessageOrder, _is_delayed=lambda _self, _topic: False):
+        yield
 
-    def add_stamped(self: MessageOrder, message: Ordered) -> None:
-        if message.stamp is None:
-            self._deliver(message)
-        else:
-            add(self, message)
 
-    with replaced(MessageOrder, add=add_stamped):
+@mutation("a publisher's reply waits until the subscribers' nodes have its message")
+def messages_unconfirmed() -> Iterator[None]:
+    with replaced(Confirmations, sent=lambda *_arguments: None):
+        yield
+
+
+@mutation("other nodes relay the notice of a message that a subscriber's node hasn't confirmed")
+def notices_not_relayed() -> Iterator[None]:
+    with replaced(Confirmations, relay=lambda _self, _notice: None):
+        yield
+
+
+@mutation("a node says that its transactions publish before they commit")
+def publisher_unannounced() -> Iterator[None]:
+    with replaced(Confirmations, expect=lambda _self, _origin: None):
+        yield
+
+
+@mutation("a message that comes after those of later commits disconnects their subscribers")
+def late_commit_delivered() -> Iterator[None]:
+    with replaced(EarlyCommits, after=lambda *_arguments: []):
         yield
 
 

@@ -8,6 +8,7 @@ from itertools import permutations
 from redraft.node.peers.publications import ORDER_WAIT_MS
 from redraft.node.transport.client_messages import PeerAnswer
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch, Ordered
+from redraft.server.pubsub.losses import SETTLE_MS_MAX
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -30,13 +31,24 @@ def _commit(stage: Stage, number: int, name: bytes = b"INCR") -> None:
     stage.until(lambda: sent.places, "a commit")
 
 
+def _publish(stage: Stage, number: int) -> None:
+    sent = stage.messages.publish(stage.process(number))
+    stage.until(lambda: sent.has_succeeded, "the reply to a PUBLISH")
+
+
+def _await_disconnection(stage: Stage, number: int) -> None:
+    session = stage.messages.listeners[stage.process(number)].session
+    has_left = stage.wait(2 * int(SETTLE_MS_MAX), lambda: not session.is_open)
+    Checker.MESSAGES.require(has_left, f"the subscriber of node {number} doesn't learn of its loss")
+
+
 def _end(stage: Stage, nodes: range, within_ms: int) -> None:
     messages = stage.messages
     messages.stop()
 
     def has_all(number: int) -> bool:
-        done = {at for at, each in enumerate(messages.sent) if each.places}
-        return done <= messages.heard[stage.process(number)].keys()
+        done = {at for at, each in enumerate(messages.sent) if each.has_succeeded}
+        return done <= messages.listeners[stage.process(number)].heard.keys()
 
     stage.until(lambda: not messages.unanswered, "the replies")
     for number in nodes:
@@ -109,3 +121,43 @@ def publisher_hangs(stage: Stage) -> None:
     stage.pause(4)
     _commit(stage, 1)
     _end(stage, range(1, 4), int(ORDER_WAIT_MS) + 200)
+
+
+@scenario(SPREAD, is_swept=False)
+def subscriber_is_cut_off_from_a_publisher(stage: Stage) -> None:
+    """A node stops waiting for a subscriber's node, to which another node then sends a later message."""
+    _begin(stage)
+    stage.network.block([(1, 4)])
+    _publish(stage, 1)
+    _publish(stage, 2)
+    _await_disconnection(stage, 4)
+    stage.reconnect()
+    _end(stage, range(1, 4), 100)
+
+
+@scenario(SPREAD, is_swept=False)
+def publisher_dies_after_its_commit(stage: Stage) -> None:
+    """A transaction has taken effect, but its client's node never learns that."""
+    _begin(stage)
+    stage.write(4)
+    stage.hold(Match(BatchReply, receiver=4))
+    stage.messages.call(stage.process(4))
+    stage.await_held()
+    stage.restart(4)
+    stage.release(lose=True)
+    _await_disconnection(stage, 1)
+
+
+@scenario(SPREAD, is_swept=False)
+def first_publisher_hears_too_late(stage: Stage) -> None:
+    """A node learns of its commit only after the others have given up waiting, and delivered a later one."""
+    _begin(stage)
+    stage.write(4)
+    stage.hold(Match(BatchReply, receiver=4))
+    first = stage.messages.call(stage.process(4))
+    stage.await_held()
+    _commit(stage, 2)
+    stage.until(lambda: stage.messages.listeners[stage.process(1)].heard, "the later message")
+    stage.release()
+    stage.until(lambda: first.places, "the first reply")
+    _await_disconnection(stage, 1)

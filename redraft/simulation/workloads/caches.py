@@ -96,7 +96,7 @@ class _CachingClient:
         feed.has_room = lambda _peer: rng.random() >= congestion  # Faults alone rarely drop changes.
         process.run_in_turn(partial(feed.set_tracking, on=True))
 
-    def changed(self, change: KeyChange, author: Authorship) -> None:
+    def changed(self, _group: int, change: KeyChange, author: Authorship) -> None:
         self.events.update(change.events)
         self._table.changed(change.keys, author)
 

@@ -4,6 +4,10 @@ Each transaction increments or reads some counters, so its reply shows its place
 subscriber must hear each message at most once, those of a connection in order, and those of transactions with
 a common key in the order of that key.  Only the last is excused, and only across a documented *lapse*.
 
+It must also hear every message that was sent after its confirmation and acknowledged, before any that was
+sent after that acknowledgment.  Only if its node hasn't confirmed the message may it get later ones first,
+and then it must lose its connection.
+
 *Guests* subscribe to one channel for a moment.  A guest must also hear each message that a client of its own
 node has published between the confirmation and its UNSUBSCRIBE, and none after that is confirmed.
 """
@@ -23,8 +27,8 @@ from redraft.accel.scan import key_slot
 from redraft.commands.errors import NOT_EXECUTED
 from redraft.commands.gates import KEPT_POSITIONS
 from redraft.commands.reply import NULL_ARRAY
-from redraft.node.peers.publications import Publications
 from redraft.node.transport.node_messages import Ordered, Published
+from redraft.server.pubsub.confirmations import Confirmations
 from redraft.server.pubsub.message_order import MessageOrder
 from redraft.server.pubsub.peer_subscriptions import PeerSubscriptions
 from redraft.server.sessions.session import Services
@@ -53,6 +57,8 @@ GUEST_CHANNEL = (b"PUBLISH", b"ordered4")
 GUEST_SHARE, GUEST_MS = 0.15, 40
 SUBSCRIBING_SHARE = 0.05
 """The chance that new nodes get subscribers before a client acts.  Late ones have messages to catch up on."""
+ARRIVAL_MS = 500
+"""By the end of a run, a subscriber must have the messages that were acknowledged this long ago."""
 Method = Callable[..., Any]
 
 
@@ -70,15 +76,23 @@ class Sent:
     """For each key, twice the counter's value, plus 1 for a read."""
     has_failed: bool = False
     has_succeeded: bool = False
+    answered_us: int = 0
+    is_promised: bool = False
+    """Whether all nodes had the version that confirms messages."""
+    unconfirmed: set[int] = field(default_factory=set)
+    """The nodes for whose confirmation the reply may not have waited."""
     is_late: bool = False
     """Whether a node got it by catching up, which keeps the order only within a channel."""
 
 
 @dataclass
-class Guest:
+class Listener:
     process: Process
-    channel: bytes
+    session: Session
+    channels: list[bytes]
+    is_guest: bool = False
     heard: dict[int, int] = field(default_factory=dict)
+    """The messages in the order of their delivery, and its time."""
     first: int | None = None
     """The number of the first message that was sent after the confirmation."""
     owed: set[int] = field(default_factory=set)
@@ -92,8 +106,8 @@ class Messages:
         self.counts = Counter[str]()
         self.unanswered = 0
         self.sent: list[Sent] = []
-        self.heard: dict[Process, dict[int, int]] = {}
-        """For each subscriber, the messages in the order of their delivery, and its time."""
+        self.listeners: dict[Process, Listener] = {}
+        """The latest subscriber to all CHANNELS at each process."""
         self.excuses_lapses = True
         self._cluster, self._rng = cluster, rng
         self._keys: list[bytes] = []
@@ -101,7 +115,7 @@ class Messages:
         self._lapses_us: list[int] = []
         self._was_old = False
         self._think_us = 0
-        self._guests: list[Guest] = []
+        self._everyone: list[Listener] = []
         self._has_guests = False
 
     def start(self, clients: int, *, think_ms: int, has_guests: bool = False) -> None:
@@ -114,12 +128,22 @@ class Messages:
         """Send one transaction on a key that began in group 1."""
         key, session = b"published" + tags_of_group(self._cluster, 1)[0], process.server.session()
         publish = [*CHANNELS[0], b"%d" % len(self.sent)]
-        self.sent.append(
-            sent := Sent(process, session, publish[1], self._cluster.events.now_us, [[name, key]])
-        )
+        sent = self._add(process, session, publish[1], [[name, key]])
         script = [[b"EVAL", SCRIPT, b"1", key, *publish, name, key]]
         commands = script if as_script else [[b"MULTI"], [name, key], publish, [b"EXEC"]]
         session.send(commands, lambda replies: self._note(sent, replies[-1]) if replies else None)
+        return sent
+
+    def publish(self, process: Process) -> Sent:
+        """Send one plain PUBLISH."""
+        session, publish = process.server.session(), [*CHANNELS[0], b"%d" % len(self.sent)]
+        sent = self._add(process, session, publish[1], [])
+        session.send([publish], lambda replies: self._note(sent, replies[-1]) if replies else None)
+        return sent
+
+    def _add(self, process: Process, session: Session, channel: bytes, uses: list[list[bytes]]) -> Sent:
+        self.sent.append(sent := Sent(process, session, channel, self._cluster.events.now_us, uses))
+        sent.is_promised = all(each.server.front.confirmations.is_on for each in self._cluster.processes)
         return sent
 
     def stop(self) -> None:
@@ -128,11 +152,19 @@ class Messages:
     # ---- clients ----
 
     def subscribe(self) -> None:
-        """Give every process a subscriber that has none yet."""
+        """Give every process a subscriber that has none, or whose subscriber has lost its connection."""
         for process in self._cluster.processes:
-            if process not in self.heard:
-                self.heard[process] = {}
-                process.server.session().listen(SUBSCRIPTIONS, partial(self._hear, self.heard[process]))
+            if process not in self.listeners or not self.listeners[process].session.is_open:
+                self.counts["subscribe_again"] += process in self.listeners
+                listener = Listener(process, process.server.session(), [each for _, each in CHANNELS])
+                self.listeners[process] = listener
+                self._everyone.append(listener)
+                listener.session.listen(SUBSCRIPTIONS, partial(self._listen, listener))
+
+    def _listen(self, listener: Listener, pushed: bytes) -> None:
+        if words_in(pushed)[0].upper() == SUBSCRIPTIONS[-1][0]:
+            listener.first = len(self.sent)
+        self._hear(listener.heard, pushed)
 
     def _hear(self, heard: dict[int, int], pushed: bytes) -> None:
         if (words := words_in(pushed))[0].endswith(b"message"):
@@ -144,7 +176,7 @@ class Messages:
         rng, session = self._rng, process.server.session()
         publish, channel = rng.choice((GUEST_CHANNEL, GUEST_CHANNEL, rng.choice(CHANNELS)))
         kind = b"S" if publish == b"SPUBLISH" else rng.choice((b"", b"P"))
-        self._guests.append(guest := Guest(process, channel))
+        self._everyone.append(guest := Listener(process, session, [channel], is_guest=True))
 
         def hear(pushed: bytes) -> None:
             Checker.MESSAGES.require(not guest.has_left, f"a former subscriber has got {pushed!r}")
@@ -205,7 +237,7 @@ class Messages:
         keys = rng.sample(self._keys, min(len(self._keys), rng.choice((0, 1, 1, 1, 2, 2, 3))))
         uses = [[rng.choice((b"INCR", b"INCR", b"GET")), key] for key in keys]
         publish = [*rng.choice(CHANNELS + (GUEST_CHANNEL,) * self._has_guests), b"%d" % len(self.sent)]
-        self.sent.append(Sent(process, session, publish[1], self._cluster.events.now_us, uses))
+        self._add(process, session, publish[1], uses)
         if not keys:
             return [publish]
         if rng.random() < 0.5:
@@ -218,6 +250,7 @@ class Messages:
     def _note(self, sent: Sent, reply: bytes) -> None:
         sent.has_failed = reply in NULL_ARRAY or reply.startswith(NOT_EXECUTED)
         sent.has_succeeded = not (sent.has_failed or reply.startswith(b"-"))
+        sent.answered_us = self._cluster.events.now_us
         if sent.uses and sent.has_succeeded:
             for (name, key), item in zip(sent.uses, items_of(reply), strict=False):
                 sent.places[key] = 2 * int(words_in(item)[0] or 0) + (name == b"GET")
@@ -226,7 +259,9 @@ class Messages:
 
     def check(self) -> None:
         require = Checker.MESSAGES.require
-        for process, heard in (*self.heard.items(), *((each.process, each.heard) for each in self._guests)):
+        for listener in self._everyone:
+            self._check_acknowledged(listener)
+            process, heard = listener.process, listener.heard
             latest: dict[Session, int] = {}
             in_channel: dict[tuple[Session, bytes], int] = {}
             highest: dict[bytes, tuple[int, int]] = {}
@@ -252,13 +287,36 @@ class Messages:
                     )
                     self.counts["excuse_message"] += 1
 
+    def _check_acknowledged(self, listener: Listener) -> None:
+        """Check that a subscriber has got each acknowledged message before those that were sent later."""
+        if listener.first is None or not (listener.heard or listener.session.is_open):
+            return
+        process, heard = listener.process, list(listener.heard)
+        places = {number: at for at, number in enumerate(heard)}
+        latest_us = [0, *accumulate((self.sent[number].sent_us for number in heard), max)]
+        front, node = process.server.front, process.node.api.node_id
+        is_due = not (listener.is_guest or front.message_order.held or front.losses.notices)
+        may_leave = listener.is_guest or not listener.session.is_open or bool(front.losses.notices)
+        end = max(heard, default=0) if listener.is_guest or not listener.session.is_open else len(self.sent)
+        for number, sent in enumerate(self.sent[listener.first : end], listener.first):
+            if not (sent.has_succeeded and sent.is_promised and sent.channel in listener.channels):
+                continue
+            what = f"a subscriber of node {process.number}"
+            if latest_us[places.get(number, len(heard))] > sent.answered_us:
+                is_excused = node in sent.unconfirmed and may_leave and self.excuses_lapses
+                Checker.MESSAGES.require(is_excused, f"{what} has got a later message before {number}")
+                self.counts["excuse_message"] += 1
+            elif number not in places and is_due and listener.session.is_open:
+                is_recent = self._cluster.events.now_us - sent.answered_us < ARRIVAL_MS * MS
+                Checker.MESSAGES.require(is_recent, f"{what} is connected, but has missed message {number}")
+
     # ---- lapses ----
 
     @contextmanager
     def watching(self) -> Iterator[None]:
         with (
-            wrapped(MessageOrder, _answered=self._answered, add=self._add),
-            wrapped(Publications, end_overdue=self._end_overdue),
+            wrapped(MessageOrder, _remember=self._remember),
+            wrapped(Confirmations, _announce=self._announce),
             wrapped(Services, publish=self._publish),
             wrapped(PendingDelegation, results=self._results),
             wrapped(Commit, _settle=self._settle),
@@ -271,25 +329,21 @@ class Messages:
         if has_happened:
             self._lapses_us.append(self._cluster.events.now_us)
 
-    def _answered(self, answered: Method, order: MessageOrder, *results: dict[int, int]) -> None:
-        """A round that lacks a node's answer is a lapse."""
-        if results:
-            nodes = {each.node.api.node_id for each in self._cluster.processes} - {order._node.node_id}
-            self._lapse_if((nodes | order._node.questions.link_ids().keys()) - results[0].keys())
-        answered(order, *results)
+    def _remember(self, remember: Method, order: MessageOrder, *arguments: Any, is_complete: bool) -> None:
+        """While a link is down, a node that has no room for more commits forgets the older ones."""
+        before = order._early
+        remember(order, *arguments, is_complete=is_complete)
+        self._lapse_if(order._early is not before and not order._has_asked_all)
 
-    def _add(self, add: Method, order: MessageOrder, message: Ordered) -> None:
-        """A node that has no room for another message delivers all at once."""
-        count = len(order.held)
-        add(order, message)
-        self._lapse_if(len(order.held) < count)
+    def _announce(
+        self, announce: Method, own: Confirmations, turn: Any, peer: int, *rest: Any, **flags: bool
+    ) -> None:
+        for sent in self.sent:
+            if not sent.answered_us and sent.process.node.api is own._node:
+                sent.unconfirmed.add(peer)
+        announce(own, turn, peer, *rest, **flags)
 
-    def _end_overdue(self, end_overdue: Method, publications: Publications) -> None:
-        count = len(publications._began_ms)
-        end_overdue(publications)
-        self._lapse_if(len(publications._began_ms) < count)
-
-    def _publish(self, publish: Method, front: Services, message: Published) -> Any:
+    def _publish(self, publish: Method, front: Services, message: Published, *client: int) -> Any:
         """Wrong clocks can confuse the eras of a slot that moves, and older releases have no stamps."""
         if self._keys and message.channel.startswith(b"ordered"):
             earlier, self._owners = (
@@ -300,7 +354,7 @@ class Messages:
             may_lack_stamp = not front.node.stamps_messages
             self._lapse_if(earlier and earlier != self._owners)
             self._lapse_if(may_lack_stamp and not is_stamped and self.sent[int(message.message)].uses)
-        return publish(front, message)
+        return publish(front, message, *client)
 
     def _lacks_positions(self) -> bool:
         """Return whether any node has been seen with a version that doesn't keep positions."""

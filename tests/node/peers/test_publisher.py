@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from msgspec import msgpack
+
 from redraft.base.limits import MIB, PUBLISHED_BYTES_MAX
 from redraft.node.node import Node
 from redraft.node.runtime.context import NoClients
-from redraft.node.transport.node_messages import Published
+from redraft.node.transport.frames import encode
+from redraft.node.transport.node_messages import Ordered, Published, Stamp
 from tests.support.node.cluster_in_memory import Cluster
 
 MESSAGE = Published(False, b"channel", b"message")
@@ -81,3 +84,10 @@ def test_publishing_uses_half_of_small_queues() -> None:
 def fill(node: Node, peer: int, size: int) -> None:
     """Let so many bytes wait for a peer."""
     node.links.by_peer[peer].queued_bytes = size  # type: ignore[misc]
+
+
+def test_a_long_payload_is_shared_and_encoded_like_a_short_one() -> None:
+    message = Ordered(True, b"channel", bytes(MIB), 7, Stamp((1, 2, 3), [((4, 5, 6), [7])]), 8)
+    _header, *pieces = encode(0, message)
+    assert any(each is message.message for each in pieces)
+    assert b"".join(pieces) == msgpack.encode(message)

@@ -10,7 +10,7 @@ from redraft.accel.scan import key_slot
 from redraft.commands.semantics import RELEASE_0_8
 from redraft.node.peers.publications import ORDER_WAIT_MS
 from redraft.node.runtime.scheduler import wait_until
-from redraft.node.transport.client_messages import PeerAnswer
+from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion
 from redraft.node.transport.node_messages import Delegate, ForwardBatch, Ordered, Stamp
 from redraft.server.pubsub import message_order
 from redraft.transactions.commit.mixed_commit import MixedCommit
@@ -38,9 +38,16 @@ def subscriber(site: Site) -> Client:
     return client
 
 
-def arrive(site: Site, text: bytes, connection: int, index: int = 0, keys: tuple[int, ...] = (1,)) -> None:
+def arrive(
+    site: Site,
+    text: bytes,
+    connection: int,
+    index: int = 0,
+    keys: tuple[int, ...] = (1,),
+    channel: bytes = b"news",
+) -> None:
     stamp = Stamp((9, 1, index), [((0, index, 1), list(keys))]) if index else None
-    site.front.published(Ordered(False, b"news", text, connection, stamp, 0))
+    site.front.published(Ordered(False, channel, text, connection, stamp, 0))
     site.cycle()
 
 
@@ -49,15 +56,20 @@ def messages(*texts: bytes) -> bytes:
 
 
 @checks(request_rules.MESSAGES_IN_COMMIT_ORDER)
-def test_earlier_commit_goes_first_and_only_related_messages_wait(site: Site, subscriber: Client) -> None:
+@checks(request_rules.ACKNOWLEDGED_MESSAGES_COME_FIRST)
+def test_earlier_commit_goes_first_and_only_its_subscribers_wait(site: Site, subscriber: Client) -> None:
+    subscriber.ask("SUBSCRIBE", "more")
+    bystander = site.client()
+    bystander.ask("SUBSCRIBE", "other")
     publication = site.node.publications.begin()
-    arrive(site, b"second", 1, index=6)
-    arrive(site, b"third", 1)
-    arrive(site, b"unrelated", 2)
-    arrive(site, b"first", 3, index=5)
-    subscriber.expect(messages(b"unrelated"))
+    arrive(site, b"third", 1, index=6)
+    arrive(site, b"fourth", 2, channel=b"more")
+    arrive(site, b"unrelated", 1, channel=b"other")
+    arrive(site, b"first", 3)
+    arrive(site, b"second", 3, index=5)
+    bystander.expect(request("message", "other", "unrelated"))
     site.node.publications.end(publication)
-    subscriber.expect(messages(b"first", b"second", b"third"))
+    subscriber.expect(messages(b"first", b"second", b"third") + request("message", "more", "fourth"))
 
 
 @checks(request_rules.MESSAGES_IN_COMMIT_ORDER)
@@ -76,6 +88,21 @@ def test_overdue_publication_is_not_awaited(site: Site, subscriber: Client) -> N
     site.node.clock_ms += ORDER_WAIT_MS + 1
     site.node.publications.end_overdue()
     subscriber.expect(messages(b"held"))
+
+
+@checks(request_rules.MESSAGES_IN_COMMIT_ORDER)
+@pytest.mark.parametrize(("index", "key", "is_late"), [(7, 1, False), (5, 2, False), (5, 1, True)])
+def test_only_a_message_that_comes_too_late_disconnects(site, subscriber, index, key, is_late):
+    site.node.publications.begin()
+    site.node.clock_ms += ORDER_WAIT_MS + 1
+    site.node.publications.end_overdue()
+    arrive(site, b"first", 1, index=6)
+    subscriber.expect(messages(b"first"))
+    arrive(site, b"next", 2, index=index, keys=(key,))
+    assert (subscriber.read(), bool(site.front.connections)) == (
+        messages(b"next") * (not is_late),
+        not is_late,
+    )
 
 
 def test_full_buffer_is_delivered(site: Site, subscriber: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -206,7 +233,7 @@ def test_a_recalled_job_has_the_stamp_of_its_votes(monkeypatch, others, ending):
         for front in served.fronts.values():
             front.coordinator.contended.add([b"b", b"{b}2"])
             front.coordinator.recovery.slow_ms = 100
-            front.node.publisher.publish = lambda message, _peers: stamps.append(message.stamp)
+            front.node.publisher.publish = lambda message, _peers: stamps.append(message.stamp) or ((), ())
         read = delay_frames(served.cluster.nodes[1], lambda _peer, each: isinstance(each, Delegate))
         for writer, lines in zip(writers, ["INCR b|INCR a", *others], strict=False):
             post_lines(writer, f"MULTI|{lines}|PUBLISH news x|EXEC")
@@ -219,8 +246,13 @@ def test_a_recalled_job_has_the_stamp_of_its_votes(monkeypatch, others, ending):
 
 def publish_slowly(served):
     """Publish in a transaction on "b" at node 1, which node 2 hears only once the result is called."""
-    read = delay_frames(served.cluster.nodes[2], lambda _peer, each: isinstance(each, Ordered | PeerAnswer))
-    call_lines(served.client(1), "MULTI|INCR b|PUBLISH news first|EXEC")
+
+    def is_late(peer, message):
+        return peer == 1 and isinstance(message, Ordered | PeerQuestion | PeerAnswer)
+
+    read = delay_frames(served.cluster.nodes[2], is_late)
+    post_lines(served.client(1), "MULTI|INCR b|PUBLISH news first|EXEC")
+    served.run(100)
     return read
 
 

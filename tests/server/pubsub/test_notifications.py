@@ -166,10 +166,12 @@ def test_a_gap_disconnects_those_who_may_have_missed_an_event(four, cause, monke
             four.cluster.nodes[1].change_feed.has_room = lambda _peer: False
         four.client().call("SET", "b", 1)
         assert four.client(4 if cause == "size" else 1).info("pubsub_messages_dropped") == "1"
-    assert {
-        name.decode() for names in four.fronts[4].channels.subscribers.values() for name in names
-    } == spared
-    assert four.client(4).info("pubsub_event_gaps") == "1"
+    four.cycle()
+    left = {name.decode() for names in four.fronts[4].channels.subscribers.values() for name in names}
+    if cause in {"partition", "merge"}:  # A node that is cut off may also have missed published messages.
+        assert left == {"__keys", "__keyspace@0__:b"}
+    else:
+        assert (left, four.client(4).info("pubsub_event_gaps")) == (spared, "1")
 
 
 @pytest.mark.slow
@@ -179,7 +181,7 @@ def test_subscribers_stay_connected_while_no_event_is_lost(four):
     client.call("SET", "b", "before anybody subscribes")
     feed.has_room = lambda _peer: True
     four.run(6000)
-    (listener := four.client(4)).call("PSUBSCRIBE", "*")
+    (listener := four.client(4)).call("PSUBSCRIBE", "__key*")
     four.run(100)
     cut_off(four, 1000, "SET", "b", 1)
     cut_off(four, 6000, "PING")
@@ -195,18 +197,8 @@ def test_subscribers_stay_connected_while_no_event_is_lost(four):
 
 
 def test_messages_for_a_node_that_is_cut_off_are_counted(four):
-    four.client(4).call("PSUBSCRIBE", "n*")
     for channel in ("news", "other"):
+        four.client(4).call("PSUBSCRIBE", "n*")  # The first is disconnected.
         cut_off(four, 0, "PUBLISH", channel, "x")
     assert four.client().call("PUBLISH", "news", "x") == 1
     assert four.client().info("pubsub_messages_dropped") == "1"
-
-
-def test_a_client_that_subscribes_at_every_master_gets_each_event_from_each():
-    with ServedCluster(notify_keyspace_events="K$") as served:
-        listeners = [served.client(node, port="primary_port") for node in served.fronts]
-        for listener in listeners:
-            listener.call("PSUBSCRIBE", "__keyspace*")
-        served.client().call("SET", "a", 1)
-        served.run(300)
-        assert [events(listener) for listener in listeners] == [["__keyspace@0__:a set"]] * 3

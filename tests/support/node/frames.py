@@ -9,15 +9,20 @@ from redraft.node.transport.client_messages import (
     AwaitPublications,
     CatchUp,
     ClientCommand,
+    Confirm,
     Invalidate,
+    Leaving,
     Monitored,
     Monitoring,
     OrderedCatchUp,
     PeerAnswer,
     PeerQuestion,
+    Publishing,
+    Settled,
     SharedChange,
     SharedChanges,
     Subscribed,
+    Unconfirmed,
 )
 from redraft.node.transport.crash_messages import Decision, SetAside
 from redraft.node.transport.frames import Message, encode
@@ -180,6 +185,15 @@ GOLDEN: list[tuple[int, Message, str]] = [
         PeerQuestion(0, CatchUp([(2.0, False, b"c", b"m")])),
         "22:4 59 00 65535:2 9200 9204 91 94 cb4000000000000000 c2 c40163 c4016d",
     ),
+    (65535, PeerQuestion(7, Confirm()), "4:4 59 00 65535:2 92 07 91 0b"),
+    (
+        65535,
+        PeerQuestion(0, Unconfirmed(1, 2, 3, 4, [(False, b"c")], True)),
+        "15:4 59 00 65535:2 92 00 97 0c 01 02 03 04 91 92 c2 c40163 c3",
+    ),
+    (65535, PeerQuestion(7, Settled(2, 3, None)), "7:4 59 00 65535:2 92 07 94 0a 02 03 c0"),
+    (65535, PeerQuestion(0, Publishing(2)), "5:4 59 00 65535:2 92 00 92 09 02"),
+    (65535, PeerQuestion(7, Leaving()), "4:4 59 00 65535:2 92 07 91 08"),
     (65535, PeerAnswer(7, 1), "3:4 5a 00 65535:2 92 07 01"),
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
     (

@@ -78,10 +78,11 @@ class FakePublisher:
         self.others: list[FakeNode] = []
         self.missed = 0
 
-    def publish(self, message: Published, _subscribed: object) -> None:
+    def publish(self, message: Published, _subscribed: object) -> tuple[tuple[()], tuple[()]]:
         self.messages.append(Published(message.shard, message.channel, message.message))
         for node in self.others:
             node.clients.published(message)
+        return (), ()
 
 
 class FakeBlockedKeys:
@@ -272,6 +273,15 @@ class FakeNode:
     peers = ()
     """The other members have no front ends to ask."""
 
+    def unlinked(self, _peers: object) -> set[int]:
+        return set()
+
+    def running_ms(self) -> float:
+        return self.clock_ms
+
+    def is_silent(self, peer: int) -> bool:
+        return peer in self.silent_ms
+
     @property
     def denial(self) -> bool:
         return self.is_over_memory
@@ -406,7 +416,7 @@ class FakeNode:
         if keyspace.changes is not None:
             keyspace.changes.end_change(keyspace.index)
             for change in keyspace.changes.recorded:
-                self.change_feed.listener.changed(change, 0)
+                self.change_feed.listener.changed(request.group, change, 0)
         for each in deliver((request,), replies, self.clients.refused):
             assert each is not request, "only the clients behind a refused one in a bundle are sent again"
             self.submit(each)

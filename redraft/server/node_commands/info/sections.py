@@ -145,7 +145,7 @@ def _stats(connection: Requester) -> Fields:
         "pubsubshard_channels": len(front.channels.subscribers[ChannelKind.SHARD]),
         "tls_handshakes_failed": front.counters.failed_handshakes,
         "pubsub_messages_dropped": front.node.publisher.missed + front.node.change_feed.dropped_events,
-        "pubsub_event_gaps": front.key_events.gaps,
+        "pubsub_event_gaps": front.losses.gaps,
         "audit_log_lost_lines": audit_log.lost_lines(),
         "acl_access_denied_auth": front.logins.denials.totals["auth"],
         "acl_access_denied_cmd": front.logins.denials.totals["command"],
