@@ -160,14 +160,13 @@ def test_a_key_is_seen_although_it_keeps_moving_ahead_of_the_reader(site, monkey
     """Just before a group is read, a client creates a key elsewhere, and then deletes the group's."""
     client, api, held = site.client(), site.cluster.nodes[1].api, [A]
     call(client, f"SET {A} 1")
-    submit, moves = api.submit, []
+    submit, late = api.submit, []
 
     def write(command):
         start(site, command, then=(done := Event()).set)
         done.result()
 
     def move_and_submit(question):
-        moves.append(1)
         held.append(B if held[-1] == A else A)
         write(f"SET {held[-1]} 1")
         write(f"DEL {held[-2]}")
@@ -176,7 +175,9 @@ def test_a_key_is_seen_although_it_keeps_moving_ahead_of_the_reader(site, monkey
     def intercept(question):
         is_read = line.split()[0].encode() in question.data and not question.write
         is_held = is_read and question.group == api.group_of_slot[key_slot(held[-1].encode())]
-        if is_held and keyspace_commands.AS_OF not in question.data:
+        if is_held and (keyspace_commands.AS_OF not in question.data or not late):
+            if keyspace_commands.AS_OF in question.data:
+                late.append(question)
             api.scheduler.spawn(move_and_submit, question)
         else:
             submit(question)
@@ -185,7 +186,17 @@ def test_a_key_is_seen_although_it_keeps_moving_ahead_of_the_reader(site, monkey
         monkeypatch.setattr("redraft.server.node_commands.keyspace.call_groups", lambda *_, **__: [b":0\r\n"])
     monkeypatch.setattr(api, "submit", intercept)
     assert call(client, line) not in (0, [], None)
-    assert moves
+    assert late, "the first pause has ended too soon"
+
+
+@pytest.mark.usefixtures("locking")
+def test_the_readers_of_a_standby_can_lock_all_keys(site):
+    client, owner = site.client(2), site.client()
+    call(client, f"HSET {A} n 1")
+    assert isinstance(call(owner, "REDRAFT STANDBY BEGIN me east:6379"), int)
+    assert call(owner, "REDRAFT STANDBY ATTACH me") == "OK"
+    assert (call(client, "KEYS d:*"), execute(client, f"EXISTS {A}", COUNT)) == ([A], [1, [1]])
+    assert call(owner, f"DEL {A}") == 1
 
 
 @pytest.mark.usefixtures("locking")
