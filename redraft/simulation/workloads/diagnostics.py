@@ -16,6 +16,9 @@ COMMANDS = (
     "CLIENT PAUSE 15 ALL",
     "CLIENT KILL TYPE pubsub",
     "CLIENT LIST",
+    "CONFIG SET slowlog-max-len 100",
+    "MULTI; INFO everything; EXISTS diagnosed; SLOWLOG LEN; EXEC",
+    "EVAL_RO return#redis.call('INFO','keyspace') 0",
     "INFO everything",
     "REDRAFT STATUS",
     "BGSAVE",
@@ -61,5 +64,5 @@ class Diagnostics:
             Checker.REPLIES.require(not reply.startswith(b"-ERR unknown"), f"{command} has got {reply!r}")
 
         self.counts["diagnostic_command"] += 1
-        session.listen([command.encode().split()], hear)
+        session.listen([each.split() for each in command.encode().split(b";")], hear)
         self._cluster.events.after(self._rng.randrange(400 * MS), session.close)

@@ -28,7 +28,8 @@ from tests.support.cluster.damaged_files import (
     damage,
     files_of,
 )
-from tests.support.cluster.harness import READY_S, Cluster
+from tests.support.cluster.harness import READY_S, Cluster, connect
+from tests.support.cluster.ports import PRIMARY_DISTANCE
 from tests.support.cluster.wait import wait_until
 
 pytestmark = pytest.mark.slow
@@ -105,7 +106,8 @@ class Scene:
                     notes.hset(f"note:{key}", "text", "kept")
                 notes.execute()
                 self.values |= values
-                client.save()
+                with connect(self.victim.port + PRIMARY_DISTANCE, host=self.victim.host) as own:
+                    own.save()
             for _ in range(100):
                 self.orders.append(b"order %d" % len(self.orders))
                 client.rpush("orders", self.orders[-1])

@@ -118,7 +118,7 @@ def test_overview_and_metrics_tell_of_disks_and_clocks(site, monkeypatch):
 
 def test_a_full_node_is_not_shown_as_up(site):
     site.client().call("SET", "a", "x" * 1000)
-    site.client().call("CONFIG", "SET", "maxmemory", 1)
+    site.client(port="primary_port").call("CONFIG", "SET", "maxmemory", 1)
     site.cluster.disks[3].full = True
     site.run(2000)
     view = site.overview()
