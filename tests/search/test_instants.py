@@ -8,12 +8,15 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import LOCKED_QUERIES_MS_MAX
 from redraft.base.resp import encode_request
 from redraft.commands.generic import key_listing, keyspace_commands
+from redraft.node.node_api import NodeApi
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.runtime.scheduler import Event, sleep
 from redraft.search.catalog import IndexCatalog
+from redraft.search.cluster.group_query import GroupQuery
 from redraft.search.cluster.groups import Groups
-from redraft.transactions.reads.whole_reads import WholeReads
 from redraft.transactions.requests.plan import ClientCommand
+from redraft.transactions.whole_reads import WholeReads
+from tests.rules import checks, request_rules
 from tests.support.server.served_cluster import ServedCluster
 
 A, B, C = "d:{a}", "d:{b}", "d:{c}"
@@ -56,6 +59,26 @@ def locking(monkeypatch):
     monkeypatch.setattr(WholeReads, "_try_without_locks", lambda *_, **__: None)
 
 
+@checks(request_rules.QUERY_SHOWS_ONE_INSTANT)
+def test_a_query_does_not_see_only_the_later_of_two_writes(site, monkeypatch):
+    """B is written after its group has answered, and then A before its group does."""
+    client, api, select, begun = site.client(), site.cluster.nodes[1].api, GroupQuery.select, []
+    monkeypatch.setattr(NodeApi, "orders_pipelines", True)
+
+    def select_late(query):
+        if query._read.group.group_id == api.group_of_slot[key_slot(A.encode())] and not begun:
+            begun.append(query)
+            for key in (B, A):
+                sleep(50)
+                start(site, f"HSET {key} n 1")
+            sleep(50)
+        return select(query)
+
+    monkeypatch.setattr(GroupQuery, "select", select_late)
+    assert sorted(call(client, "FT.SEARCH i * NOCONTENT")[1:]) == [A, B]
+
+
+@checks(request_rules.QUEUED_QUERIES_ISOLATED)
 def test_a_transaction_is_isolated_from_writes_before_each_query(site, monkeypatch):
     client, added = site.client(), []
 

@@ -1,6 +1,6 @@
 """Decides whether a transaction with search commands can be isolated, and runs its queries.
 
-Queries show the same instant as the transaction's reads (`redraft.transactions.reads.whole_reads`).  They
+Queries show the same instant as the transaction's reads (`redraft.transactions.whole_reads`).  They
 can't see writes that are not committed yet, and index definitions are not in the keys' groups.  A transaction
 is therefore refused if it has a query and a write, or changes an index and uses anything else that is shared.
 """

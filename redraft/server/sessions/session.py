@@ -69,8 +69,8 @@ from redraft.server.sessions import multi
 from redraft.server.sessions.tracking import Tracking
 from redraft.topology.users import DEFAULT_USER
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.reads.whole_reads import WholeReads
 from redraft.transactions.requests.plan import WatchedKey
+from redraft.transactions.whole_reads import WholeReads
 
 if TYPE_CHECKING:
     from redraft.search.commands import Search

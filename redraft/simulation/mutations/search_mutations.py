@@ -17,8 +17,8 @@ from redraft.search.index.index import Index
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.transactions.reads.whole_reads import WholeReads
 from redraft.transactions.versioned_hash import VersionedHash
+from redraft.transactions.whole_reads import WholeReads
 
 
 @mutation("a query waits until no key is stale")

@@ -29,11 +29,11 @@ from redraft.storage.keyspace import group_votes
 from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Locks, Phase, Tally, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
+from redraft.transactions import whole_reads
 from redraft.transactions.commit.protocol import Branches, Commit
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.step_results import Result, StepAnswer, groups_with
 from redraft.transactions.jobs import attempt
-from redraft.transactions.reads import whole_reads
 from redraft.transactions.requests.plan import Plan
 
 
