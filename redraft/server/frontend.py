@@ -58,8 +58,9 @@ from redraft.node.transport.reactor import Reactor
 from redraft.node.transport.security import Security
 from redraft.node.transport.tls_socket import AnySocket
 from redraft.replica.request import Request
+from redraft.server.clients.connection_set import ID_STEP
 from redraft.server.cluster import sentinel
-from redraft.server.cluster.peer_clients import ID_STEP, id_before_first
+from redraft.server.cluster.peer_clients import id_before_first
 from redraft.server.execution import joined_pipeline
 from redraft.server.execution.fast_path import FastPath
 from redraft.server.execution.planner import execute

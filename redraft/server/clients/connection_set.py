@@ -7,7 +7,7 @@ turn of the event loop.  This module doesn't know how a connection reads or writ
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
-from typing import Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from redraft.base.greetings import GreetingLog
 from redraft.base.limits import CLIENT_RESERVE_SHARE
@@ -32,6 +32,9 @@ class Client(admission.Client, client_memory.Client, Protocol):
     def leave_fast_path(self) -> None: ...
     def close(self) -> None: ...
 
+
+ID_STEP: Final = 100_000
+"""The difference between a node's consecutive client ids.  A client id modulo this is the node's id."""
 
 _Client = TypeVar("_Client", bound=Client)
 

@@ -17,10 +17,9 @@ from redraft.node.peers.peer_questions import PeerQuestions, Results
 from redraft.node.transport.client_messages import Invalidate, Subject
 from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
+from redraft.server.clients.connection_set import ID_STEP
 from redraft.server.pubsub.tracking import Invalidation
 
-ID_STEP: Final = 100_000
-"""The difference between a node's consecutive client ids.  A client id modulo this is the node's id."""
 _IDS_PER_START: Final = 10**8
 _INCARNATIONS_MAX: Final = 900
 """The number of restarts after which client ids repeat.  It keeps ids below 2^53, for JavaScript."""

@@ -27,7 +27,7 @@ from redraft.node.peers.peer_questions import SILENT_MS_MAX
 from redraft.node.transport.client_messages import Leaving, Publishing, Settled, Unconfirmed
 from redraft.node.transport.node_messages import Ordered, Published, Topic
 from redraft.node.transport.reactor import Reactor
-from redraft.server.cluster.peer_clients import ID_STEP
+from redraft.server.clients.connection_set import ID_STEP
 from redraft.server.pubsub.channels import Receivers, Subscriber
 from redraft.server.pubsub.confirmations import NOTICE_MS, Confirmations, Topics
 

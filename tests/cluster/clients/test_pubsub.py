@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import subprocess
-from collections.abc import Callable
-from contextlib import closing
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -194,6 +196,49 @@ def listens(node: Node, name: str) -> bool:
     """Whether anybody at a node listens to a shard channel."""
     with connect(node.port + PRIMARY_DISTANCE) as client:
         return dict(client.pubsub_shardnumsub(name))[name.encode()] == 1
+
+
+@pytest.mark.slow
+def test_pubsub_keeps_its_listeners_while_the_publishers_nodes_restart(directory: Path) -> None:
+    """A listener hears all that was acknowledged, in order, also right after a node's start."""
+    script = "redis.call('INCR', KEYS[1]) return redis.call('PUBLISH', 'news', ARGV[1])"
+    stop, acknowledged = threading.Event(), list[int]()
+
+    def publish(node: Node, numbers: Iterator[int]) -> None:
+        while not stop.is_set():
+            with suppress(redis.RedisError, OSError), connect(node.port) as client:
+                while not stop.is_set():
+                    number = next(numbers)
+                    client.eval(script, 1, "key", number) if number % 2 else client.publish("news", number)
+                    acknowledged.append(number)
+            stop.wait(0.01)
+
+    def await_progress() -> None:
+        before = len(acknowledged)
+        wait_until(lambda: len(acknowledged) > before + 20, timeout_s=PATIENCE_S, what="messages")
+
+    with Cluster(directory) as cluster, ThreadPoolExecutor(1) as pool:
+        *others, last = cluster.nodes
+        numbers = iter(range(1 << 60))
+        with connect(last.port) as client, client.pubsub() as listener:
+            listener.subscribe("news")
+            confirmed(listener, 1)
+            for node in others:
+                stop.clear()
+                publisher = pool.submit(publish, node, numbers)
+                try:
+                    await_progress()
+                    cluster.terminate(node)
+                    cluster.restart(node)
+                    await_progress()
+                finally:
+                    stop.set()
+                publisher.result()
+            heard = [int(next_message(listener)["data"])]
+            while heard[-1] < acknowledged[-1]:
+                heard.append(int(next_message(listener)["data"]))
+            assert list(filter(set(acknowledged).__contains__, heard)) == acknowledged
+            assert client.info("stats")["pubsub_event_gaps"] == 0
 
 
 @pytest.mark.slow
