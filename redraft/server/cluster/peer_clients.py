@@ -17,7 +17,7 @@ from redraft.node.peers.peer_questions import PeerQuestions, Results
 from redraft.node.transport.client_messages import Invalidate, Subject
 from redraft.node.transport.reactor import Reactor
 from redraft.server.clients.connection import Connection
-from redraft.server.clients.connection_set import ID_STEP
+from redraft.server.clients.connection_set import ID_STEP as ID_STEP  # noqa: PLC0414
 from redraft.server.pubsub.tracking import Invalidation
 
 _IDS_PER_START: Final = 10**8
