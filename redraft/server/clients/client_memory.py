@@ -3,7 +3,8 @@
 `buffered_bytes` counts the buffers of all clients, and `refused` counts the commands that groups have
 rejected and that wait to be resent.  While the sum exceeds `maxmemory_clients`, the node stops buffering
 input, and groups stop producing large replies.  It then disconnects clients that aren't reading their
-replies, slowest first, and if there are none, the clients with the most input.
+replies, slowest first, and if there are none, the clients with the most input.  It spares those that have set
+CLIENT NO-EVICT.
 
 A reply that is shared by many clients is counted once, in full, until the last client has read it.
 """
@@ -32,6 +33,7 @@ class Client(Protocol):
     """The part of a connection's interface that memory accounting needs."""
 
     output: OutputBuffer
+    no_evict: bool
 
     @property
     def input_bytes(self) -> int:
@@ -83,7 +85,9 @@ class ClientMemory(Generic[_Client]):
         elif 0 < config.pubsub_output_buffer_limit < output.message_bytes:
             connection.disconnect("output buffer limit of subscribers")
         elif output.message_bytes and self.is_over:  # Publishers don't wait for the slowest subscriber.
-            max(self.slow, key=lambda each: each.output.message_bytes).disconnect(EVICTED)
+            behind = [each for each in self.slow if each.output.message_bytes and not each.no_evict]
+            if behind:
+                max(behind, key=lambda each: each.output.message_bytes).disconnect(EVICTED)
 
     def share(self, connection: _Client, reply: bytes) -> int:
         """Record that a client's buffered output is the remainder of a shared reply.
@@ -144,7 +148,7 @@ class ClientMemory(Generic[_Client]):
         paces = {
             connection: connection.output.drained - before
             for connection, before in self.slow.items()
-            if before != _NOT_JUDGED
+            if before != _NOT_JUDGED and not connection.no_evict
         }
         self.slow = {connection: connection.output.drained for connection in self.slow}
         if not self.is_over:
@@ -159,6 +163,7 @@ class ClientMemory(Generic[_Client]):
             slow.pop().disconnect(EVICTED)
         unexecuted = self.buffered_bytes - self._output_bytes
         if unexecuted > limit // 2:
-            by_size = sorted(self._by_number.values(), key=lambda each: each.input_bytes)
+            senders = (each for each in self._by_number.values() if each.input_bytes and not each.no_evict)
+            by_size = sorted(senders, key=lambda each: each.input_bytes)
             while by_size and self.held_bytes > enough:
                 by_size.pop().disconnect(EVICTED)

@@ -99,8 +99,8 @@ class Connection:
     __slots__ = (
         "__weakref__", "_execute", "_has_large_replies", "_is_taking", "_timer", "_wait", "active_ms",
         "address", "audience", "backlog_slot", "blocked_on", "calls", "clients", "delayed_login", "fd",
-        "has_missed", "local_address", "may_wait", "memory", "number", "output", "port", "proto", "pushed",
-        "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
+        "has_missed", "local_address", "may_wait", "memory", "no_evict", "number", "output", "port", "proto",
+        "pushed", "reader", "rest_of_scan", "sock", "state", "subscriber_mode", "tls", "unfinished",
         "visible_databases", "was_fenced_in_flight",
     )  # fmt: skip
 
@@ -125,6 +125,7 @@ class Connection:
         self.local_address = format_address(sock.getsockname())
         self.audience = Audience.TLS if self.tls else Audience.ANNOUNCED
         self.proto = 2
+        self.no_evict = False
         self.visible_databases: frozenset[int] | None = None  # With None, pushes may name keys of any.
         self.subscriber_mode = False  # A RESP2 client with subscriptions may send only a few commands.
         self.state = OPEN

@@ -111,7 +111,7 @@ class Session(Connection):
         "_fast_path", "asked_with_state", "author", "bursts", "capabilities", "connected_ms", "database",
         "dialect", "found_scripts", "front", "has_waited", "is_checked", "is_restricted",
         "last_command", "last_subcommand", "lib_name", "lib_version", "muted", "name", "needs_admission",
-        "no_evict", "no_touch", "readonly", "replies_ahead", "scanner", "seen_masters", "stamp",
+        "no_touch", "readonly", "replies_ahead", "scanner", "seen_masters", "stamp",
         "standby_owner", "subscriptions", "tracking", "transaction", "user", "wants_functions_only",
         "wants_moving", "wants_rdb_only", "watched",
     )  # fmt: skip
@@ -173,7 +173,7 @@ class Session(Connection):
         self.standby_owner = ""  # The owner name that the client gave to REDRAFT STANDBY ATTACH.
         self.muted = 0  # Bit n is set if CLIENT REPLY suppresses the nth unsent reply, counted from 0.
         self.name = b""
-        self.no_evict = self.no_touch = False
+        self.no_touch = False
         self.wants_moving = self.asked_with_state = False  # CLIENT MAINT_NOTIFICATIONS sets these.
         self.wants_rdb_only = self.wants_functions_only = False  # REPLCONF sets these options for SYNC.
         self.dialect: Dialect | None = None  # The RDB dialect of a server that is about to become a replica.

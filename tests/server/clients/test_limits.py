@@ -281,6 +281,29 @@ def test_total_limit_disconnects_clients_that_do_not_read() -> None:
         assert b"evicted_clients:%d\r" % evicted in site.client().ask("INFO", "stats")
 
 
+@pytest.mark.parametrize("held", ["reply", "message", "request"])
+def test_total_limit_spares_a_client_with_no_evict(held: str) -> None:
+    with Site(maxmemory_clients=4 * MIB) as site:
+        spared, other = site.client(), site.client()
+        assert spared.ask("CLIENT", "NO-EVICT", "ON") == b"+OK\r\n"
+        if held == "reply":
+            other.ask("SETRANGE", "big", str(8 * MIB), "x")
+            spared.send(request("GET", "big"))
+        elif held == "message":
+            spared.ask("SUBSCRIBE", "news")
+            while not (site.front.over_memory or spared.connection.closed):
+                other.ask("PUBLISH", "news", bytes(MIB // 32))
+        else:
+            spared.sock.send(b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % (16 * MIB))
+            while not site.front.over_memory:
+                spared.sock.send(bytes(MIB // 32))
+                site.cycle()
+        for _ in range(3):
+            site.tick(1000)
+        assert site.front.over_memory
+        assert (spared.connection.closed, other.connection.closed) == (False, False)
+
+
 def test_unfinished_requests_have_a_limit_together() -> None:
     """Over maxmemory-clients the client goes that has sent most, and the others can go on."""
     with Site(maxmemory_clients=24 * MIB) as site:
