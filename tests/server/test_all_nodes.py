@@ -9,7 +9,9 @@ import pytest
 from redraft.base.resp import CommandError
 from redraft.commands.semantics import RELEASE_0_9
 from redraft.node.peers.peer_questions import SILENT_MS_MAX
+from redraft.node.runtime.scheduler import Event
 from redraft.raft.messages import AppendEntries
+from redraft.server.ports import open_files
 from tests.support.server.served_cluster import call_lines, delay_frames
 
 SILENCE_MS = int(SILENT_MS_MAX) + 200
@@ -191,3 +193,64 @@ def test_monitor_that_may_miss_a_command_is_disconnected(served, monkeypatch, fa
     else:
         heal(served)
     assert monitor.closed
+
+
+def test_a_rejected_setting_does_not_cost_a_restarted_node_the_others(served, monkeypatch):
+    client = served.client(1)
+    assert call_lines(client, "CONFIG SET maxclients 500|CONFIG SET timeout 100") == ["OK"] * 2
+    monkeypatch.setattr(open_files, "clients_max", lambda: 400)
+    served.restart(3)
+    assert values(served) == ["100"] * 3
+    assert values(served, "maxclients")[2] != "500"
+    assert call(client, "CONFIG SET maxclients 300") == "OK"
+
+
+def test_a_rewritten_setting_can_be_edited_back(served, tmp_path):
+    for node, front in served.fronts.items():
+        (file := tmp_path / f"{node}.toml").write_text("")
+        front.reconfigure(replace(front.config, file=file))
+    assert call_lines(served.client(1), "CONFIG SET timeout 100|CONFIG REWRITE") == ["OK"] * 2
+    for node in served.fronts:
+        served.restart(node)  # The configuration has the first value again.
+    assert values(served) == ["0"] * 3
+
+
+def test_a_node_that_lags_saves_no_outdated_users(served, tmp_path, monkeypatch):
+    for node, front in served.fronts.items():
+        monkeypatch.setattr(front.node.users, "note_applied", lambda _users: None)
+        front.reconfigure(replace(front.config, aclfile=tmp_path / f"{node}.acl"))
+    client = served.client(1)
+    read = delay_frames(served.cluster.nodes[3], lambda _peer, message: "newcomer" in repr(message))
+    assert call(client, "ACL SETUSER newcomer on") == "OK"
+    assert "(on node 3;" in str(call(client, "ACL SAVE"))
+    read()
+    served.run(500)
+    assert call(client, "ACL SAVE") == "OK"
+    assert "newcomer" in (tmp_path / "3.acl").read_text()
+
+
+@pytest.mark.parametrize("is_saved", [True, False])
+def test_lastsave_changes_only_when_the_last_node_has_saved(served, is_saved):
+    def times():
+        return call(client, "LASTSAVE"), int(client.info("rdb_last_save_time"))
+
+    client, is_written = served.client(1), Event()
+    assert call(served.client(3, port="primary_port"), "SAVE") == "OK"
+    served.run(1000)
+    served.fronts[3].node.saves._write_all = is_written.result
+    before = times()
+    call(client, "BGSAVE")
+    served.run(1000)
+    assert times() == before
+    is_written.set(is_saved)
+    served.run(200)
+    assert [now > then for now, then in zip(times(), before, strict=True)] == [is_saved] * 2
+
+
+def test_save_fails_if_a_node_hangs_in_it(served):
+    client = served.client(1)
+    served.fronts[3].node.saves._write_all = Event().result
+    client.post("SAVE")
+    served.run(100)
+    served.cluster.paused.add(3)
+    assert "The save has failed" in str(client.next())

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.resp import CommandError
 from redraft.node.node_api import NodeApi
@@ -25,8 +26,8 @@ class SharedSettings:
     def __init__(self, node: NodeApi, machine: MachineSettings) -> None:
         self._node, self._machine, self._configured = node, machine, node.config
         self._changes: dict[str, SharedChange] = {}
-        self._errors: dict[tuple[str, tuple[int, int]], bytes] = {}
-        """This node's error for each change that it has rejected, by the change's name and stamp."""
+        self._errors: dict[str, bytes] = {}
+        """This node's error for each setting whose last change from a peer it has rejected."""
         node.questions.on_link_up.append(lambda peer: self._tell([peer]))
 
     def share(self, names: Iterable[str]) -> SharedChanges:
@@ -43,16 +44,32 @@ class SharedSettings:
         """Apply a peer's changes, unless they are known or outdated.  Return 0, or an error reply."""
         news = [each.name for each in message.changes if self._merge(peer, each)]
         due = {name: value for name in news if (value := self._adopt(self._changes[name])) is not None}
-        stamps = {name: self._changes[name].stamp for name in due}
-        try:
-            if due:
-                apply(due)
-                self._machine.changed(due, stamps)
-        except CommandError as failure:
-            self._errors = dict.fromkeys(stamps.items(), failure.reply)
+        if due and not self._try(due, apply):
+            # A value that this node rejects must not keep other commands from taking effect.
+            for stamp in sorted({self._changes[name].stamp for name in due}):
+                self._try({name: due[name] for name in due if self._changes[name].stamp == stamp}, apply)
         if news:
             self._tell(self._node.peers)
-        return next(filter(None, (self._errors.get((each.name, each.stamp)) for each in message.changes)), 0)
+        errors = (self._errors.get(each.name) for each in message.changes)
+        return next(filter(None, errors), 0)
+
+    def rewritten(self, config: Config) -> None:
+        """Record that the configuration now has these settings, so that undoing one there is an edit."""
+        self._configured = config
+        for change in self._changes.values():
+            change.started_with[self._node.node_id] = self._started_with(change.name)
+        self._tell(self._node.peers)
+
+    def _try(self, values: dict[str, str], apply: Callable[[dict[str, str]], None]) -> bool:
+        """Apply all of these values or none, and record the outcome."""
+        try:
+            apply(values)
+        except CommandError as failure:
+            self._errors |= dict.fromkeys(values, failure.reply)
+            return False
+        self._errors = {name: error for name, error in self._errors.items() if name not in values}
+        self._machine.changed(values, {name: self._changes[name].stamp for name in values})
+        return True
 
     def _merge(self, peer: int, theirs: SharedChange) -> bool:
         """Merge a peer's change into the known ones, and return whether it is new."""

@@ -10,14 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
+from math import inf
 from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from redraft.base.limits import ANSWER_MS_MAX
 from redraft.node.node_api import NodeApi
+from redraft.node.peers.peer_questions import SILENT_MS_MAX
 from redraft.node.runtime.questions import send_all
-from redraft.node.runtime.scheduler import Event, Scheduler, sleep
+from redraft.node.runtime.scheduler import Event, Scheduler, sleep, wait
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.replica.state.stored_reads import NOW, KeyCounts, Sizes, decode_answer, encode_fetch
 from redraft.server.cluster.all_nodes import AllNodes
@@ -25,6 +27,8 @@ from redraft.server.ports.moved_slots import bits_of
 
 RECENT_MS: Final = 100.0
 """How long the peers' figures serve an INFO that names no section of theirs."""
+FALLBACK_MS: Final = SILENT_MS_MAX + 3 * ANSWER_MS_MAX
+"""How long they do so if new ones take longer than that.  This lasts until a peer that hangs is left out."""
 
 _Result = TypeVar("_Result")
 Figures = list[dict[str, int]]
@@ -60,24 +64,34 @@ class Totals:
         self._node, self._all_nodes = node, all_nodes
         self.of_groups = SharedRounds(node.scheduler, self._count_keys)
         self._of_peers = SharedRounds(node.scheduler, self._ask_peers)
-        self._recent: tuple[float, object, Event[Figures | None]] | None = None
-        """The time of the last question to the peers, this node's state of saving then, and the answer."""
+        self._recent: tuple[float, object, Figures] = (-inf, None, [])
+        """When the peers were last asked with success, this node's state of saving then, and the answer."""
 
-    def of_peers(self, *, may_be_recent: bool) -> Event[Figures | None]:
-        """Return an event for the peers' figures.  None are reused once a save has begun or ended."""
+    def of_peers(self, *, may_be_recent: bool) -> Figures | None:
+        """Wait in a task for the peers' figures.  None are reused once a save has begun or ended."""
         now_ms, saves = self._node.now_ms(), self._node.saves
-        state, recent = (saves.count, saves.began_ms), self._recent
-        if not (may_be_recent and recent and now_ms - recent[0] < RECENT_MS and state == recent[1]):
-            recent = self._recent = now_ms, state, self._of_peers.ask()
-        return recent[2]
+        state, (then_ms, state_then, recent) = (saves.count, saves.began_ms), self._recent
+        age_ms = now_ms - then_ms if may_be_recent and state == state_then else inf
+        if age_ms < RECENT_MS:
+            return recent
+        fallback, answer = recent if age_ms < FALLBACK_MS else None, self._of_peers.ask()
+        if not wait(answer, ANSWER_MS_MAX if fallback is None else RECENT_MS) or answer.value is None:
+            return fallback
+        self._recent = now_ms, state, answer.value
+        return answer.value
+
+    def _serving(self) -> set[int]:
+        """Return the running peers, except for those that hang, and so serve no clients."""
+        is_silent, is_up = self._node.questions.is_silent, self._node.reachability.is_up
+        return {peer for peer in self._all_nodes.running() if is_up(peer) or not is_silent(peer)}
 
     def _ask_peers(self) -> Figures | None:
-        peers = self._all_nodes.running()
+        peers = sorted(self._serving())
         if not all(map(self._node.questions.link_id, peers)):
             return None
         results = self._all_nodes.ask(peers, ClientCommand([b"INFO"]), ANSWER_MS_MAX)
         parts = [msgspec.msgpack.decode(each) for each in results.values() if isinstance(each, bytes)]
-        return parts if results.keys() >= set(self._all_nodes.running()).intersection(peers) else None
+        return parts if results.keys() >= self._serving().intersection(peers) else None
 
     def _count_keys(self) -> list[Sizes] | None:
         node = self._node

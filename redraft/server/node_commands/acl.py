@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 from dataclasses import replace
+from functools import partial
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
@@ -21,6 +22,7 @@ from redraft.commands.errors import READ_ONLY
 from redraft.commands.gates import ONE_SERVER
 from redraft.node.control.acl_file import Users, configured_users, save_users
 from redraft.node.control.cluster_users import Edit
+from redraft.node.runtime.scheduler import Event
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Encoded, Members, Value
 from redraft.server.sessions.handler import (
@@ -36,6 +38,8 @@ from redraft.server.sessions.session import Services, Session
 from redraft.topology.users import DEFAULT_USER
 
 GENPASS_BITS_MAX: Final = 4096
+_ANY_USER: Final = b""
+"""A name other than the default user's, whose logins may need no current copy of the users."""
 _NO_FILE: Final = (
     "ERR This Redis instance is not configured to use an ACL file. "
     "The cluster stores its users without one; to use a file, start the node with --aclfile."
@@ -112,6 +116,16 @@ def _save(connection: Session, args: list[bytes]) -> Value:
     _save_here(connection.front, args)
     parts_of_peers(connection, args, ONE_SERVER)
     return OK
+
+
+def _save_for_peer(front: Services, args: list[bytes]) -> None:
+    """Write this node's ACL file once its users include every change that has been acknowledged."""
+    users = front.node.users
+    users.confirm(_ANY_USER, partial((confirmed := Event[None]()).set, None))
+    confirmed.result()
+    if not users.is_current(_ANY_USER):
+        raise CommandError("TRYAGAIN The node's copy of the users may be out of date")
+    _save_here(front, args)
 
 
 def _save_here(front: Services, _args: list[bytes]) -> None:
@@ -240,7 +254,7 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"list": _list,
     b"load": _load,
     b"log": on_all_nodes(_log_entries, _log),
-    b"save": ClusterCommand(_save, _save_here),
+    b"save": ClusterCommand(_save, _save_for_peer),
     b"setuser": _setuser,
     b"users": _users,
     b"whoami": _whoami,

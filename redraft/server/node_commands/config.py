@@ -342,6 +342,7 @@ def _rewrite(front: Services, _args: list[bytes]) -> None:
         save_file(front, rewrite)
     except ConfigError as error:
         raise CommandError(f"ERR Rewriting config file: {error}") from None
+    front.shared_settings.rewritten(front.config)
 
 
 SUBCOMMANDS: dict[bytes, Handler] = {

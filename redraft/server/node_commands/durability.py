@@ -21,6 +21,7 @@ from redraft.commands.gates import MORE_SIBLING_COMMANDS, PROGRESS_REQUESTS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime import scheduler
 from redraft.node.runtime.questions import send_all
+from redraft.node.snapshots.saves import last_save_of
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.replica.state.stored_reads import INDEX_REQUEST, decode_answer
 from redraft.server.clients.waiting import BlockedOn
@@ -128,13 +129,12 @@ def _save_state(front: Services, _args: list[bytes]) -> dict[str, int]:
         "node": front.node.node_id,
         "is_running": saves.began_ms is not None,
         "count": saves.count,
-        "last_unix_s": saves.last_unix_s,
+        **saves.times(),
     }
 
 
 def _lastsave(_connection: Session, _args: list[bytes], states: list[dict[str, int]]) -> Value:
-    """LASTSAVE: return the oldest of the last save times of the nodes."""
-    return min(each["last_unix_s"] for each in states)
+    return last_save_of(states)
 
 
 def _refuse_second_save(front: Services) -> None:
@@ -143,16 +143,17 @@ def _refuse_second_save(front: Services) -> None:
         raise CommandError("ERR Background save already in progress")
 
 
-def _begin_save(front: Services, args: list[bytes]) -> dict[str, int]:
-    front.node.saves.begin()
+def _begin_save(front: Services, args: list[bytes], *, with_all_nodes: bool = True) -> dict[str, int]:
+    front.node.saves.begin(with_all_nodes=with_all_nodes)
     return _save_state(front, args)
 
 
 def _save(connection: Session, args: list[bytes]) -> Value | Reply:
-    """SAVE: reply once every node that began a save has finished it or has died."""
-    front = connection.front
+    """SAVE: reply once every node that began a save has finished it, has died or hangs."""
+    front, questions = connection.front, connection.front.node.questions
     _refuse_second_save(front)
-    begun = [_begin_save(front, args), *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]
+    own = _begin_save(front, args, with_all_nodes=not connection.port.cluster_enabled)
+    begun = [own, *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]
     states = {each["node"]: each for each in begun}
 
     def received(results: list[Any]) -> None:
@@ -160,7 +161,11 @@ def _save(connection: Session, args: list[bytes]) -> Value | Reply:
 
     def have_ended() -> bool:
         states[front.node.node_id] = _save_state(front, args)
-        saving = [peer for peer in front.node.questions.link_ids() if states.get(peer, {}).get("is_running")]
+        saving = [
+            peer
+            for peer in questions.link_ids()
+            if states.get(peer, {}).get("is_running") and not front.node.reachability.is_down(peer)
+        ]
         if saving:
             front.peer_clients.ask(saving, ClientCommand([b"LASTSAVE"]), received)
         return not saving and front.node.saves.began_ms is None
@@ -173,11 +178,11 @@ def _save(connection: Session, args: list[bytes]) -> Value | Reply:
     return reply_when(connection, BlockedOn.SAVE, have_ended, reply, 0)
 
 
-def _bgsave_here(front: Services, args: list[bytes]) -> bool:
+def _bgsave_here(front: Services, args: list[bytes], *, with_all_nodes: bool = True) -> bool:
     """Execute BGSAVE [SCHEDULE|CANCEL], and return whether that had an effect."""
     match [word.lower() for word in args[1:]]:
         case [] | [b"schedule"]:
-            front.node.saves.begin()
+            front.node.saves.begin(with_all_nodes=with_all_nodes)
         case [b"cancel"]:
             if front.node.saves.began_ms is None or front.clients.blocked(BlockedOn.SAVE):
                 return False
@@ -190,9 +195,8 @@ def _bgsave_here(front: Services, args: list[bytes]) -> bool:
 def _bgsave(connection: Session, args: list[bytes]) -> Value:
     if len(args) == 1:
         _refuse_second_save(connection.front)
-    if not any(
-        [_bgsave_here(connection.front, args), *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]
-    ):
+    own = _bgsave_here(connection.front, args, with_all_nodes=not connection.port.cluster_enabled)
+    if not any([own, *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]):
         raise CommandError("ERR Background saving is currently not in progress or scheduled")
     if args[-1].lower() == b"cancel":
         return Status("Background saving cancelled")

@@ -87,3 +87,24 @@ def test_clients_and_saves_are_those_of_all_nodes(served):
     served.cluster.paused.add(2)
     partial = client.call("INFO", "clients", "persistence")
     assert ("loading:0" in partial, "connected_clients" in partial) == (True, False)
+
+
+def test_polled_info_stays_quick_and_whole_while_a_node_hangs(site):
+    client, now_ms, counts = site.client(1), site.fronts[1].node.now_ms, []
+    site.client(4)
+    for _ in range(12):
+        began_ms = now_ms()
+        counts.append(client.info("connected_clients"))
+        assert now_ms() - began_ms <= RECENT_MS + 2 * TICK_MS
+        site.cluster.paused.add(4)
+        site.run(700)
+    assert counts == sorted(counts, reverse=True)
+    assert (counts[1], counts[-1]) == ("2", "1")
+
+
+def test_clients_with_tls_are_counted_like_all_clients_also_in_a_script(served):
+    client, other = served.client(1), served.client(2)
+    other.connection.tls = True
+    found = client.call("EVAL", "return redis.call('INFO', 'clients')", 0)
+    other.connection.tls = False
+    assert {"connected_clients:2", "tls_clients:1"} <= set(found.split())

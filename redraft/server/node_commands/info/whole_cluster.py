@@ -6,7 +6,8 @@ because clients and health checks need the other forms even without a quorum.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from redraft.base.limits import ANSWER_MS_MAX
@@ -15,8 +16,10 @@ from redraft.commands.errors import not_upgraded
 from redraft.commands.gates import ONE_SERVER
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import wait
+from redraft.node.snapshots.saves import last_save_of
 from redraft.replica.statistics import keyspace_fields
 from redraft.server.clients.waiting import BlockedOn
+from redraft.server.cluster.totals import Figures
 from redraft.server.pubsub.channels import ChannelKind
 from redraft.server.sessions.session import Services
 
@@ -25,23 +28,32 @@ Sections = dict[str, dict[str, object]]
 _COUNT_AS_BLOCKED: Final = (BlockedOn.PAUSE, BlockedOn.REPLICAS, BlockedOn.SAVE, BlockedOn.PEERS)
 _CLIENTS: Final = (
     "connected_clients", "maxclients", "blocked_clients", "tracking_clients", "pubsub_clients",
-    "watching_clients",
+    "watching_clients", "tls_clients",
 )  # fmt: skip
 _CHANNELS: Final = {
     "pubsub_channels": ChannelKind.CHANNEL,
     "pubsub_patterns": ChannelKind.PATTERN,
     "pubsubshard_channels": ChannelKind.SHARD,
 }
-_JOINED: Final[dict[str, tuple[str, Callable[[Iterable[int]], object]]]] = {
-    **{name: (name, sum) for name in _CLIENTS},
-    **dict.fromkeys(("rdb_bgsave_in_progress", "aof_rewrite_in_progress"), ("is_saving", max)),
+
+
+def _total(figure: str, nodes: Figures) -> int:
+    return sum(each[figure] for each in nodes)
+
+
+_JOINED: Final[dict[str, Callable[[Figures], object]]] = {
+    **{name: partial(_total, name) for name in _CLIENTS},
+    **dict.fromkeys(
+        ("rdb_bgsave_in_progress", "aof_rewrite_in_progress"),
+        lambda nodes: min(1, _total("is_saving", nodes)),
+    ),
     **dict.fromkeys(
         ("rdb_last_bgsave_status", "aof_last_bgrewrite_status"),
-        ("has_failed", lambda flags: "err" if any(flags) else "ok"),
+        lambda nodes: "err" if _total("has_failed", nodes) else "ok",
     ),
-    "rdb_last_save_time": ("saved_unix_s", min),
+    "rdb_last_save_time": last_save_of,
 }
-"""Maps a field to the figure behind it, and to the function that joins all nodes' values of that figure."""
+"""Maps a field to the function that computes it from all nodes' `own_figures`."""
 
 
 def count_blocked(front: Services) -> int:
@@ -59,26 +71,26 @@ def own_figures(front: Services, _args: list[bytes]) -> dict[str, int]:
         "tracking_clients": len(front.tracking.clients),
         "pubsub_clients": sum(each.subscriptions is not None for each in connections),
         "watching_clients": sum(each.watched is not None for each in connections),
+        "tls_clients": sum(each.tls for each in connections),
         "is_saving": int(saves.began_ms is not None),
         "has_failed": int(saves.has_failed),
-        "saved_unix_s": saves.last_unix_s,
+        **saves.times(),
     }
 
 
 def widen(front: Services, found: Sections, named: set[str], *, is_in_script: bool) -> None:
     """Replace this node's fields with the cluster's.  Call it from a task.  May raise CommandError.
 
-    A script would hold up other scripts, so it waits only for a `named` keyspace.
+    A script would hold up other scripts, so it waits only for `named` sections.
     """
     node, has_peers, needs_keys = front.node, bool(front.node.peers), "keyspace" in named
-    may_ask, keys, figures = node.semantics >= ONE_SERVER, None, None
+    may_ask, keys = node.semantics >= ONE_SERVER, None
     end_ms = node.now_ms() + ANSWER_MS_MAX
     if may_ask and "Keyspace" in found and (needs_keys or (not is_in_script and _has_leaders(node))):
         keys = front.totals.of_groups.ask()
     if may_ask and has_peers and found.keys() & {"Clients", "Persistence"}:
-        if not is_in_script:
-            figures = front.totals.of_peers(may_be_recent=named.isdisjoint({"clients", "persistence"}))
-        parts = figures.value if figures and wait(figures, ANSWER_MS_MAX) else None
+        is_named = not named.isdisjoint({"clients", "persistence"})
+        parts = front.totals.of_peers(may_be_recent=not is_named) if is_named or not is_in_script else None
         _join(found, None if parts is None else [own_figures(front, []), *parts])
     if "Stats" in found:
         for name, kind in _CHANNELS.items():
@@ -107,11 +119,10 @@ def _has_all_groups(node: NodeApi) -> bool:
     return all(group.group_id in node.replicas for group in node.groups if group.slots)
 
 
-def _join(found: Sections, parts: list[dict[str, int]] | None) -> None:
+def _join(found: Sections, parts: Figures | None) -> None:
     for fields in found.values():
         for name in _JOINED.keys() & fields.keys():
             if parts is None:
                 del fields[name]
             else:
-                figure, join = _JOINED[name]
-                fields[name] = join(each[figure] for each in parts)
+                fields[name] = _JOINED[name](parts)
