@@ -11,8 +11,8 @@ from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import SYNTAX, subcommand_syntax
 from redraft.commands.gates import SIBLING_PROCESSES
 from redraft.node.transport.client_messages import ClientCommand
+from redraft.server.clients.connection_set import ID_STEP
 from redraft.server.clients.waiting import BlockedOn
-from redraft.server.cluster.peer_clients import ID_STEP
 from redraft.server.protocol.resp_encoder import OK, Text, Value
 from redraft.server.sessions.client_filters import parse_filters
 from redraft.server.sessions.client_list import describe
