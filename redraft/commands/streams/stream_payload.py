@@ -248,8 +248,11 @@ def has_ambiguous_entries(contents: bytes) -> bool:
     """Return whether older and newer servers need different forms of a serialized stream."""
     reader = PayloadReader(contents, room=inf)
     reader.byte()
-    strings = (reader.string() for _ in range(2 * reader.length()))
-    return any(may_be_ambiguous(each) and is_ambiguous(read_listpack(each, reader)) for each in strings)
+    for _ in range(reader.length()):
+        _master, packed = reader.string(), reader.string()
+        if may_be_ambiguous(packed) and is_ambiguous(read_listpack(packed, reader)):
+            return True
+    return False
 
 
 def rewritten(contents: bytes, *, has_short_sizes: bool, is_for_redis_8_8: bool) -> bytes:

@@ -13,6 +13,7 @@ from redraft.accel.payload import encode_length, encode_string
 from redraft.base.apply_format import UNPACKED_BYTES_MAX
 from redraft.commands import semantics
 from redraft.commands.gates import VALKEY_9_2_PAYLOADS
+from redraft.commands.generic.dialects import Dialect, in_dialect
 from redraft.commands.rdb import compact_encodings
 from redraft.commands.rdb.payload import FormatError, PayloadReader, SparseString, add_footer
 from redraft.commands.streams import stream_payload
@@ -130,6 +131,15 @@ def test_restore_reads_both_forms_of_a_listpack_size(back: bytes, is_newer: bool
     payload = add_footer(b"\x14" + encode_length(len(listpack)) + listpack, version=11)
     assert restored(payload) == b"+OK\r\n"
     assert restored_as_before(payload) == (BAD if is_newer else b"+OK\r\n")
+
+
+@pytest.mark.parametrize("dialect", Dialect)
+def test_a_stream_id_may_look_like_the_header_of_an_ambiguous_element(dialect: Dialect) -> None:
+    entry_id = b"%d-0" % int.from_bytes(b"\x01\xa0\x00\xf0\xfa\x3f")
+    _, reply = run(context(), [[b"XADD", b"s", entry_id, b"f", b"v"], [b"DUMP", b"s"]], 2)
+    payload = reply.partition(b"\r\n")[2][:-2]
+    assert b"\xf0" + struct.pack("<I", 16378) in payload
+    assert in_dialect(payload, dialect) == payload
 
 
 def restored_as_before(payload: bytes) -> bytes:
