@@ -6,7 +6,7 @@ on the side of waiting.  They are part of the format, because they decide what a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from redraft.base.apply_format import Format
@@ -78,6 +78,15 @@ def may_remove(words: Sequence[bytes], awaited: Awaited, version: int) -> bool:
     return name not in _HARMLESS and (
         name == b"redraft" or (row is not None and row.kind is CommandKind.WRITE)
     )
+
+
+def transaction_may_remove(requests: Iterable[Sequence[bytes]], awaited: Awaited, version: int) -> bool:
+    """Like `may_remove`, for requests that run without a break, so that each trims what the others add."""
+    for words in requests:
+        if may_remove(words, awaited, version):
+            return True
+        awaited = awaited._replace(entries=awaited.entries + (words[0].lower() == ADD))
+    return False
 
 
 def one_of_each_kind(requests: list[list[bytes]]) -> list[list[bytes]]:

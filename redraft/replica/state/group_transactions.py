@@ -80,7 +80,7 @@ from redraft.base.long_reply import Reply
 from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands import transaction
-from redraft.commands.blocking.awaited_entries import may_remove
+from redraft.commands.blocking.awaited_entries import transaction_may_remove
 from redraft.commands.blocking.reserved_keys import is_flush
 from redraft.commands.context import Context
 from redraft.commands.errors import denied
@@ -557,7 +557,7 @@ def _removes_awaited(ctx: Context, branches: list[Branch]) -> bool:
                 requests = map(split_request, branch.requests)
                 own = [words for words in requests if key in words or is_flush(words)]
                 is_unknown = not own and key in branch.keys
-                if is_unknown or any(may_remove(words, awaited, ctx.semantics) for words in own):
+                if is_unknown or transaction_may_remove(own, awaited, ctx.semantics):
                     return True
     return False
 

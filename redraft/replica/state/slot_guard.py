@@ -23,7 +23,7 @@ from redraft.accel.scan import LOOSE, key_slot, scan_args
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
 from redraft.commands.blocking import pop_runs
-from redraft.commands.blocking.awaited_entries import are_kept, may_remove
+from redraft.commands.blocking.awaited_entries import are_kept, transaction_may_remove
 from redraft.commands.blocking.reserved_keys import PRIORITY, is_flush, observed_keys
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES
 from redraft.commands.context import Context
@@ -166,12 +166,12 @@ def _reserved_among(ctx: Context, request: ScannedRequest) -> list[Callable[[], 
 
 
 def _removals(ctx: Context, request: ScannedRequest) -> Iterator[Callable[[], bool]]:
-    """Yield a test for each write of a request that may remove a stream entry which is awaited."""
+    """Yield a test for each stream from which a request may remove an entry that is awaited."""
     reserved = ctx.keyspace.reserved
     assert reserved is not None
 
-    def is_removal(key: bytes, words: Sequence[bytes]) -> bool:
-        return any(may_remove(words, each, ctx.semantics) for each in reserved.awaited(key))
+    def is_removal(key: bytes, requests: list[list[bytes]]) -> bool:
+        return any(transaction_may_remove(requests, each, ctx.semantics) for each in reserved.awaited(key))
 
     def is_lost(write: write_sets.KeyWrite) -> bool:
         record = None if write.is_new else write.record
@@ -180,13 +180,16 @@ def _removals(ctx: Context, request: ScannedRequest) -> Iterator[Callable[[], bo
     if _is_write_set(request):
         writes = write_sets.writes_of(request.words)
         yield from (partial(is_lost, each) for each in writes if each.key in reserved.threatened)
-    elif request.number == _EXEC and len(request.words) > 1:
-        for _count, _proto, requests in segments_of(request.words):
-            for each in requests_of(requests):
-                yield from _removals(ctx, each)
-    else:
-        keys = keys_of_request(request.number, request.words) or ()
-        yield from (partial(is_removal, key, request.words) for key in keys if key in reserved.threatened)
+        return
+    commands = [request]
+    if request.number == _EXEC and len(request.words) > 1:
+        commands = [each for _count, _proto, data in segments_of(request.words) for each in requests_of(data)]
+    by_key: dict[bytes, list[list[bytes]]] = {}
+    for each in commands:
+        for key in keys_of_request(each.number, each.words) or ():
+            if key in reserved.threatened:
+                by_key.setdefault(key, []).append(each.words)
+    yield from (partial(is_removal, key, requests) for key, requests in by_key.items())
 
 
 def _is_write_set(request: ScannedRequest) -> bool:

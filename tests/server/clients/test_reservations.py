@@ -762,6 +762,8 @@ REMOVALS = [
     "FLUSHALL",
     "MULTI|XTRIM b MAXLEN 0|EXEC",
     "MULTI|XADD b MAXLEN 1 * job second|INCR a|EXEC",
+    "MULTI|XADD b MAXLEN 2 * job second|XADD b MAXLEN 2 * job third|EXEC",
+    "MULTI|XADD b * job second|XTRIM b MAXLEN 1|INCR a|EXEC",
     f"{CALL} xtrim 0 MAXLEN 0",
     f"{CALL} xadd 0 MAXLEN 1 * job second",
     "EVAL redis.call('incr',KEYS[2])redis.call('del',KEYS[1]) 2 b a",
