@@ -158,11 +158,8 @@ def hlen(ctx: Context, args: list[bytes]) -> Reply:
     def without(count: int) -> bytes:
         return integer(stored - count)
 
-    if not ctx.allows_long_reads:
-        collection.visit(stored)
-    elif (counted := count_range(ctx, args[1], collection, hidden, without)) is not None:
-        return counted
-    return without(collection.members.count(*hidden))
+    counted = count_range(ctx, args[1], collection, hidden, without)
+    return counted if counted is not None else without(collection.members.count(*hidden))
 
 
 def hstrlen(ctx: Context, args: list[bytes]) -> bytes:

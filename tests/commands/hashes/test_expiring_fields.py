@@ -252,7 +252,9 @@ def test_long_read_shows_its_moment_while_fields_are_removed(tmp_path, monkeypat
         if kind != "hash":
             group.replicas[0].checkpoint()
             group._restart(0)
-        assert group.ask("HLEN", "other") == 101, "also where it can't be a long read"
+        with monkeypatch.context() as patch:  # Counting must not need the memory to load all fields.
+            patch.setattr(group.replicas[0].applier, "read_memory", 10_000)
+            assert group.ask("HLEN", "other") == 101, "also where it can't be a long read"
         request = encode_request([name.encode(), b"other"])
         (reply,) = group.replicas[0].applier.read(request, [(1, 2)], group.clock_ms, in_pieces=True)
         assert isinstance(reply, LongRead) != ((kind, name) == ("hash", "HLEN"))
