@@ -327,6 +327,17 @@ def test_a_client_may_have_a_key_with_the_name_of_an_upload(group: Group) -> Non
     assert group.apply_words([[b"GET", name], [*uploads[0][:4], b"4", b"more"]]) == [b"$-1\r\n", b"+OK\r\n"]
 
 
+@pytest.mark.parametrize("command", ["SWAPDB 0 1", "FLUSHDB"])
+def test_an_upload_does_not_follow_a_key_of_its_name(group: Group, command: str) -> None:
+    """The upload's slot comes first, and has keys of two databases."""
+    name = next(each for n in range(99) if key_slot(each := upload_name(1, 1, n)) > key_slot(b"k"))
+    upload = [b"REDRAFT", b"UPLOAD", b"%d" % key_slot(b"k"), name]
+    group.apply("SET {k}other 1", "SWAPDB 0 1", "SET k 1")
+    group.apply_words([[*upload, b"0", b"part"], [b"SET", name, b"mine"]])
+    assert group.apply(command) == [b"+OK\r\n"]
+    assert group.apply_words([[b"GET", name], [*upload, b"4", b"more"]]) == [b"$-1\r\n", b"+OK\r\n"]
+
+
 def test_upload_that_begins_again_after_its_expiry_frees_its_old_pieces(group: Group) -> None:
     upload = [b"REDRAFT", b"UPLOAD", b"%d" % key_slot(b"k"), upload_name(1, 1, 1), b"0", b"part"]
     for _ in range(2):

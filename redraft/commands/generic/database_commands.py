@@ -39,7 +39,11 @@ def listed_keys(keyspace: Keyspace, database: int, keys: Iterable[bytes]) -> Ite
 
 def keys_of_slot(keyspace: Keyspace, database: int, slot: int) -> Iterator[bytes]:
     """Iterate over a database's stored keys in a slot.  The slot must not change during the iteration."""
-    return listed_keys(keyspace, database, map(itemgetter(0), keyspace.engine.items(slot)))
+    return keys_in(database, _keys_of_clients(keyspace, slot))
+
+
+def _keys_of_clients(keyspace: Keyspace, slot: int) -> Iterator[bytes]:
+    return without_uploads(keyspace, map(itemgetter(0), keyspace.engine.items(slot)), slot)
 
 
 def slots_with_keys(ctx: Context, database: int, first: int = 0) -> Iterator[tuple[int, int]]:
@@ -132,12 +136,12 @@ def swapdb(ctx: Context, args: list[bytes]) -> bytes:
     check_size(ctx, args)
 
     def renamed(keys: Iterable[bytes]) -> dict[bytes, bytes]:
-        stored = sorted(without_uploads(keyspace, keys))
+        stored = sorted(keys)
         return {key: prefix_of(to) + name_of(key) for of, to in others.items() for key in keys_in(of, stored)}
 
     keyspace.notify_flush()
     for slot in sorted({slot for database in others for slot, _ in slots_with_keys(ctx, database)}):
-        renaming.rename_all(keyspace, slot, renamed(key for key, _ in keyspace.engine.items(slot)))
+        renaming.rename_all(keyspace, slot, renamed(_keys_of_clients(keyspace, slot)))
         keyspace.commit_command(b"swapdb")
     return OK
 

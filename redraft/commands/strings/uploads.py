@@ -57,15 +57,20 @@ def counted_upload_name(node_id: int, incarnation: int, numbers: Iterator[int], 
     return next(name for name in names if key_slot(name) != slot)
 
 
-def without_uploads(keyspace: Keyspace, keys: Iterable[bytes]) -> Iterator[bytes]:
-    """Filter the names of stored keys, whose slots are unknown, down to those that clients have stored."""
-    goes_by_name = keyspace.writing and keyspace.semantics < ANY_KEY_NAMES
-    return (
-        key
-        for key in keys
-        if not key.startswith(UPLOAD_PREFIX)
-        or (not goes_by_name and keyspace.engine.get(key_slot(key), key) is not None)
-    )
+def without_uploads(keyspace: Keyspace, keys: Iterable[bytes], slot: int | None = None) -> Iterator[bytes]:
+    """Filter the names of stored keys down to those that clients have stored.
+
+    Without their `slot`, an upload's name passes if a client has a key of the same name.
+    """
+
+    def is_of_client(key: bytes) -> bool:
+        if keyspace.writing and keyspace.semantics < ANY_KEY_NAMES:
+            return False
+        if slot is not None:
+            return not is_upload(slot, key)
+        return keyspace.engine.get(key_slot(key), key) is not None
+
+    return (key for key in keys if not key.startswith(UPLOAD_PREFIX) or is_of_client(key))
 
 
 def is_stored_upload(slot: int, key: bytes, record: bytes) -> bool:
