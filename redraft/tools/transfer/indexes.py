@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any, Final
 
 from redraft.search.model.schema import Definition
-from redraft.search.model.schema_parser import parse_create
+from redraft.search.model.schema_parser import SKIP_SCAN, parse_create
 from redraft.tools.client import Client
 from redraft.tools.transfer.records import quoted
 
@@ -39,6 +39,10 @@ def index_command(words: list[bytes]) -> list[bytes] | None:
 def change_index(cluster: Client, database: int, words: list[Any], say: Callable[[str], None]) -> None:
     """Execute a search index command, and print a note instead of failing if the cluster rejects it."""
     [reply] = cluster.pipeline_in(database, [words])
+    if isinstance(reply, Exception) and SKIP_SCAN.decode() in str(reply):
+        say(f"Left behind: SKIPINITIALSCAN, so the index {quoted(words[1])} also covers older keys.")
+        rest = [each for each in words[2:] if not (isinstance(each, bytes) and each.upper() == SKIP_SCAN)]
+        [reply] = cluster.pipeline_in(database, [[*words[:2], *rest]])
     if isinstance(reply, Exception) and not str(reply).startswith(_ALREADY_DONE):
         say(
             f"Left behind: {words[0].decode()} {quoted(words[1])}, which the cluster rejects: {str(reply)!a}."

@@ -158,6 +158,19 @@ def test_replicated_commands_are_followed_and_may_be_repeated(node, tmp_path, ca
     assert left == ["FT.SYNUPDATE", "FT.CREATE"]
 
 
+def test_an_index_that_skips_older_keys_is_imported_without_that_option(node, tmp_path, capsys):
+    (file := tmp_path / "a.aof").write_bytes(
+        commands(
+            "HSET d:1 t a n 1; FT.CREATE one SKIPINITIALSCAN NOFIELDS NOOFFSETS SCHEMA t TEXT;"
+            "FT.ALTER one skipinitialscan SCHEMA ADD n NUMERIC"
+        )
+    )
+    assert at(node, "import", file) == 0
+    assert found(node, "one", "a @n:[1 1]") == [b"d:1"]
+    assert node.call("FT.INFO", "one")[3] == [b"NOFIELDS", b"NOOFFSETS"]
+    assert "the index 'one' also covers older keys" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize("command", ["FT.DROPINDEX one DD", "FT._DROPIFX one", "FT.SUGADD key word 1"])
 def test_search_commands_that_change_keys_are_not_skipped(node, tmp_path, capsys, command):
     (file := tmp_path / "a.aof").write_bytes(commands(f"SET a 1; {command}"))
