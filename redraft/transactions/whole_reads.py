@@ -9,7 +9,8 @@ read only once, because the others then stood still at the instant of that read.
 
 Otherwise all keys are locked.  A single command needs that only until it has begun in every group
 (`redraft.transactions.pauses`).  A transaction keeps the lock while its queries run, and UNLOCK confirms that
-it was held throughout.
+it was held throughout.  If the keys can't be locked, as on a full disk or beside a long script, a single
+command returns to optimistic attempts, which need no log entry and hold up nobody while they wait.
 
 The methods block, so call them from a task.
 """
@@ -26,7 +27,7 @@ from redraft.base.limits import LOCKED_QUERIES_MS_MAX
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.gates import WHOLE_READS
-from redraft.commands.generic.keyspace_commands import AS_OF, WRITTEN
+from redraft.commands.generic.keyspace_commands import AS_OF, COMMITS, WRITTEN
 from redraft.commands.reply import NULL_ARRAY, REFUSED, ZERO
 from redraft.node.runtime.questions import Round, send_all
 from redraft.node.runtime.scheduler import Event
@@ -56,6 +57,7 @@ TOO_LONG_TO_LOCK: Final = error(
     "send them without MULTI"
 )
 
+Read = Callable[[Slots], Outcome]
 Queries = Callable[[bool], None]
 """Runs a transaction's queries, given whether all keys are locked for them.  May raise ConflictError."""
 
@@ -75,13 +77,40 @@ class WholeReads:
         def read(slots: Slots) -> Outcome:
             return _merged(words, self._send(dict.fromkeys(slots, words), slots, client))
 
-        if (outcome := self._try_without_locks(read, changed_groups_max=1)) is not None:
-            return outcome
-        if self._node.semantics < WHOLE_READS:
-            return self._execute([ClientCommand(encode_request(words), 2)], ())
-        return self._repeat(partial(self._read_in_pause, words, client))
+        def attempt(retries: Retries) -> Outcome:
+            if (outcome := self._read_in_pause(words, client, retries)) is not None:
+                return outcome
+            self._contended_until_ms.clear()
+            return self._read_confirmed(read, changed_groups_max=1)
 
-    def _read_in_pause(self, words: list[bytes], client: Client | None, retries: Retries) -> Outcome:
+        if self._node.semantics < WHOLE_READS:
+            return self._try_between_commits(read) or self._execute(
+                [ClientCommand(encode_request(words), 2)], ()
+            )
+        return self._try_without_locks(read, changed_groups_max=1) or self._repeat(attempt)
+
+    def _try_between_commits(self, read: Read) -> Outcome | None:
+        """Return the outcome of `read`, or None if transactions over several groups keep committing.
+
+        Groups of release 0.9 can list locked keys only in a log entry, which holds up all writes.  As in that
+        release, other writes are therefore no conflict.
+        """
+
+        def commits(slots: Slots) -> dict[int, bytes]:
+            return checked(self._send({group: [COMMITS] for group in slots}, slots, reroutes=False).result())
+
+        try:
+            for _ in range(WRITE_TRIES):
+                slot_map, slots = self._node.group_of_slot, served_slots(self._node)
+                before, outcome, after = commits(slots), read(slots), commits(slots)
+                if before == after and REFUSED not in after.values() and self._node.group_of_slot is slot_map:
+                    return outcome
+        except AbortError as failure:
+            return outcome_of_error(failure.reply)
+        return None
+
+    def _read_in_pause(self, words: list[bytes], client: Client | None, retries: Retries) -> Outcome | None:
+        """Return the command's outcome, or None if the keys can't be locked."""
         node = self._node
         slot_map, slots = node.group_of_slot, served_slots(node)
 
@@ -91,7 +120,7 @@ class WholeReads:
             return self._send(commands, slots, client, reroutes=False)
 
         if (answers := self._pauses.send(send, PAUSE_MS * (1 + retries.conflicts) ** 3, inf)) is None:
-            raise LockedError
+            return None
         began_ms = node.request_clock_ms()
         replies = [each.reply for each in answers.result().values()]
         retries.ran(node.request_clock_ms() - began_ms, is_rerun=False)  # A long listing may be tried again.
@@ -164,31 +193,34 @@ class WholeReads:
         self._coordinator.execute(commands, ended.set, watched)
         return ended.result()
 
-    def _try_without_locks(
-        self, read: Callable[[Slots], Outcome], *, changed_groups_max: int
-    ) -> Outcome | None:
+    def _try_without_locks(self, read: Read, *, changed_groups_max: int) -> Outcome | None:
         """Return the outcome of `read`, or None if too many groups keep changing while it runs."""
         node = self._node
         if node.now_ms() < self._contended_until_ms.get(changed_groups_max, -inf):
             return None
         for _ in range(WRITE_TRIES):
-            slot_map, slots, began_ms = node.group_of_slot, served_slots(node), node.now_ms()
+            began_ms = node.now_ms()
             try:
-                known = {group: node.applied_index(group) for group in slots}
-                known |= ask_indexes(node, [group for group, index in known.items() if not index])
-                outcome = read(slots)
-                if isinstance(outcome, Executed):
-                    _confirm(self._count_changed(slots, known) <= changed_groups_max)
-                    _confirm(node.group_of_slot is slot_map)  # Other groups may have answered otherwise.
+                return self._read_confirmed(read, changed_groups_max=changed_groups_max)
             except ConflictError:
                 if node.now_ms() > began_ms + REPEATED_MS_MAX:
                     break
             except AbortError as failure:
                 return outcome_of_error(failure.reply)
-            else:
-                return outcome
         self._contended_until_ms[changed_groups_max] = node.now_ms() + CONTENDED_MS
         return None
+
+    def _read_confirmed(self, read: Read, *, changed_groups_max: int) -> Outcome:
+        """Make one optimistic attempt.  Raises ConflictError or AbortError."""
+        node = self._node
+        slot_map, slots = node.group_of_slot, served_slots(node)
+        known = {group: node.applied_index(group) for group in slots}
+        known |= ask_indexes(node, [group for group, index in known.items() if not index])
+        outcome = read(slots)
+        if isinstance(outcome, Executed):
+            _confirm(self._count_changed(slots, known) <= changed_groups_max)
+            _confirm(node.group_of_slot is slot_map)  # Other groups may have answered otherwise.
+        return outcome
 
     def _count_changed(self, slots: Slots, known: Mapping[int, int]) -> int:
         if self._node.semantics < WHOLE_READS:

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import LOCKED_QUERIES_MS_MAX
 from redraft.base.resp import encode_request
 from redraft.commands.generic import key_listing, keyspace_commands
+from redraft.commands.semantics import NEWEST
 from redraft.node.node_api import NodeApi
 from redraft.node.requests.read_executor import ReadExecutor
 from redraft.node.runtime.scheduler import Event, sleep
+from redraft.replica.proposals import MISCONF
 from redraft.search.catalog import IndexCatalog
 from redraft.search.cluster.group_query import GroupQuery
 from redraft.search.cluster.groups import Groups
+from redraft.transactions import whole_reads
+from redraft.transactions.commit.protocol import Commit, locks_on
+from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.requests.plan import ClientCommand
+from redraft.transactions.requests.transaction import Retries
 from redraft.transactions.whole_reads import WholeReads
 from tests.rules import checks, request_rules
 from tests.support.server.served_cluster import ServedCluster
@@ -220,6 +228,57 @@ def test_the_readers_of_a_standby_can_lock_all_keys(site):
     assert call(owner, "REDRAFT STANDBY ATTACH me") == "OK"
     assert (call(client, "KEYS d:*"), execute(client, f"EXISTS {A}", COUNT)) == ([A], [1, [1]])
     assert call(owner, f"DEL {A}") == 1
+
+
+@pytest.mark.usefixtures("locking")
+def test_keys_are_counted_on_a_disk_that_has_no_room_for_a_lock(site, monkeypatch):
+    client = site.client()
+    call(client, f"MSET {A} 1 {B} 1")
+    monkeypatch.setattr(Commit, "lock", Mock(side_effect=AbortError(MISCONF)))
+    assert (call(client, "DBSIZE"), sorted(call(client, "KEYS *"))) == (2, [A, B])
+
+
+@pytest.mark.usefixtures("locking")
+def test_a_count_that_waits_for_a_lasting_lock_lets_others_write(site):
+    client, writer, api, released = site.client(), site.client(3), site.cluster.nodes[2].api, Event()
+
+    def hold():
+        commit = Commit(api.transactions.steps, Retries(api))
+        commit.lock(locks_on([A.encode()], api.group_of_slot))
+        released.result()
+        commit.release()
+
+    call(writer, f"SET {B} 0")
+    api.scheduler.spawn(hold)
+    site.run(100)
+    client.post("DBSIZE")
+    site.run(1000)
+    for _ in range(10):
+        began_ms = api.now_ms()
+        assert call(writer, f"SET {B} 1") == "OK"
+        assert api.now_ms() - began_ms < 100
+        site.run(100)
+    released.set(None)
+    assert client.next() == 1
+
+
+@pytest.mark.parametrize(("write", "locks"), [(f"SET {A} 1|SET {B} 1", False), (f"MSET {A} 1 {B} 1", True)])
+def test_beside_old_nodes_only_transactions_make_a_listing_lock_all_keys(site, monkeypatch, write, locks):
+    client, merged, reads = site.client(), whole_reads._merged, site.fronts[1].whole_reads
+
+    def write_and_merge(*arguments):
+        for line in write.split("|"):
+            writer.post(*line.split())
+        sleep(100)
+        return merged(*arguments)
+
+    call(writer := site.client(2), f"MSET {A} 1 {B} 1")
+    site.run(100)
+    monkeypatch.setattr(whole_reads, "WHOLE_READS", NEWEST + 1)
+    monkeypatch.setattr(whole_reads, "_merged", write_and_merge)
+    monkeypatch.setattr(reads, "_execute", locked := Mock(wraps=reads._execute))
+    assert sorted(call(client, "KEYS *")) == [A, B]
+    assert locked.called == locks
 
 
 @pytest.mark.usefixtures("locking")

@@ -299,7 +299,7 @@ def digest(ctx: Context, _args: list[bytes]) -> bytes:
 
 
 def commits(ctx: Context, _args: list[bytes]) -> bytes:
-    """COMMITS (internal, sent until release 0.9): count the cross-group transactions executed here."""
+    """COMMITS (internal, only beside release 0.9): count the cross-group transactions executed here."""
     return integer(ctx.keyspace.transactions.commits)
 
 
