@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct, field
@@ -49,8 +50,8 @@ def ask_indexes(node: NodeApi, groups: Sequence[int]) -> dict[int, int]:
     return {group: decode_answer(reply).index for group, reply in replies.items()}
 
 
-def lock_all(commit: Commit, slots: Slots, branches: Mapping[int, Branch]) -> Replies:
-    """Lock all keys, and return the replies to the groups' read-only branches.
+def lock_all(commit: Commit, slots: Slots, readers: Sequence[Mapping[int, Branch]]) -> list[Replies]:
+    """Lock all keys, and return the replies to each reader's branches.
 
     No key expires while it is locked, so each group first executes RANDOMKEY, which removes expired keys.
     """
@@ -58,9 +59,14 @@ def lock_all(commit: Commit, slots: Slots, branches: Mapping[int, Branch]) -> Re
         group: [Branch([], [], [for_slots(own, [b"RANDOMKEY"])], whole_slots=True, ranges=encode_ranges(own))]
         for group, own in slots.items()
     }
-    for group, branch in branches.items():
-        parts[group].append(branch)
-    return {group: replies[1:] for group, replies in commit.lock(parts).items()}
+    for branches in readers:
+        for group, branch in branches.items():
+            parts[group].append(branch)
+    replies = {group: iter(own[1:]) for group, own in commit.lock(parts).items()}
+    return [
+        {group: list(islice(replies[group], len(branch.requests))) for group, branch in branches.items()}
+        for branches in readers
+    ]
 
 
 class _Reader(Struct):
@@ -94,7 +100,7 @@ class Pauses:
         commit = Commit(self._steps, Retries(node))
         asked_ms, commit.until_ms = node.now_ms(), node.request_clock_ms() + LOCK_WAIT_MS_MAX
         with suppress(AbortError, ConflictError):
-            lock_all(commit, slots, {})
+            lock_all(commit, slots, ())
             asked_ms = node.now_ms()
             indexes = ask_indexes(node, list(slots))
         arrival_ms = node.now_ms() + (node.now_ms() - asked_ms)

@@ -7,20 +7,23 @@ written after that index.  The group answers once none of its keys is locked, so
 counts too.  If no group has changed, all reads show the same state.  One group may have changed if it was
 read only once, because the others then stood still at the instant of that read.
 
-Otherwise all keys are locked.  A single command needs that only until it has begun in every group
-(`redraft.transactions.pauses`).  A transaction keeps the lock while its queries run, and UNLOCK confirms that
-it was held throughout.  If the keys can't be locked, as on a full disk or beside a long script, a single
-command returns to optimistic attempts, which need no log entry and hold up nobody while they wait.
+Otherwise all keys are locked.  DBSIZE and RANDOMKEY are answered by the LOCK step itself.  KEYS needs the
+lock only until it has begun in every group (`redraft.transactions.pauses`), and a transaction keeps it while
+its queries run.  A node's concurrent reads of one kind share a lock, or they would queue for all keys one by
+one.  If the keys can't be locked, as on a full disk or beside a long script, a single command returns to
+optimistic attempts, which need no log entry and hold up nobody while they wait.
 
 The methods block, so call them from a task.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Final
+
+from msgspec import Struct, field
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import LOCKED_QUERIES_MS_MAX
@@ -30,10 +33,13 @@ from redraft.commands.gates import WHOLE_READS
 from redraft.commands.generic.keyspace_commands import AS_OF, COMMITS, WRITTEN
 from redraft.commands.reply import NULL_ARRAY, REFUSED, ZERO
 from redraft.node.runtime.questions import Round, send_all
-from redraft.node.runtime.scheduler import Event
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica.request import Client
 from redraft.replica.state.stored_reads import ConflictError
-from redraft.transactions.commit.protocol import Commit
+from redraft.storage.keyspace.group_votes import Branch
+from redraft.transactions.batching.batches import Done, RunningBatch
+from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
+from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.pauses import PAUSE_MS, Pauses, Slots, ask_indexes, lock_all, served_slots
 from redraft.transactions.reads.single_reads import checked
@@ -42,6 +48,7 @@ from redraft.transactions.requests.outcomes import (
     Executed,
     Outcome,
     WatchedKeyChanged,
+    lacks_room,
     outcome_of_error,
 )
 from redraft.transactions.requests.plan import ClientCommand, WatchedKey, make_plan
@@ -62,10 +69,24 @@ Queries = Callable[[bool], None]
 """Runs a transaction's queries, given whether all keys are locked for them.  May raise ConflictError."""
 
 
+class _Querier(Struct):
+    """One attempt of a transaction to run its queries while all keys are locked."""
+
+    slots: Slots
+    branches: Mapping[int, Branch]
+    locked: Event[Replies | AbortError | ConflictError] = field(default_factory=Event)
+    """Gets the replies to the branches, or the reason why the keys were not locked."""
+    finished: Event[None] = field(default_factory=Event)
+    unlocked: Event[AbortError | ConflictError | None] = field(default_factory=Event)
+    """Gets None if the keys were locked throughout the queries, and otherwise the reason."""
+
+
 class WholeReads:
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator, self._node = coordinator, coordinator.node
         self._pauses = Pauses(coordinator)
+        self._short_reads = coordinator.new_batches(self._read_locked)
+        self._queriers = coordinator.new_batches(self._lock_for_queries)
         self._contended_until_ms: dict[int, float] = {}
         """Maps the number of changed groups that reads tolerate to the time until which they lock at once."""
 
@@ -78,7 +99,12 @@ class WholeReads:
             return _merged(words, self._send(dict.fromkeys(slots, words), slots, client))
 
         def attempt(retries: Retries) -> Outcome:
-            if (outcome := self._read_in_pause(words, client, retries)) is not None:
+            if words[0].lower() == b"keys":
+                outcome = self._read_in_pause(words, client, retries)
+            else:
+                self._short_reads.add(encode_request(words), [ended := Event[Outcome | None]()])
+                outcome = ended.result()
+            if outcome is not None:
                 return outcome
             self._contended_until_ms.clear()
             return self._read_confirmed(read, changed_groups_max=1)
@@ -108,6 +134,23 @@ class WholeReads:
         except AbortError as failure:
             return outcome_of_error(failure.reply)
         return None
+
+    def _read_locked(
+        self, readers: list[Event[Outcome | None]], batch: RunningBatch[Event[Outcome | None]]
+    ) -> None:
+        """Execute the command that names a batch, and give its readers the outcome, or None without locks."""
+        node, outcome = self._node, None
+        plan = make_plan([ClientCommand(batch.name, 2)], node.group_of_slot)
+        assert plan is not None
+        commit = Commit(self._coordinator.steps, Retries(node))
+        commit.until_ms = node.request_clock_ms() + LOCK_WAIT_MS_MAX
+        with suppress(AbortError, ConflictError):
+            replies = commit.lock({group: [branch] for group, branch in plan.by_group.items()})
+            commit.unlock()
+            outcome = Executed(plan.merge({group: iter(own) for group, own in replies.items()}))
+        for reader in readers:
+            reader.set(outcome)
+        batch(len(readers))
 
     def _read_in_pause(self, words: list[bytes], client: Client | None, retries: Retries) -> Outcome | None:
         """Return the command's outcome, or None if the keys can't be locked."""
@@ -145,18 +188,25 @@ class WholeReads:
                 queries(False)
             return outcome
 
+        def attempt(retries: Retries) -> Outcome:
+            if not watched:  # A changed key would fail all that share the lock.
+                outcome = self._query_locked(commands, (), queries, None)
+                if not (isinstance(outcome, Executed) and any(map(lacks_room, outcome.replies))):
+                    return outcome
+            return self._query_locked(commands, watched, queries, retries)
+
         outcome = None if locks_at_once else self._try_without_locks(read, changed_groups_max=0)
-        return outcome or self._repeat(partial(self._query_locked, commands, watched, queries))
+        return outcome or self._repeat(attempt)
 
     def _query_locked(
         self,
         commands: Sequence[ClientCommand],
         watched: Sequence[WatchedKey],
         queries: Queries,
-        retries: Retries,
+        queue: Hashable,
     ) -> Outcome:
-        commit, slots = Commit(self._coordinator.steps, retries), served_slots(self._node)
-        slot_map, scheduler = self._node.group_of_slot, self._node.scheduler
+        """Make one attempt, which shares its lock and the budget for its reads with others in `queue`."""
+        slots, slot_map = served_slots(self._node), self._node.group_of_slot
         if any(slot_map[key_slot(each.key)] != each.group for each in watched):
             return WatchedKeyChanged()
         if (plan := make_plan(commands, slot_map)) is None:
@@ -167,24 +217,43 @@ class WholeReads:
             group: plan.branch(group, [(each.key, each.since) for each in watched if each.group == group])
             for group in slots
         }
+        self._queriers.add((id(slot_map), queue), [querier := _Querier(slots, branches)])
         try:
-            replies = lock_all(commit, slots, branches)
-        except LockedError:
-            raise
-        except ConflictError:
-            return WatchedKeyChanged()
-        timer = scheduler.call_later(commit.release, LOCKED_QUERIES_MS_MAX)
-        try:
+            if isinstance(replies := querier.locked.result(), (AbortError, LockedError)):
+                raise replies
+            if isinstance(replies, ConflictError):
+                return WatchedKeyChanged()
             queries(True)
-        except (AbortError, ConflictError):
-            commit.release()
-            raise
         finally:
-            scheduler.cancel_timer(timer)
-        if not commit.is_locked:
-            raise AbortError(TOO_LONG_TO_LOCK)
-        commit.unlock()
+            querier.finished.set(None)
+        if (failure := querier.unlocked.result()) is not None:
+            raise failure
         return Executed(plan.merge({group: iter(own) for group, own in replies.items()}))
+
+    def _lock_for_queries(self, queriers: list[_Querier], done: Done) -> None:
+        """Keep all keys locked until the transactions have run their queries, or their time is up."""
+        node, commit = self._node, Commit(self._coordinator.steps, Retries(self._node))
+        try:
+            replies = lock_all(commit, queriers[0].slots, [each.branches for each in queriers])
+        except (AbortError, ConflictError) as refusal:
+            for each in queriers:
+                each.locked.set(refusal)
+            done(len(queriers))
+            return
+        until_ms, failure = node.now_ms() + LOCKED_QUERIES_MS_MAX, None
+        for each, own in zip(queriers, replies, strict=True):
+            each.locked.set(own)
+        for each in queriers:
+            if node.now_ms() >= until_ms or not wait(each.finished, until_ms - node.now_ms()):
+                break
+        in_time = [each.finished.is_set for each in queriers]
+        try:
+            commit.unlock()
+        except (AbortError, ConflictError) as lost:
+            failure = lost
+        for each, is_in_time in zip(queriers, in_time, strict=True):
+            each.unlocked.set(failure if is_in_time else AbortError(TOO_LONG_TO_LOCK))
+        done(len(queriers))
 
     # ---- attempts ----
 

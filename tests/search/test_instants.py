@@ -25,7 +25,7 @@ from redraft.transactions.requests.plan import ClientCommand
 from redraft.transactions.requests.transaction import Retries
 from redraft.transactions.whole_reads import WholeReads
 from tests.rules import checks, request_rules
-from tests.support.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster, post_lines
 
 A, B, C = "d:{a}", "d:{b}", "d:{c}"
 CREATE = "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC"
@@ -217,7 +217,8 @@ def test_a_key_is_seen_although_it_keeps_moving_ahead_of_the_reader(site, monkey
         monkeypatch.setattr("redraft.server.node_commands.keyspace.call_groups", lambda *_, **__: [b":0\r\n"])
     monkeypatch.setattr(api, "submit", intercept)
     assert call(client, line) not in (0, [], None)
-    assert late, "the first pause has ended too soon"
+    assert len(held) > 1
+    assert late or line != "KEYS *", "the first pause has ended too soon"
 
 
 @pytest.mark.usefixtures("locking")
@@ -227,6 +228,7 @@ def test_the_readers_of_a_standby_can_lock_all_keys(site):
     assert isinstance(call(owner, "REDRAFT STANDBY BEGIN me east:6379"), int)
     assert call(owner, "REDRAFT STANDBY ATTACH me") == "OK"
     assert (call(client, "KEYS d:*"), execute(client, f"EXISTS {A}", COUNT)) == ([A], [1, [1]])
+    assert call(client, "DBSIZE") == len(call(client, "KEYS *"))
     assert call(owner, f"DEL {A}") == 1
 
 
@@ -279,6 +281,22 @@ def test_beside_old_nodes_only_transactions_make_a_listing_lock_all_keys(site, m
     monkeypatch.setattr(reads, "_execute", locked := Mock(wraps=reads._execute))
     assert sorted(call(client, "KEYS *")) == [A, B]
     assert locked.called == locks
+
+
+@pytest.mark.usefixtures("locking")
+def test_concurrent_readers_of_all_keys_share_their_locks(site, monkeypatch):
+    clients, lock, locks = [site.client() for _ in range(12)], Commit.lock, []
+    for at, client in enumerate(clients):
+        call(client, f"SET k{at} {at}")
+    monkeypatch.setattr(Commit, "lock", lambda *each: (locks.append(1), sleep(50), lock(*each))[2])
+    for at, client in enumerate(clients):
+        post_lines(client, f"MULTI|MGET k{at} k0|{COUNT}|EXEC")
+    for at, client in enumerate(clients):
+        assert [client.next() for _ in range(4)][-1] == [[str(at), "0"], [0]]
+    for client in clients:
+        client.post("DBSIZE")
+    assert [each.next() for each in clients] == [len(clients)] * len(clients)
+    assert len(locks) <= 4
 
 
 @pytest.mark.usefixtures("locking")
