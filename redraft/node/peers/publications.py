@@ -40,6 +40,10 @@ class Publications:
         self.take_leave: Callable[[], bool] = lambda: True
         """Call this repeatedly once a stopping node has no transactions, until it returns True."""
 
+    @property
+    def are_ended(self) -> bool:
+        return not (self._began_ms or self.overdue)
+
     def begin(self) -> int:
         """Begin a publication, and return its number for `end`."""
         self._last_number += 1

@@ -90,6 +90,8 @@ class Publishing(msgspec.Struct, array_like=True, tag=9):
     """The transactions of a node's clients publish, so a crash of that node may lose messages."""
 
     origin: int
+    is_over: bool = False
+    """Whether the node takes this back, because it has published everything and may soon be removed."""
 
 
 class Leaving(msgspec.Struct, array_like=True, tag=8):

@@ -9,7 +9,7 @@ ahead of their own next messages (`redraft.server.pubsub.losses`).  The reply wa
 
 Invariants:
 - When a publisher gets its reply, each node that may have a subscriber has either the message, or a notice on
-  its way from a majority of the nodes.  Without such a majority, the connection is closed.
+  its way from a majority (`_votes_of`).  Without such a majority, the connection is closed.
 - A topic that this node has announced or relayed is *owed* to the peer until that has confirmed a `Settled`.
   A new link begins with the topics that are owed, which then count as lost.
 - Replies are released in the order of their turns.
@@ -17,10 +17,10 @@ Invariants:
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from math import inf
+from math import inf, lcm
 from typing import Final, NamedTuple
 
 from redraft.base.limits import ANSWER_MS_MAX, TOPICS_BYTES_MAX
@@ -37,6 +37,7 @@ from redraft.node.transport.client_messages import (
 )
 from redraft.node.transport.node_messages import NO_GROUP, Published, Topic
 from redraft.node.transport.reactor import Reactor
+from redraft.topology.records import NodeRecord
 
 NOTICE_MS: Final = 1000.0
 """For how long a notice also covers the later messages of its topics."""
@@ -73,6 +74,19 @@ class Topics:
                 if self._bytes <= TOPICS_BYTES_MAX:
                     self._names[topic] = None
         return self._bytes > before
+
+
+def _votes_of(nodes: Sequence[NodeRecord]) -> dict[int, int]:
+    """Map each member to its votes in a majority.
+
+    Groups survive the loss of one of three localities or machines, however many nodes it has.  So must
+    pub/sub, and each of these therefore has the same number of votes.
+    """
+    for places in ([each.locality or each.machine for each in nodes], [each.machine for each in nodes]):
+        if len(sizes := Counter(places)) > 2:
+            votes = lcm(*sizes.values())
+            return {each.node_id: votes // sizes[place] for each, place in zip(nodes, places, strict=True)}
+    return {each.node_id: 1 for each in nodes}
 
 
 class _Question(NamedTuple):
@@ -113,6 +127,7 @@ class Confirmations:
         """The number of the last question or notice."""
         self._behind: set[int] = set()
         self._members: object = None
+        self._votes: dict[int, int] = {}
         self._unlinked: set[int] = set()
         self._owed = defaultdict[int, Topics](Topics)
         self._announced = defaultdict[tuple[int, bool], Topics](Topics)
@@ -161,7 +176,7 @@ class Confirmations:
 
     def lose(self, topics: Collection[Topic] | None) -> None:
         """Tell all peers that they will never get certain messages."""
-        for peer in self._peers():
+        for peer in self._node.peers:
             if peer in self._behind or peer in self._unlinked:
                 self._announce(self._turn(), peer, topics, is_lost=True)
             else:
@@ -171,9 +186,6 @@ class Confirmations:
     def after(self, client: int, reply: Callable[[], None]) -> None:
         """Call `reply` once the messages of a client in `awaited` are confirmed."""
         self.awaited[client].replies.append(reply)
-
-    def _peers(self) -> list[int]:
-        return [each.node_id for each in self._node.members if each.node_id != self._node.node_id]
 
     def _turn(self) -> _Turn:
         if self.current is None:
@@ -228,8 +240,9 @@ class Confirmations:
 
     def has_majority(self, absent: set[int]) -> bool:
         """Return whether the other members are a majority.  Of two halves, the first member's counts."""
-        members, absent = self._node.members, absent - self.departed
-        return 2 * len(absent) + (members[0].node_id in absent) <= len(members)
+        votes, absent = self._votes, absent - self.departed
+        lacking = sum(votes.get(each, 0) for each in absent)
+        return 2 * lacking + (min(votes, default=0) in absent) <= sum(votes.values())
 
     @property
     def is_cut_off(self) -> bool:
@@ -276,6 +289,7 @@ class Confirmations:
     def _link_up(self, peer: int) -> None:
         self._unlinked.discard(peer)
         self.departed.discard(peer)
+        had_majority = self.has_majority(self._behind)
         if peer in self._owed:
             self._settle(peer, is_lost=True)
         self._behind.discard(peer)
@@ -285,12 +299,20 @@ class Confirmations:
                 self._node.send(peer, NO_GROUP, message)
             for number in numbers:
                 self._ask(turn, peer, _CONFIRM, turn.questions.pop(number).topics)
+        self._announced.clear()
+        if self._turns and not had_majority:
+            self._repeat_notices(self._turns[0])
         self.publishers &= {self._node.node_id}
         if self.publishers and not self._farewell:
             self._node.questions.tell(peer, Publishing(self._node.node_id))
 
+    def _repeat_notices(self, turn: _Turn) -> None:
+        """Hold the replies that have waited for a majority until a newly linked peer has the notices too."""
+        for peer in sorted(self._behind & self._owed.keys()):
+            self._announce(turn, peer, self._owed[peer].names, is_lost=peer in self._unlinked)
+
     def _link_down(self, peer: int) -> None:
-        if peer in self._peers():
+        if peer in self._node.peers:
             self._unlinked.add(peer)
             self._behind.add(peer)
         for turn in list(self._turns):
@@ -300,7 +322,8 @@ class Confirmations:
                 self._announce(turn, peer, turn.questions.pop(number).topics, is_lost=True)
 
     def _follow_members(self) -> None:
-        self._members, peers = self._node.members, self._peers()
+        self._members, peers = self._node.topology.nodes, self._node.peers
+        self._votes = _votes_of(self._node.topology.nodes)
         self._unlinked = self._node.unlinked(peers)
         self._behind.intersection_update(peers)
         self._owed = defaultdict(Topics, {each: self._owed[each] for each in peers if each in self._owed})
@@ -308,9 +331,9 @@ class Confirmations:
     def review(self) -> None:
         """Give up on the peers that don't answer, and settle with those that answer again."""
         node = self._node
-        if node.members is not self._members:
+        if node.topology.nodes is not self._members:
             self._follow_members()
-        for peer in [each for each in self._owed if each not in self._unlinked]:
+        for peer in [each for each in self._owed if node.questions.link_id(each)]:
             if node.heartbeat.watch(peer):
                 self._settle(peer, is_lost=False)
         for turn in list(self._turns):
@@ -321,6 +344,7 @@ class Confirmations:
             self._cut_off_ms = -inf
         elif self._cut_off_ms == -inf:
             self._cut_off_ms = node.running_ms()
+        self._prepare_removal()
         self._release()
 
     def _is_overdue(self, question: _Question) -> bool:
@@ -343,6 +367,16 @@ class Confirmations:
             self.publishers.add(origin)
             for peer in sorted(self._node.questions.link_ids()):
                 self._node.questions.tell(peer, Publishing(origin))
+
+    def _prepare_removal(self) -> None:
+        """Take `expect` back if this node may soon be removed, which cuts its links like a crash."""
+        node = self._node
+        if node.node_id in self.publishers and node.publications.are_ended:
+            record = node.topology.node(node.node_id)
+            if record is not None and (record.leaving or record.draining):
+                self.publishers.remove(node.node_id)
+                for peer in sorted(node.questions.link_ids()):
+                    node.questions.tell(peer, Publishing(node.node_id, is_over=True))
 
     def _take_leave(self) -> bool:
         """Tell the peers that this node stops with nothing unpublished.  Return whether they know it."""

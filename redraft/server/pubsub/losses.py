@@ -140,6 +140,9 @@ class Losses:
                 for key in [key for key in self.notices if (peer, 0, 0) < key <= (peer, incarnation, number)]:
                     self._end(key, has_arrived=key[1] == incarnation)
                 self._lose(lost, f"messages from node {peer} were lost")
+            case Publishing(origin, is_over=True):
+                confirmations.publishers.discard(origin)
+                self._publishers.pop(origin, None)
             case Publishing(origin) if origin == node.node_id:
                 confirmations.expect(origin)
             case Publishing(origin):

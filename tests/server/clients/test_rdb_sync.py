@@ -67,3 +67,15 @@ def test_the_process_writes_a_traceback_in_one_piece(tmp_path):
         first = ours.recv(rdb_sync.STDERR_BYTES_MAX)
     assert first.startswith(b"Traceback")
     assert b"ValueError" in first
+
+
+def test_a_replica_is_disconnected_if_too_many_messages_wait_for_it(site, monkeypatch):
+    replica_of(site, "import sys; print(flush=True); sys.stdin.read()")
+    sync, publisher = site.fronts[1].rdb_sync, site.client()
+    run_until(site, lambda: sync.messages)
+    [replica] = sync.replicas
+    monkeypatch.setattr(rdb_sync, "PUBLISHED_BYTES_MAX", 1000)
+    publisher.call("PUBLISH", "news", "x" * 1001)
+    assert sync.messages
+    publisher.call("PUBLISH", "news", "x")
+    run_until(site, lambda: replica.closed)

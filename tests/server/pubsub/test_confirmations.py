@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 
 from redraft.base.limits import ANSWER_MS_MAX, CHUNK_BYTES, PUBLISHED_BYTES_MAX
 from redraft.node.transport.client_messages import Confirm, PeerQuestion
 from redraft.node.transport.node_messages import BatchReply, Published
 from redraft.server.pubsub.losses import CUT_OFF_MS_MAX, SETTLE_MS_MAX
+from redraft.topology.state import Drain
 from tests.rules import checks, request_rules
+from tests.support.cluster.wait import wait_until
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster, call_lines, delay_frames, post_lines
 
@@ -137,6 +141,23 @@ def test_the_news_of_a_loss_outlives_the_publisher(served):
 
 @pytest.mark.slow
 @checks(request_rules.LOST_MESSAGES_DISCONNECT)
+def test_a_peer_that_restores_the_majority_gets_the_notices_first(served):
+    subscriber, publisher = listener(served, 3), served.client(1)
+    served.cluster.partition(1, 2)
+    served.cluster.partition(1, 3)
+    publisher.post("PUBLISH", "news", "1")
+    served.run(200)
+    served.cluster.cut.remove(frozenset((1, 2)))
+    served.cluster.connect(1, 2)
+    publisher.next()
+    served.crash(1)
+    served.start(1)
+    served.run(int(SETTLE_MS_MAX) + 500)
+    assert subscriber.session.closed
+
+
+@pytest.mark.slow
+@checks(request_rules.LOST_MESSAGES_DISCONNECT)
 def test_a_node_without_a_majority_neither_keeps_subscribers_nor_acknowledges_messages(served):
     subscriber, publisher, later = listener(served, 3), served.client(3), served.client(3)
     session = served.fronts[3].connections[publisher.call("CLIENT", "ID")]
@@ -166,6 +187,58 @@ def test_only_a_crash_after_publishing_transactions_disconnects(served, way, is_
     served.start(2)
     served.run(200)
     assert (subscriber.session.closed, events.session.closed) == (is_lost, False)
+
+
+@pytest.mark.slow
+@checks(request_rules.LOST_MESSAGES_DISCONNECT)
+@pytest.mark.parametrize(("way", "is_busy"), [("script", False), ("script", True), ("block", True)])
+def test_a_drained_node_is_missed_only_while_a_transaction_may_publish(served, way, is_busy):
+    """Its removal ends its links as abruptly as a crash."""
+    subscriber, publisher = listener(served, 3), served.client(2)
+    call_lines(publisher, PUBLISHING[way])
+    served.cluster.change(1, Drain(2, draining=True))
+    served.run(300)
+    if is_busy:
+        delay_frames(served.cluster.nodes[2], lambda _peer, _message: True)
+        post_lines(publisher, PUBLISHING[way])
+        served.run(300)
+    served.crash(2)
+    served.start(2)
+    served.run(200)
+    assert subscriber.session.closed == is_busy
+
+
+@pytest.mark.slow
+def test_messages_survive_the_loss_of_a_zone_with_most_nodes():
+    with ServedCluster(5) as served:
+        for node, zone in enumerate("aaabc", start=1):
+            served.cluster.nodes[node].api.reconfigure(served.cluster.config.changed(locality=f"zone={zone}"))
+        served.run(1500)
+        subscriber, publisher = listener(served, 4), served.client(5)
+        for node in (1, 2, 3):
+            served.crash(node)
+            del served.fronts[node], served.reactors[node]
+        served.run(int(CUT_OFF_MS_MAX) + 1500)
+        assert publisher.call("PUBLISH", "news", "1") == 1
+        assert (texts(subscriber), subscriber.session.closed) == (["1"], False)
+
+
+@pytest.mark.slow
+@checks(request_rules.LOST_MESSAGES_DISCONNECT)
+def test_a_redis_replica_is_disconnected_if_it_may_have_missed_a_message(served):
+    sync = served.fronts[3].rdb_sync
+    sync.command = [sys.executable, "-c", "input()"]
+    served.client(3).post("PSYNC", "?", -1)
+    served.run(300)
+    [replica] = sync.replicas
+    served.cluster.partition(1, 3)
+    served.run(200)
+    assert not replica.closed
+    served.client(1).call("PUBLISH", "news", "1")
+    served.cluster.heal()
+    served.run(200)
+    assert replica.closed
+    wait_until(lambda: served.run(20) or not sync._relays, timeout_s=20, what="the end of the process")
 
 
 @pytest.mark.slow

@@ -192,7 +192,7 @@ GOLDEN: list[tuple[int, Message, str]] = [
         "15:4 59 00 65535:2 92 00 97 0c 01 02 03 04 91 92 c2 c40163 c3",
     ),
     (65535, PeerQuestion(7, Settled(2, 3, None)), "7:4 59 00 65535:2 92 07 94 0a 02 03 c0"),
-    (65535, PeerQuestion(0, Publishing(2)), "5:4 59 00 65535:2 92 00 92 09 02"),
+    (65535, PeerQuestion(0, Publishing(2)), "6:4 59 00 65535:2 92 00 93 09 02 c2"),
     (65535, PeerQuestion(7, Leaving()), "4:4 59 00 65535:2 92 07 91 08"),
     (65535, PeerAnswer(7, 1), "3:4 5a 00 65535:2 92 07 01"),
     (65535, ProgressRequest(), "1:4 55 00 65535:2 90"),
