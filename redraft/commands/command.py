@@ -175,6 +175,10 @@ class Command:
     """For such a command, the ends of a list or sorted set at which it may put an element."""
     trims: bool = False
     """Whether the command removes a range of members, and visits no others."""
+    deletes_by_id: bool = False
+    """Whether the command removes no stream entries but those whose IDs it names."""
+    ttl_unit_ms: int = 0
+    """For a command that only gives its key a time to live, the unit of that argument."""
     has_unbounded_reply: bool = False
     """Whether the reply can be much larger than the values that the command reads."""
     returns_values: bool = False

@@ -261,6 +261,7 @@ ELEMENT_RESERVED_FOR_WAITER = Rule(
 ENTRY_KEPT_FOR_READER = Rule(
     "While a stream has an entry for a blocked reader, the group rejects the writes that may remove it.",
     without_it="A trim or a deletion right after `XADD` leaves the reader waiting.",
+    mutations=("removal-overtakes-reader",),
 )
 RESERVATIONS_LIMITED = Rule(
     "A client gets no reservation if there are enough elements for all waiters and it is woken immediately. "

@@ -27,8 +27,8 @@ from redraft.storage.engine.value_record import STREAM, deadline_of, type_of
 ADD: Final = b"xadd"
 AWAITED_ENTRY_MS: Final[Format] = 1000
 """A shorter time to live counts as removing the entries."""
-_BY_ID: Final = frozenset((b"xdel", b"xdelex", b"xackdel"))
-_UNIT_MS: Final = {b"expire": 1000, b"pexpire": 1}
+_BY_ID: Final = frozenset(row.name for row in COMMANDS if row.deletes_by_id)
+_UNIT_MS: Final = {row.name: row.ttl_unit_ms for row in COMMANDS if row.ttl_unit_ms}
 _HARMLESS: Final = frozenset(row.name for row in COMMANDS if row.group == "stream") | {b"persist"}
 """The writes that remove no entry, apart from those that trim or delete by ID."""
 

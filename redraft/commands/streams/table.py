@@ -117,17 +117,18 @@ _COMMANDS = (
     _stream(
         "xdel", -3, "write fast", ONE_KEY, "RW delete",
         summary="Deletes entries of a stream", usage="key id [id ...]", complexity=_BY_IDS,
-        handler=delete_commands.xdel, verbatim=True,
+        handler=delete_commands.xdel, verbatim=True, deletes_by_id=True,
     ),
     _newer(
         "xdelex", -5, "write fast", ONE_KEY, "RW delete",
         since="8.2.0", summary="Deletes stream entries, with options for consumer groups' references",
-        usage=f"key {_RULE} {_IDS}", complexity=_BY_IDS, handler=delete_commands.xdelex,
+        usage=f"key {_RULE} {_IDS}", complexity=_BY_IDS, handler=delete_commands.xdelex, deletes_by_id=True,
     ),
     _newer(
         "xackdel", -6, "write fast", ONE_KEY, "RW update delete",
         since="8.2.0", summary="Acknowledges entries for a consumer group, and deletes them",
         usage=f"key group {_RULE} {_IDS}", complexity=_BY_IDS, handler=delete_commands.xackdel,
+        deletes_by_id=True,
     ),
     _newer(
         "xnack", -7, "write fast", ONE_KEY, "RW update",

@@ -142,13 +142,13 @@ GENERIC: tuple[Command, ...] = (
     _generic(
         "expire", -3, "write fast", ONE_KEY, "RW update",
         since="1.0.0", summary="Sets the time to live of a key in seconds", usage=f"key seconds {_COMPARE}",
-        handler=partial(expiry.expire, unit_ms=1000, is_relative=True),
+        handler=partial(expiry.expire, unit_ms=1000, is_relative=True), ttl_unit_ms=1000,
     ),
     _generic(
         "pexpire", -3, "write fast", ONE_KEY, "RW update",
         since="2.6.0", summary="Sets the time to live of a key in milliseconds",
         usage=f"key milliseconds {_COMPARE}",
-        handler=partial(expiry.expire, unit_ms=1, is_relative=True), event=b"expire",
+        handler=partial(expiry.expire, unit_ms=1, is_relative=True), event=b"expire", ttl_unit_ms=1,
     ),
     _generic(
         "expireat", -3, "write fast", ONE_KEY, "RW update",

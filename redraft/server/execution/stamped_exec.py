@@ -9,6 +9,7 @@ from msgspec import json
 
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
+from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.commands.transaction import (
     ask_for_position,
     position_in,
@@ -18,12 +19,12 @@ from redraft.commands.transaction import (
 )
 from redraft.node.peers.publications import stamp_of
 from redraft.node.transport.node_messages import Stamp
+from redraft.server.execution.operations import MESSAGES, SPUBLISH
 from redraft.server.sessions.session import Session
 from redraft.transactions.requests.folded_transactions import split_requests
 from redraft.transactions.requests.plan import ClientCommand
 
 _UNKNOWN: Final = b"-TIMEOUT"
-_SHARDED: Final = {b"publish": False, b"spublish": True}
 
 
 class StampedBlock:
@@ -40,8 +41,10 @@ class StampedBlock:
     def note_reply(self, reply: bytes) -> None:
         """Report the block's messages as lost if its reply leaves open whether it has taken effect."""
         if reply.startswith(_UNKNOWN):
-            messages = [words for words in map(split_request, self._commands) if words[0].lower() in _SHARDED]
-            topics = [(_SHARDED[words[0].lower()], words[1]) for words in messages]
+            requests = [
+                (COMMAND_IDS.get(words[0].lower()), words) for words in map(split_request, self._commands)
+            ]
+            topics = [(number == SPUBLISH, words[1]) for number, words in requests if number in MESSAGES]
             self._connection.front.node.publications.lose(topics)
 
     def set(self, stamp: Stamp | None) -> None:
