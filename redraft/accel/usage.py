@@ -111,6 +111,13 @@ def count_use(counter: int, log_factor: int, seed: int) -> tuple[int, int]:
     return counter + (counter < COUNTER_MAX and seed <= _U32 // odds), seed
 
 
+def set_counter(table: bytearray, key: bytes, counter: int, rules: Rules) -> None:
+    """Record an access that leaves a key with this LFU counter."""
+    with memoryview(table).cast("Q") as cells:
+        at, mark = _find(cells, crc32(key), key_slot(key), rules)
+        cells[at] = mark << 40 | counter << 32 | rules.clock
+
+
 def scores_of_python(table: bytearray, keys: list[bytes], rules: Rules) -> list[int]:
     """Return each key's eviction score, which is higher for colder keys.
 

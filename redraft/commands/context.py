@@ -50,6 +50,10 @@ class Usage(Protocol):
         """Return the key's logarithmic access counter, or None unless the eviction policy is LFU."""
 
 
+Restored = Callable[[bytes, int | None, int | None], None]
+"""A callback that gives the node's statistics a restored key, with its IDLETIME and its FREQ."""
+
+
 class Context:
     """The keyspace, clock and random numbers that the commands of one replica use.
 
@@ -72,6 +76,7 @@ class Context:
         "keyspace",
         "long_replies",
         "now_ms",
+        "on_restored",
         "positions",
         "prefetch",
         "proto",
@@ -92,6 +97,7 @@ class Context:
         """The slots to which a whole-keyspace command is restricted, or None for all the group's slots."""
         self.prefetch: Callable[[list[bytes]], None] | None = None
         """An optional callback that fetches undeclared, possibly remote keys before a command reads them."""
+        self.on_restored: Restored | None = None
         self.in_script = False
         self.has_priority = False
         """Whether the current transaction step may lock keys that are reserved for blocked clients."""

@@ -204,6 +204,7 @@ class NodeParts:
         self.key_usage = KeyUsage(
             context, gateways, replicas, links, lambda: self.topology.cluster.group_of_slot
         )
+        self.hosted.on_restored = self.key_usage.restored
         self.eviction = Eviction(
             context,
             gateways,

@@ -31,7 +31,7 @@ from redraft.commands import semantics
 from redraft.commands.blocking.awaited_entries import Awaited, awaited_in
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
-from redraft.commands.context import Context, Usage
+from redraft.commands.context import Context, Restored, Usage
 from redraft.commands.gates import IMPORTS_BY_ONE_BASE, TIMELINES, WRITE_REPLY_LIMITS
 from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
@@ -381,6 +381,10 @@ class Applier:
             if slot in self.keyspace.foreign
             else count_available(self._context_without_expiry(slot), condition)
         )
+
+    def report_restores(self, callback: Restored) -> None:
+        """Call a function for each RESTORE that has IDLETIME or FREQ.  It must not change the keyspace."""
+        self._context.on_restored = callback
 
     def awaited(self, slot: int, condition: WaitCondition) -> Awaited:
         """Return the entries that meet a condition on a stream in `slot`."""

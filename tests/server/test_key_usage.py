@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.accel.payload import encode_string
 from redraft.base.resp import encode_request
+from redraft.commands.rdb.payload import add_footer
 from tests.support.commands.oracle import requests_of
 from tests.support.requests.wrappings import WRAPPINGS, alone
 from tests.support.server.served_cluster import ServedCluster
@@ -74,3 +76,23 @@ def test_the_frequency_counts_each_use_once(site, node, wrapping, database):
     assert statistics(client, wrapping, f"{asks}|LCS {key} a|TYPE {key}|{asks}|GET {key}") == ["7", "8"]
     assert statistics(client, alone, asks) == ["9"]
     assert "policy is selected" in statistics(client, wrapping, f"INCR {key}|OBJECT IDLETIME {key}")[0]
+
+
+def test_restore_sets_the_idle_time_and_the_frequency(site, node):
+    """They hold at every node, and only the option that suits the policy counts, as in Redis."""
+    client, key, everyone = site.client(node), f"restored{node}", [site.client(each) for each in (1, 2, 3, 4)]
+    client.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
+    client.call("SET", "b", 1)
+    payload = add_footer(b"\0" + encode_string(b"value"))
+    client.call("RESTORE", key, 0, payload, "IDLETIME", 86_400)
+    site.run(1100)
+    assert [each.call("OBJECT", "IDLETIME", key) for each in everyone] == [86_401] * 4
+    assert client.call("OBJECT", "IDLETIME", "b") == 1
+    client.call("GET", key)
+    site.run(600)
+    assert [each.call("OBJECT", "IDLETIME", key) for each in everyone] == [0] * 4
+    client.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu")
+    site.run(200)
+    client.call("RESTORE", key, 0, payload, "REPLACE", "FREQ", 100)
+    site.run(200)
+    assert [each.call("OBJECT", "FREQ", key) for each in everyone] == [100] * 4

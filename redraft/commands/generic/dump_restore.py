@@ -157,17 +157,18 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
     A node that has executed commands on a copy of the key may append MARK and their keyspace events.
     """
     seen: set[bytes] = set()
+    idle_s = frequency = None
     rest = iter(args[4:])
     for word in rest:
         option = word.lower()
         if option in {b"replace", b"absttl"} or (word == PART and ctx.semantics >= RESTORE_IN_PARTS):
             seen.add(option)
         elif option == b"idletime" and b"freq" not in seen and (argument := next(rest, None)) is not None:
-            if arguments.integer(argument) < 0:
+            if (idle_s := arguments.integer(argument)) < 0:
                 raise CommandError(b"ERR Invalid IDLETIME value, must be >= 0")
             seen.add(option)
         elif option == b"freq" and b"idletime" not in seen and (argument := next(rest, None)) is not None:
-            if not 0 <= arguments.integer(argument) <= 255:
+            if not 0 <= (frequency := arguments.integer(argument)) <= 255:
                 raise CommandError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")
             seen.add(option)
         elif word == MARK and ctx.semantics >= RESTORE_EVENTS:
@@ -189,6 +190,8 @@ def restore(ctx: Context, args: list[bytes]) -> bytes:
         if time_ms > INT64_MAX:
             raise CommandError(invalid_expire_time(b"restore"))
     store(ctx, key)
+    if ctx.on_restored is not None and (idle_s, frequency) != (None, None):
+        ctx.on_restored(key, idle_s, frequency)
     # The key is missing if it was a hash whose fields have all expired.
     if time_ms and (record := ctx.keyspace.engine.get(slot, key)) is not None:
         ctx.keyspace.put(slot, key, with_key_deadline(record, time_ms))

@@ -22,6 +22,7 @@ from typing import Final
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.rare_states import reached
 from redraft.base.wiring import unwired
+from redraft.commands.context import Restored
 from redraft.node.hosting.jobs import run_job
 from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.peers.group_leaders import GroupLeaders
@@ -98,6 +99,7 @@ class HostedReplicas:
         self.lends: Callable[[int], bool] = unwired
         """A hook that says whether a split-off child still depends on a group's snapshot and log."""
         self.may_end_split: Callable[[int, int], bool] = unwired
+        self.on_restored: Restored = unwired
 
     def _review_incidents(self) -> None:
         """Discard the crash records of compacted entries, and add one if the last run died applying."""
@@ -124,7 +126,7 @@ class HostedReplicas:
             (self._carried.update if leaves else self._carried.subtract)(statistics.counts([replica.applier]))
 
     def watch(self, replica: Replica) -> None:
-        """Attach crash detection, and the check that guards a split's END, to a replica's state machine."""
+        """Attach crash detection and the node's hooks to a replica's state machine."""
         guard = replica.applier.guard = CrashGuard(self._crash_marker, replica.group.group_id)
         for index in guard.indexes:
             is_kept = replica.raft.log.first_index <= index <= replica.applier.applied_index
@@ -133,6 +135,7 @@ class HostedReplicas:
                 # entry's requests were skipped, so backups must not read the entry from here.
                 replica.raft.log.compact(index)
         replica.applier.may_end_split = lambda child: self.may_end_split(guard.group, child)
+        replica.applier.report_restores(self.on_restored)
 
     # ---- adding replicas ----
 

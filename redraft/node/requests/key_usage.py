@@ -4,10 +4,15 @@ Reads aren't logged, so usage can't be part of the replicated state.  Instead, a
 keys that its clients use to the nodes that store those keys, which record them in a table
 (`redraft.accel.usage`).  This works with every engine, and a new leader has the same statistics as the old
 one.  The table is lost on restart.
+
+A key that the table has forgotten counts as its coldest neighbor, so the table can't hold the idle time that
+RESTORE gives one key.  That time is kept beside the table until the key is used.
 """
 
 from __future__ import annotations
 
+from array import array
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
@@ -39,6 +44,9 @@ GATHER_MS_MAX: Final = 500.0
 """The longest delay between reports of key usage, which is half the resolution of OBJECT IDLETIME."""
 QUEUED_BYTES_MAX: Final = 16 << 20
 """Key usage isn't reported to a peer whose send queue has reached this size."""
+IDLE_TIMES_MAX: Final = 1 << 16
+"""The number of keys whose IDLETIME from RESTORE a node remembers.  It forgets the oldest first."""
+_SCORE_MAX: Final = (1 << 32) - 1
 
 
 class KeyUsage:
@@ -68,6 +76,8 @@ class KeyUsage:
         self._is_needed = False
         """Whether the eviction policy is LRU or LFU, and so depends on the usage table."""
         self._seed = 0
+        self._idle_times = OrderedDict[int, tuple[float, int]]()
+        """Maps the encoded use of a restored key to the time of its RESTORE, and to its IDLETIME."""
 
     def used(self, uses: bytes) -> None:
         """Record the key accesses that local clients are about to make, encoded as in `accel.usage`."""
@@ -107,14 +117,40 @@ class KeyUsage:
                     pieces.setdefault(node, []).append(uses)
         return [(node, KeysUsed(b"".join(own))) for node, own in pieces.items() if node in peers]
 
-    def on_used(self, _peer: int, _group: int, message: KeysUsed) -> None:
+    def restored(self, key: bytes, idle_s: int | None, frequency: int | None) -> None:
+        """Apply the options of a RESTORE.  As in Redis, only the one that suits the policy counts."""
+        self.flush()
+        rules = self._rules()
+        if rules.by_frequency and frequency is not None:
+            usage.set_counter(self._cells, key, frequency, rules)
+        elif not rules.by_frequency and idle_s is not None:
+            self._idle_times[_use_of(key)] = self._context.now_ms(), idle_s
+            if len(self._idle_times) > IDLE_TIMES_MAX:
+                self._idle_times.popitem(last=False)
+
+    def _end_idle_times(self, peer: int, uses: bytes) -> None:
+        """Forget the IDLETIME of keys that are used.  A peer may still be reporting the RESTORE itself."""
+        before_ms = self._context.now_ms() - (GATHER_MS_MAX if peer else 0)
+        for use in self._idle_times.keys() & array("Q", uses):
+            if self._idle_times[use][0] <= before_ms:
+                del self._idle_times[use]
+
+    def on_used(self, peer: int, _group: int, message: KeysUsed) -> None:
         """Add reported key accesses to the usage table."""
         self._seed = usage.record_uses(self._cells, message.uses, self._slots, self._rules(), self._seed)
+        if self._idle_times:
+            self._end_idle_times(peer, message.uses)
 
     def scores(self, keys: list[bytes]) -> list[int]:
         """Return an eviction score for each key.  A higher score means that the key is used less."""
         self.flush()
-        return usage.scores_of(self._cells, keys, self._rules())
+        rules, now_ms = self._rules(), self._context.now_ms()
+        scores = usage.scores_of(self._cells, keys, rules)
+        for at, key in enumerate(keys if self._idle_times and not rules.by_frequency else ()):
+            if (found := self._idle_times.get(_use_of(key))) is not None:
+                restored_ms, idle_s = found
+                scores[at] = min(int(now_ms - restored_ms + 1000 * idle_s) // CLOCK_MS, _SCORE_MAX)
+        return scores
 
     def idle_seconds(self, key: bytes) -> int | None:
         """Return the time since a key was last used, or None under an LFU policy."""
@@ -148,6 +184,10 @@ class KeyUsage:
             for first, last in chain.from_iterable(ranges):
                 slots[first : last + 1] = b"\1" * (last - first + 1)
             self._slot_ranges, self._slots = ranges, bytes(slots)
+
+
+def _use_of(key: bytes) -> int:
+    return array("Q", usage.uses_of([key]))[0]
 
 
 def _replicas_of(gateway: GroupQueues) -> Sequence[int]:
