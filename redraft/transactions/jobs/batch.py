@@ -512,10 +512,14 @@ class Batch(Generic[JobT]):
             if timer is not None:
                 node.scheduler.cancel_timer(timer)
 
-    def _note_failure(self, workspace: Workspace, reply: bytes) -> None:
+    def _note_failure(self, workspace: Workspace, reply: bytes, spared: Collection[int] = ()) -> None:
         """Report the messages of a commit as lost if it may have taken effect although it has failed."""
-        if workspace.messages.count and workspace.has_written and reply.startswith(b"-TIMEOUT"):
-            self._node.publications.lose(workspace.messages.topics)
+        if workspace.has_written and reply.startswith(b"-TIMEOUT"):
+            topics = dict(workspace.messages.topics)
+            for at, footprint in enumerate(workspace.footprints or ()):
+                topics |= {} if at in spared else dict.fromkeys(footprint.topics)
+            if topics:
+                self._node.publications.lose(topics)
 
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         """Commit and answer the jobs that have run.  Return False if they must run again."""
@@ -531,18 +535,17 @@ class Batch(Generic[JobT]):
         except AbortError as failure:
             local = [(at, job) for at, job in enumerate(pending.jobs[: len(outcomes)]) if not job.delegation]
             pending.hand_back(delegations, Delegation.ask_for_recall)
-            self._note_failure(workspace, failure.reply)
             if len(self._failures) > failed_groups and len(outcomes) > 1:
+                self._note_failure(workspace, failure.reply)
                 return False  # A group hasn't confirmed the reads.  The next run fails only its own jobs.
             # Retry the jobs one by one to find out which is too large.
             if failure.reply == self._kind.too_large and len(outcomes) > 1:
                 self._jobs_max = tries.jobs_max = 1
                 return False
             failed = outcome_of_error(failure.reply)
-            pending.answer(
-                0,
-                [outcomes[at] if spare(attempt, workspace, at, job, failed) else failed for at, job in local],
-            )
+            spared = {at for at, job in local if spare(attempt, workspace, at, job, failed)}
+            self._note_failure(workspace, failure.reply, spared)
+            pending.answer(0, [outcomes[at] if at in spared else failed for at, _job in local])
             return True
         workspace.messages.stamp = attempt.stamp(workspace.reads)
         if delegations:

@@ -44,7 +44,7 @@ from redraft.commands.streams.stream import Stream
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS_BY_NAME, ROWS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.node.transport.node_messages import Stamp
+from redraft.node.transport.node_messages import Stamp, Topic
 from redraft.replica.state.change_capture import ChangeCapture
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.execute import count_lookups
@@ -138,10 +138,11 @@ class AllKeysNeededError(Exception):
 
 
 class Footprint(NamedTuple):
-    """The keys that one job has touched, and its deferred actions."""
+    """The keys that one job has touched, its deferred actions, and the topics on which they publish."""
 
     keys: Collection[bytes]
     deferred: list[Callable[[], None]]
+    topics: Collection[Topic]
 
 
 class Messages:
@@ -149,7 +150,8 @@ class Messages:
 
     def __init__(self) -> None:
         self.count = 0
-        self.topics: dict[tuple[bool, bytes], None] = {}
+        self.topics: dict[Topic, None] = {}
+        """The topics of the jobs that have no footprint yet."""
         self.stamp: Stamp | None = None
 
 
@@ -408,7 +410,8 @@ class Workspace:
             keys, deferred = [*self._touched, *self.usage.end_job()], self.deferred[self._deferred_before :]
             keys += self.reads.wanted[self._wanted_before :]
             self._wanted_before = len(self.reads.wanted)
-            self.footprints.append(Footprint(keys, deferred))
+            topics, self.messages.topics = self.messages.topics, {}
+            self.footprints.append(Footprint(keys, deferred, topics))
             self._deferred_before += len(deferred)
             self._touched.clear()
 
