@@ -51,7 +51,7 @@ def test_each_format_is_restored_and_dumped_with_unix_times(payload: bytes, offs
     assert ask(ctx, "RESTORE h 9000", payload) == b"OK"
     assert ask(ctx, "HPTTL h FIELDS 3 a b c") == [4000, -1, 4010]
     assert (ask(ctx, "PTTL h"), ask(ctx, "DUMP h")) == (9000, OF_REDIS)
-    assert [in_dialect(OF_REDIS, each) for each in Dialect] == [None, OF_REDIS, OF_VALKEY]
+    assert [in_dialect(OF_REDIS, each) for each in Dialect] == [None, OF_REDIS, *[OF_VALKEY] * 3]
     ask(ctx, "HPERSIST h FIELDS 2 a c")
     assert ask(ctx, "DUMP h") == add_footer(b"\4\3\1a\1x\1b\1y\1c\1z", 10)
 

@@ -117,8 +117,9 @@ def test_timeout_is_an_unknown_outcome(lines: Lines) -> None:
     """The entry may still be committed."""
     with ServedCluster(groups=1) as cluster:
         client = cluster.client()
+        client.call("SELECT", 1)  # A flush of database 0 would first read the search indexes.
         cluster.cluster.paused |= {2, 3}
-        client.call("FLUSHALL")
+        client.call("FLUSHDB")
         assert lines.take("outcome error") == ["unknown TIMEOUT"]
 
 

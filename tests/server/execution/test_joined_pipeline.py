@@ -498,7 +498,7 @@ def test_ordered_writes_of_a_tracking_client_keep_their_author():
 
 @pytest.mark.parametrize(
     ("calls", "requests"),
-    [(["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"], 30), (["DBSIZE", "RANDOMKEY"], 33)],
+    [(["SCAN 0 COUNT 1", "SCAN x", "SCAN 0 MATCH c", "SCAN 0 COUNT"], 30), (["DBSIZE", "RANDOMKEY"], 32)],
 )
 def test_reads_of_all_groups_share_their_rounds(site, calls, requests):
     client = site.client()
