@@ -41,7 +41,7 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractContextManager, closing, nullcontext
 from functools import partial
 from itertools import accumulate, compress, takewhile
@@ -512,12 +512,12 @@ class Batch(Generic[JobT]):
             if timer is not None:
                 node.scheduler.cancel_timer(timer)
 
-    def _note_failure(self, workspace: Workspace, reply: bytes, spared: Collection[int] = ()) -> None:
-        """Report the messages of a commit as lost if it may have taken effect although it has failed."""
+    def _note_failure(self, workspace: Workspace, reply: bytes, jobs: Iterable[int]) -> None:
+        """Report the messages of these jobs as lost if their failed commit may have taken effect."""
         if workspace.has_written and reply.startswith(b"-TIMEOUT"):
-            topics = dict(workspace.messages.topics)
-            for at, footprint in enumerate(workspace.footprints or ()):
-                topics |= {} if at in spared else dict.fromkeys(footprint.topics)
+            topics, footprints = dict(workspace.messages.topics), workspace.footprints
+            if footprints is not None:
+                topics |= {topic: None for at in jobs for topic in footprints[at].topics}
             if topics:
                 self._node.publications.lose(topics)
 
@@ -536,7 +536,7 @@ class Batch(Generic[JobT]):
             local = [(at, job) for at, job in enumerate(pending.jobs[: len(outcomes)]) if not job.delegation]
             pending.hand_back(delegations, Delegation.ask_for_recall)
             if len(self._failures) > failed_groups and len(outcomes) > 1:
-                self._note_failure(workspace, failure.reply)
+                self._note_failure(workspace, failure.reply, range(len(outcomes)))
                 return False  # A group hasn't confirmed the reads.  The next run fails only its own jobs.
             # Retry the jobs one by one to find out which is too large.
             if failure.reply == self._kind.too_large and len(outcomes) > 1:
@@ -544,7 +544,7 @@ class Batch(Generic[JobT]):
                 return False
             failed = outcome_of_error(failure.reply)
             spared = {at for at, job in local if spare(attempt, workspace, at, job, failed)}
-            self._note_failure(workspace, failure.reply, spared)
+            self._note_failure(workspace, failure.reply, set(range(len(outcomes))) - spared)
             pending.answer(0, [outcomes[at] if at in spared else failed for at, _job in local])
             return True
         workspace.messages.stamp = attempt.stamp(workspace.reads)

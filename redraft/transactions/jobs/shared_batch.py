@@ -186,7 +186,8 @@ class SharedBatch(Batch[JobT]):
         for decided, outcome in verdicts:
             failures |= dict.fromkeys(decided, outcome if isinstance(outcome, Exception) else None)
             if isinstance(outcome, AbortError):
-                self._note_failure(workspace, outcome.reply)
+                failed = (at for at, write in enumerate(writes) if write in decided and footprints[at].keys)
+                self._note_failure(workspace, outcome.reply, failed)
             senders, waiting, answered, results, unanswered = waiting, [], [], [], []
             for first, jobs in senders:
                 own_writes = writes[first : first + len(jobs)]
