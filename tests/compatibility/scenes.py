@@ -110,7 +110,10 @@ SCENES = {
         $ redraft backup (verify|rotate) (?!.*key.txt).*
 
         rm -r /backups/*; redis-cli -h 10.0.1.1 FLUSHALL
-        page encryption
+        page encryption age-keygen -o key.txt
+
+        rm -r /backups/*; age-keygen -o key.txt
+        page encryption export REDRAFT_RECIPIENT=$(age-keygen -y key.txt)
         """,
     "restore_from": r"""
         node 10.0.0.1; fill 10.0.0.1; redraft backup /backups/monday --at 10.0.0.1:6379

@@ -275,7 +275,7 @@ def test_simulation_holds_when_all_thresholds_are_scaled_down(monkeypatch: pytes
     monkeypatch.setattr(random_run, "RELEASED", [semantics.NEWEST] * 2)
     uploads, parts = Mock(wraps=call), Mock(wraps=call)
     with wrapped(LargeWrites, new_name=uploads), wrapped(Pipeline, complete_part=parts):
-        totals = check(seeds(2, 50))
+        totals = check(seeds(4, 50))
     assert min(uploads.call_count, parts.call_count, totals.counts["typed_write"]) > totals.seeds
 
 

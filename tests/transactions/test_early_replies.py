@@ -73,7 +73,8 @@ def test_commit_leaves_when_a_command_needs_the_keys(site, monkeypatch, node, te
     writer, other = site.client(), site.client(node)
     if text.startswith("EVAL"):
         other.call("SCRIPT", "LOAD", text.split()[1])
-    monkeypatch.delattr(protocol.Commit, "lock")
+    if text != "DBSIZE":  # It locks the keys if several groups change while it counts.
+        monkeypatch.delattr(protocol.Commit, "lock")
     execute(writer)
     assert is_delayed(site)
     assert execute(other, text) == reply

@@ -16,8 +16,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 
+from redraft.base.limits import TICK_MS
 from redraft.node.control.migration_driver import CLOCK_WAIT_MS, LAG_WAITS_MAX, SlotMigration
 from redraft.replica.replica import Replica
+from redraft.replica.state.migration import slot_copier
 from redraft.simulation.checkers.keyspace_invariants import check_keyspace
 from redraft.simulation.checkers.states import require_equal, used_slots
 from redraft.simulation.world.cluster import Cluster
@@ -35,7 +37,8 @@ UNLOCKED_MS = 5000
 CONVERGED_MS = 20_000
 """This excludes each migration's limited wait for a lagging clock, which a slow node may never catch up.
 
-It also excludes the time that `snapshot_bytes_per_s` allows for the migrations and new replicas in progress.
+It also excludes the time that `snapshot_bytes_per_s` allows for the migrations and new replicas in progress,
+and a tick for each step that a migration takes through its slots.
 """
 CLOCK_ROUND_MS = 50
 """The time for the reading of both clocks that follows each of those waits."""
@@ -95,7 +98,7 @@ def converge(cluster: Cluster, unanswered: Callable[[], int], is_operator_done: 
             if not is_operator_done():
                 unmet = "a command of the operator is not carried out"
             unmet = lock or unmet or next(_under_way(cluster, topology), "")
-        copy_ms = max(copy_ms, _copy_ms(cluster))
+        copy_ms = max(copy_ms, _copy_ms(cluster) + _walk_ms(topology))
         limit_ms = CONVERGED_MS + copy_ms + clock_waits.total_ms()
         Checker.CONVERGENCE.require(
             not unmet or events.now_us - began_us <= limit_ms * MS,
@@ -120,6 +123,13 @@ def _copy_ms(cluster: Cluster) -> float:
     sources = [_replicas(cluster, group).values() for group in groups]
     size = sum(max((each.applier.keyspace.stored_bytes for each in own), default=0) for own in sources)
     return 1000 * COPY_COST * size / bytes_per_s
+
+
+def _walk_ms(topology: Topology | None) -> float:
+    """Return how long the migrations take to pass their slots, even if these are empty."""
+    migrations = topology.migrations if topology is not None else ()
+    slots = sum(last - first + 1 for each in migrations for first, last in each.slots)
+    return TICK_MS * (slots // slot_copier.STEP_SLOTS_MAX)
 
 
 def _groups(topology: Topology) -> list[int]:

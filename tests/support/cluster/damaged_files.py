@@ -13,7 +13,7 @@ OLDEST_SEGMENT, NEWEST_SEGMENT = "oldest segment", "newest segment"
 FOLDERS = ("log", "snapshots", "engine")
 METADATA = (
     *("identity", "revision", "topology", "topology-changes", "peers", "clock", "semantics"),
-    *("witness", "password", "lock", "reserve"),
+    *("witness", "password", "applied-users", "lock", "reserve"),
 )
 """These files say nothing about the keys, and are the same with every engine."""
 COMMON = (*METADATA, "log-end", "log", OLDEST_SEGMENT, NEWEST_SEGMENT, "snapshots", "*.snap", "*.index")
