@@ -204,7 +204,7 @@ class Session:
     def listen(self, commands: Sequence[Words], hear: Callable[[bytes], None]) -> None:
         """Subscribe, and pass all that arrives from now on to `hear`."""
         self._hear = hear
-        self._in_turn(partial(self._socket.sendall, b"".join(map(encode_request, commands))))
+        self._write(b"".join(map(encode_request, commands)))
 
     def release(self) -> None:
         """Return the connection to the pool."""
