@@ -136,6 +136,7 @@ class ExpiryTimes:
         )
         sent = commands if form == "plain" else [[b"EXISTS", self._new_key()], *commands]
         tags = {word[word.index(b"{") :] for each in sent for word in each if word.startswith(b"expiry")}
+        may_span_groups = len(tags) > 1 or form == "script"  # A script shares its workspace with others.
         if form == "multi":
             sent = [[b"MULTI"], *sent, [b"EXEC"]]
         elif form == "script":
@@ -148,7 +149,7 @@ class ExpiryTimes:
             if form != "plain":
                 replies = items_of(replies[-1])[1:] if replies[-1].startswith(b"*") else replies[-1:]
             if all(outcome_of(each) is Outcome.OK for each in replies):
-                now_ms, moved_ms = self._true_time.now_ms(process), cluster.frozen_ms * (len(tags) > 1)
+                now_ms, moved_ms = self._true_time.now_ms(process), cluster.frozen_ms * may_span_groups
                 then(_Answer(list(map(words_in, replies)), sent_ms, now_ms, steps_ms(), moved_ms, knows_time))
 
         self.unanswered += 1
