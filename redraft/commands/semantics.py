@@ -2,7 +2,8 @@
 
 Each release has one version, and every log entry records the version with which it must be applied.  A
 cluster switches to a version once all its nodes support it (`redraft.node.control.semantics_upgrade`), so
-versions also guard new messages between nodes.
+versions also guard new messages between nodes.  A node applies entries of every version, but writes and sends
+nothing older than FLOOR.
 
 Code never compares a version with a release.  Each change in behavior has a named gate in
 `redraft.commands.gates`, and a new command has its release in its row of the command table.
@@ -37,4 +38,6 @@ RELEASED: Final = (
 )
 """All semantics versions, oldest first.  No release used the numbers in between."""
 OLDEST: Final = RELEASED[0]
+FLOOR: Final = RELEASE_0_9
+"""The version of the previous release.  No node runs at an older one, and peers must support it."""
 NEWEST: Final = RELEASED[-1]

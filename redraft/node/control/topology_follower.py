@@ -17,6 +17,7 @@ from redraft.base.errors import DirectoryError
 from redraft.base.plurals import counted
 from redraft.base.wiring import unwired
 from redraft.commands.gates import SPLITS_AND_LARGE_CLUSTERS
+from redraft.commands.semantics import FLOOR
 from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.group_gateway import GroupGateway
@@ -64,7 +65,8 @@ class TopologyFollower:
         self._work = work
         self._metadata = startup.metadata
         self.known_members = startup.known_members
-        context.semantics = self.known_members.semantics = startup.metadata.semantics
+        self._saved_semantics = startup.metadata.semantics
+        context.semantics = self.known_members.semantics = max(FLOOR, self._saved_semantics)
         self._retry_ms = 0.0
         """When to retry saving the topology, or 0 if the last save succeeded."""
         self.cache = TopologyCache(startup.metadata, context.node_id, replicas, submit)
@@ -134,9 +136,11 @@ class TopologyFollower:
         Until the save succeeds, the node keeps using the previous topology, as if it had not yet heard.
         """
         applier = self._applier
+        if applier.semantics > self._saved_semantics:
+            self._saved_semantics = applier.semantics
+            self._metadata.save_semantics(applier.semantics)
         if applier.semantics > self._context.semantics:
             self._context.semantics = self.known_members.semantics = applier.semantics
-            self._metadata.save_semantics(applier.semantics)
             self.settings_changed()  # Some settings take effect only with a newer semantics version.
         topology = applier.topology
         if not self.known_members.is_newer(topology):

@@ -177,7 +177,7 @@ class NodeContext:
         self.checkpoints_fail = False
         """Whether a disk engine is failing to write checkpoints (`redraft.node.hosting.checkpoints`)."""
         self.started_ms = clock.now_ms()
-        self.semantics = semantics.OLDEST
+        self.semantics = semantics.FLOOR
         """The cluster's current semantics version, which new entries use."""
         self.role = ClusterRole()
         self.drains_writes = False

@@ -34,7 +34,7 @@ class KnownMembers:
         """
         self.cluster_id = cluster_id
         self.topology = topology
-        self.semantics = semantics.OLDEST
+        self.semantics = semantics.FLOOR
         """The semantics version that the cluster uses.  Peers that don't support it are rejected."""
         self._own_name = own_name
         self._seen_members = {member.hex_id: member for member in seen}
