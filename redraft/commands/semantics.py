@@ -40,4 +40,6 @@ RELEASED: Final = (
 OLDEST: Final = RELEASED[0]
 FLOOR: Final = RELEASE_0_9
 """The version of the previous release.  No node runs at an older one, and peers must support it."""
+FLOOR_RELEASE: Final = "0.9"
+"""The name of that release, for messages."""
 NEWEST: Final = RELEASED[-1]

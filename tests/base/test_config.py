@@ -127,7 +127,7 @@ def test_config_reads_files_as_editors_save_them(tmp_path: Path, encoding: str, 
     lines = ["# für Müller", f'cluster_secret_file = "{secret}"', 'Engine = "BTREE"', ""]
     file.write_text(line_end.join(lines), encoding=encoding, newline="")
     config = load_config(file=file)
-    assert (config.cluster_secret.removeprefix("\ufeff"), config.engine) == (SECRET, "btree")
+    assert (config.cluster_secret, config.engine) == (SECRET, "btree")
 
 
 @pytest.mark.parametrize(

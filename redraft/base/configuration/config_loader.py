@@ -187,13 +187,8 @@ def user_lines_in(path: Path) -> tuple[Directive, ...]:
 
 
 def read_secret(path: Path) -> str:
-    """Read the cluster secret from a file, stripping white space.  May raise ConfigError.
-
-    A byte-order mark is kept, because release 0.1 treats it as part of the secret.  The handshake accepts the
-    secret with or without the mark (`redraft.node.transport.handshake`).
-    """
-    secret = read_text(path, "The cluster secret file", keep_mark=True).strip()
-    if not secret.removeprefix(codecs.BOM_UTF8.decode()):
+    """Read the cluster secret from a file, stripping white space.  May raise ConfigError."""
+    if not (secret := read_text(path, "The cluster secret file").strip()):
         raise ConfigError(
             f"The cluster secret file {path} is empty: openssl rand -hex 32 makes a good secret."
         )
@@ -208,10 +203,10 @@ def read_password(path: Path) -> str:
     return lines[0]
 
 
-def read_text(path: Path, what: str, *, keep_mark: bool = False) -> str:
+def read_text(path: Path, what: str) -> str:
     """Read a UTF-8 file, or a UTF-16 file with a byte-order mark, and strip the mark.
 
-    `keep_mark` preserves a UTF-8 mark.  On failure, raise a ConfigError whose message starts with `what`.
+    On failure, raise a ConfigError whose message starts with `what`.
     """
     try:
         data = path.read_bytes()
@@ -219,7 +214,7 @@ def read_text(path: Path, what: str, *, keep_mark: bool = False) -> str:
         raise ConfigError(f"{what} {path} can't be read: {error.strerror}.") from None
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8" if keep_mark else "utf-8-sig")
+        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ConfigError(f"{what} {path} is not UTF-8 text (line {line}): save it as UTF-8.") from None

@@ -23,13 +23,11 @@ from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import DirectoryError, RedraftError
 from redraft.base.system_memory import system_memory
 from redraft.base.units import format_size
-from redraft.commands.gates import SPREAD_LAYOUT
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.hosting.engine_conversion import engine_with_stores, snapshot_bytes, stored_sizes
 from redraft.node.hosting.quorum_recovery import replayed_bytes
 from redraft.node.memory.memory_budget import PROCESS_BYTES
 from redraft.node.node import Node
-from redraft.node.runtime.scheduler import wait_until
 from redraft.node.startup.data_directory import (
     DataDirectory,
     explaining_errors,
@@ -98,7 +96,6 @@ def record_settings(config: Config, directory: DataDirectory, topology: Topology
 
 def store_changed(node: Node, config: Config, directory: DataDirectory, changed: dict[str, str]) -> None:
     """Make the settings from `record_settings` the cluster's, as CONFIG SET does.  Run it as a task."""
-    wait_until(lambda: node.context.semantics >= SPREAD_LAYOUT)
     TopologyClient(node.context, node.requests.submit).insist(
         ChangeSettings(tuple(changed.items())),
         lambda: changed.items() <= (node.topology.current.settings or {}).items(),

@@ -3,7 +3,8 @@
 Every node applies the topology group's entries, so the version of the newest entry is the cluster's version.
 That group's leader therefore makes the switch by proposing a single entry.  Nodes can be rolled back only
 before then, so the switch waits for `upgrade_delay_ms`.  A new cluster switches at once to the version that
-all its founders knew, because it has no earlier release to return to.
+all its founders knew, because it has no earlier release to return to.  A cluster that has skipped the
+previous release switches to that one's version at once, because its nodes run at no older one.
 
 A `standby follow` of an older release can't execute newer entries, so each sign of one restarts the delay.
 
@@ -24,7 +25,6 @@ from redraft import __version__
 from redraft.base.plurals import listed
 from redraft.base.units import format_duration
 from redraft.commands import semantics
-from redraft.commands.gates import UPGRADE_ORDERS
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -53,9 +53,6 @@ FINISHING: Final = (
     "`redraft upgrade hold` cancels that."
 )
 _ADVICE: Final = "`redraft upgrade hold` postpones the switch, and `redraft upgrade finish` skips the wait."
-ADVICE_WITHOUT_ORDERS: Final = (
-    "Coming from 0.3 or earlier, set upgrade-delay-ms on every node to postpone or hasten the switch."
-)
 
 log = logging.getLogger("redraft.node")
 
@@ -114,8 +111,13 @@ class SemanticsUpgrade:
             self._logged_stage = stage
             log.info("%s", self.describe() or f"The cluster has switched to {__version__} for good.")
         replica, now_ms = self._replicas.get(TOPOLOGY_GROUP), self._context.now_ms()
-        version = self._known_by_all() if replica is not None and replica.can_propose else 0
-        if replica is None or version <= replica.applier.semantics:
+        if replica is None or not replica.can_propose:
+            self._known_since_ms = None
+            return
+        if max(replica.applier.semantics, self.founding_semantics) < semantics.FLOOR:
+            self._switch(replica, semantics.FLOOR)
+            return
+        if (version := self._known_by_all()) <= replica.applier.semantics:
             self._known_since_ms = None
             return
         notes, _seen_ms = versioned(record_of(replica.applier.keyspace, OLD_FOLLOWER))
@@ -129,7 +131,11 @@ class SemanticsUpgrade:
                 )
             self._known_since_ms, self._has_named_follower = now_ms, True
         self._follower_notes = notes
-        if self._left_ms() or not self._is_log_applied() or self._topology.is_behind:
+        if not self._left_ms():
+            self._switch(replica, version)
+
+    def _switch(self, replica: Replica, version: int) -> None:
+        if not self._is_log_applied() or self._topology.is_behind:
             return
         log.info("the cluster switches to semantics version %d", version)
         replica.propose_expiry(self._heartbeat.group_clock_ms(replica), version)
@@ -144,7 +150,7 @@ class SemanticsUpgrade:
         return stage.format(
             release=__version__,
             delay=format_duration(self._context.config.upgrade_delay_ms / 1000),
-            advice=_ADVICE if self._context.semantics >= UPGRADE_ORDERS else ADVICE_WITHOUT_ORDERS,
+            advice=_ADVICE,
             nodes=listed("node", self.awaited_nodes()) if stage == _WAITING else "",
             left=format_duration(self._left_ms() / 1000) if stage == _COUNTING else "",
         )

@@ -16,7 +16,6 @@ from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.errors import DirectoryError
 from redraft.base.plurals import counted
 from redraft.base.wiring import unwired
-from redraft.commands.gates import SPLITS_AND_LARGE_CLUSTERS
 from redraft.commands.semantics import FLOOR
 from redraft.node.control.group_lifecycle import GroupLifecycle
 from redraft.node.peers.peer_links import Links
@@ -275,11 +274,10 @@ class TopologyFollower:
     def objection(self, command: Command, *, is_repair: bool = False) -> Refused | None:
         """Return the reason not to submit a topology command now, or None if it may be submitted."""
         own, peers = self._context.node_id, self._links.by_peer
-        release_0_3 = self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS
         return objection(
             self.current,
             command,
             lambda node: node == own or node in peers,
-            release_0_3=release_0_3,
+            release_0_3=True,
             is_repair=is_repair,
         )

@@ -24,16 +24,10 @@ from redraft.base.address import Address
 from redraft.base.errors import DirectoryError
 from redraft.base.timing import UNKNOWN_TIMING, Timing
 from redraft.commands import semantics
-from redraft.commands.gates import (
-    ADDRESS_CHANGES,
-    GATHERED_FOUNDING,
-    LOCATED_FOUNDING,
-    PROVEN_REFUSALS,
-    SIBLING_PROCESSES,
-)
+from redraft.commands.gates import PROVEN_REFUSALS
 from redraft.node.startup.data_directory import DataDirectory, PeerStart
 from redraft.node.startup.directory_layout import DUPLICATE
-from redraft.node.startup.identity_file import GATHERED_FORMAT, MemberRecord
+from redraft.node.startup.identity_file import MemberRecord
 from redraft.node.startup.initial_cluster import (
     InitialCluster,
     JoinInfo,
@@ -41,7 +35,7 @@ from redraft.node.startup.initial_cluster import (
     initial_cluster_of,
     known_members_of,
 )
-from redraft.node.startup.known_members import KnownMembers
+from redraft.node.startup.known_members import KnownMembers, check_release
 from redraft.node.startup.stages import Stages, Wanted
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 from redraft.storage.snapshot.worker import Submit, ignore
@@ -114,7 +108,6 @@ class Bootstrap:
             founding_secret,
         )
         self._users_fingerprint = users_fingerprint
-        self._machine = "" if machine == directory.identity.hex_id else machine
         self._describe = partial(
             NodeDescriptor,
             host=own.host,
@@ -122,7 +115,7 @@ class Bootstrap:
             primary_port=primary_port,
             replica_port=replica_port,
             peer_port=next(each.peer_port for each in cluster if each.client == own.client),
-            machine=self._machine,
+            machine="" if machine == directory.identity.hex_id else machine,
             process=process,
             gathers=gathers,
             timing=timing,
@@ -223,6 +216,11 @@ class Bootstrap:
         A new node with `auto_join` also records existing members here, because they will reject its
         handshake.
         """
+        return self._check_membership(peer, purpose) or check_release(
+            peer, self.known_members.semantics if self.is_formed else semantics.FLOOR
+        )
+
+    def _check_membership(self, peer: NodeDescriptor, purpose: Purpose) -> Refusal | None:
         if peer.hex_id == self._directory.identity.hex_id:
             return Refusal(
                 RefusalKind.IDENTITY,
@@ -419,25 +417,10 @@ class Bootstrap:
         member, new = (peer.stage, self.stage) if self.is_joining else (self.stage, peer.stage)
         if member != BootstrapStage.FORMED:
             return Refusal(RefusalKind.NOT_READY, "The cluster is not formed yet, so no node can join it.")
-        identity = self._directory.identity
-        if (identity.format == GATHERED_FORMAT and peer.semantics < GATHERED_FOUNDING) or (
-            identity.localities and peer.semantics < LOCATED_FOUNDING
-        ):
-            return Refusal(
-                RefusalKind.SETTINGS, f"{peer.address} runs an older release than the cluster: upgrade it."
-            )
         if new != BootstrapStage.NEW:
             return Refusal(
                 RefusalKind.CLUSTER,
                 f"{peer.address} already belongs to a cluster: only a new node can join one.",
-            )
-        names_machine = self._machine if self.is_joining else peer.machine
-        version = peer.semantics if self.is_joining else self._directory.semantics
-        if names_machine and version < SIBLING_PROCESSES:
-            return Refusal(
-                RefusalKind.NOT_READY,
-                "Additional processes can join only after all nodes have run release 0.3 for "
-                "upgrade_delay_ms.",
             )
         return None
 
@@ -449,10 +432,10 @@ class Bootstrap:
         The founders' original addresses are kept, because the initial topology is derived from them.
         """
         identity = self._directory.identity
-        if not self.is_formed or self._directory.semantics < ADDRESS_CHANGES:
+        if not self.is_formed:
             raise DirectoryError(
-                "A node's address can change only after its cluster is formed and all nodes have run this "
-                f"release for upgrade_delay_ms: until then, start it at {identity.address}."
+                "A node's address can change only after its cluster is formed: until then, start it at "
+                f"{identity.address}."
             )
         log.info("this node has moved from %s to %s", identity.address, self._own.client)
         self._directory.update(address=self._own.client)

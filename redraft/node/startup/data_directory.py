@@ -33,7 +33,6 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.files import NO_SPACE, fsync_path, lock_descriptor, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
-from redraft.commands.gates import INCREMENTAL_TOPOLOGY
 from redraft.node.startup.directory_layout import (
     CLOCK,
     DUPLICATE,
@@ -111,7 +110,7 @@ class PeerStart(msgspec.Struct, frozen=True):
     incarnation: int
     start_id: str
     ip: str = ""
-    """Where this node has last reached it.  Releases before 0.8 drop this field."""
+    """Where this node has last reached it."""
 
 
 class Revision(msgspec.Struct, frozen=True, order=True):
@@ -133,7 +132,7 @@ class ClockRecord(msgspec.Struct, frozen=True):
     wall_offset_ms: float
     """The steady time minus CLOCK_BOOTTIME."""
     moment_ms: tuple[float, float] | None = None
-    """The result of `boot_clocks_ms`.  Releases before 0.9 ignore this field, and don't write it."""
+    """The result of `boot_clocks_ms`.  The files of releases before 0.9 lack it."""
 
     def steady_ms(self, boot_ms: float, unslewed_ms: float) -> float:
         """Return the steady time at a later moment.  It follows a correction of drift, but no faster slew."""
@@ -251,7 +250,7 @@ class DataDirectory:
 
     def save_topology(self, topology: Topology) -> None:
         """Durably save a topology for the next start."""
-        self._topology_file.save(topology, may_append=self.semantics >= INCREMENTAL_TOPOLOGY)
+        self._topology_file.save(topology)
 
     @property
     def role(self) -> ClusterRole:

@@ -30,12 +30,11 @@ FORMAT: Final = 1
 GATHERED_FORMAT: Final = 2
 """The identity file's format version if the cluster started with nearly all slots in one group.
 
-The fields are the same, but releases before 0.4 must reject it: they would derive a different initial
-topology.
+The fields are the same, but the initial topology is derived differently.
 """
 LOCATED_FORMAT: Final = 3
 LOCATED_GATHERED_FORMAT: Final = 4
-"""The same two formats with the founders' `localities`, which releases before 0.7 must reject likewise."""
+"""The same two formats with the founders' `localities`."""
 IDENTITY_BYTES_MAX: Final = 1024 * 1024
 
 
@@ -60,9 +59,8 @@ class Identity(msgspec.Struct, frozen=True):
     - `dropped` lists the groups whose local replica was dropped and not recreated.  Its remains must not
       vote.
     - `discarded` lists the groups whose replica may have deleted its state to make room for a snapshot.
-      Releases before 0.8 forget it, and treat such a replica as damaged.
     - `is_older_copy` means that the node once had a later state, so the directory may lack votes and entries.
-    - `saves` counts the versions of this file.  Releases before 0.7 reset it.
+    - `saves` counts the versions of this file.  It is 0 in the files of releases before 0.7.
     - `groups_given` means that `groups` was set explicitly.
     - `protected` means that the cluster was founded by a release with protected mode.
     - `founded_with_users` means that no client may log in until the founders' users are in the topology.
@@ -72,8 +70,8 @@ class Identity(msgspec.Struct, frozen=True):
     - `promise_ms` is how long a leader's lease may rely on this node not voting after it has stopped.
     - `restored` is the label of the backup from which the cluster was founded, if any.
     - `has_first_states` means that the node has begun to load a backup, and has never opened a replica.
-    - `settings` are those of the last start that affect stored data.  Releases before 0.8 forget them.
-    - `stored_bytes` is the size of the node's keys if it has stopped cleanly.  Those releases forget it too.
+    - `settings` are those of the last start that affect stored data.
+    - `stored_bytes` is the size of the node's keys if it has stopped cleanly.
     - `secret` is what peers must know if no secret is configured (`redraft.node.control.cluster_users`).
 
     The other fields matter only until the stage is FORMED (`redraft.node.startup.stages`):

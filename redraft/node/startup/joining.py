@@ -106,9 +106,8 @@ class JoinHandler:
         return step.reason if isinstance(step, Refused) else ""
 
     def _next_step(self, peer: NodeDescriptor) -> Remove | Refused | None:
-        members = self._bootstrap.known_members
         alive = {self._bootstrap.initial_cluster.node_id, *self._peers.links}
-        return make_room(members.topology, peer, alive, members.semantics)
+        return make_room(self._bootstrap.known_members.topology, peer, alive)
 
 
 async def change_topology(submit: Submit, wake: Callable[[], None], command: Command) -> bytes:

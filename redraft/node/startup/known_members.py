@@ -14,7 +14,6 @@ from collections.abc import Iterable
 from operator import attrgetter
 
 from redraft.commands import semantics
-from redraft.commands.gates import ADDRESS_CHANGES
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, Refusal, RefusalKind
 from redraft.topology.cluster_map import ClusterMap, Member
 from redraft.topology.map_builder import MappedTopology, build_map
@@ -138,15 +137,9 @@ class KnownMembers:
                 f"{self.cluster_id[:12]}: correct --cluster or --dir on the node that is wrong. {RESTART}",
             )
         member = self._by_id(peer.hex_id)
-        if member is not None and peer.address != member.address and peer.semantics < ADDRESS_CHANGES:
-            return Refusal(
-                RefusalKind.IDENTITY,
-                f"The node at {peer.address} is known as {member.address}: "
-                "start it with its previous address.",
-            )
         is_newer = peer.cluster_id and peer.node_id >= self.topology.next_node_id
         if member is not None or is_newer or purpose == Purpose.JOIN:
-            return self._check_semantics(peer)
+            return check_release(peer, self.semantics)
         if self.topology.was_removed(peer.node_id):
             return Refusal(
                 RefusalKind.REMOVED,
@@ -171,21 +164,23 @@ class KnownMembers:
             "to add a node, start it with --join.",
         )
 
-    def _check_semantics(self, peer: NodeDescriptor) -> Refusal | None:
-        if peer.semantics >= self.semantics:
-            return None
-        return Refusal(
-            RefusalKind.VERSION,
-            f"The cluster uses semantics version {self.semantics}, and {peer.address} supports only "
-            f"{peer.semantics}: install the release that the other nodes run.",
-        )
-
     def _by_id(self, hex_id: str) -> NodeRecord | None:
         return next((node for node in self.topology.nodes if node.hex_id == hex_id), None)
 
     def is_rolled_back(self, peer: NodeDescriptor) -> bool:
         """Return whether a known member claims to be new, which suggests that its directory was restored."""
         return peer.stage == BootstrapStage.NEW and self._by_id(peer.hex_id) is not None
+
+
+def check_release(peer: NodeDescriptor, version: int) -> Refusal | None:
+    """Return the reason to reject a peer that doesn't support a semantics version, or None if it does."""
+    if peer.semantics >= version:
+        return None
+    return Refusal(
+        RefusalKind.VERSION,
+        f"The cluster uses semantics version {version}, and {peer.address} supports only "
+        f"{peer.semantics}: install the release that the other nodes run.",
+    )
 
 
 def _member(peer: NodeDescriptor, node_id: int) -> Member:

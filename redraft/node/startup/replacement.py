@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from redraft.commands.gates import SILENT_NODES_IN_REMOVALS, SPLITS_AND_LARGE_CLUSTERS
 from redraft.node.transport.handshake import NodeDescriptor
 from redraft.topology.change_checks import objection
 from redraft.topology.machines import processes_of
@@ -23,9 +22,7 @@ from redraft.topology.records import Topology
 from redraft.topology.state import Refused, Remove
 
 
-def make_room(
-    topology: Topology, peer: NodeDescriptor, alive: Collection[int], semantics: int
-) -> Remove | Refused | None:
+def make_room(topology: Topology, peer: NodeDescriptor, alive: Collection[int]) -> Remove | Refused | None:
     """Return the removal that must precede a node's join, a reason to wait, or None if it can join now."""
     holder = next((each for each in topology.nodes if each.address == peer.address), None)
     if holder is None or any(each.hex_id == peer.hex_id for each in topology.nodes):
@@ -40,10 +37,8 @@ def make_room(
     if not going:
         return Refused(being_removed(holder.node_id))
     silent = tuple(each.node_id for each in topology.nodes if each.node_id not in alive)
-    removal = Remove(going[0], silent if semantics >= SILENT_NODES_IN_REMOVALS else (), tuple(going[1:]))
-    refusal = objection(
-        topology, removal, alive.__contains__, release_0_3=semantics >= SPLITS_AND_LARGE_CLUSTERS
-    )
+    removal = Remove(going[0], silent, tuple(going[1:]))
+    refusal = objection(topology, removal, alive.__contains__, release_0_3=True)
     if refusal is not None:
         return Refused(f"Node {holder.node_id} had this address, and can't be replaced yet. {refusal.reason}")
     return removal

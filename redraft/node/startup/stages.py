@@ -57,7 +57,6 @@ from redraft.base.address import Address, parse_address
 from redraft.base.apply_format import NODES_MAX_0_2, TOPOLOGY_VOTERS_FEW
 from redraft.base.errors import DirectoryError
 from redraft.base.limits import HANDSHAKE_BYTES_MAX
-from redraft.commands.gates import PROTECTED_MODE
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.identity_file import Identity, MemberRecord, new_identity
 from redraft.node.startup.initial_cluster import address_of, cluster_id_of, format_of, gathered_slots
@@ -461,7 +460,7 @@ class Stages:
             groups=wanted.groups,
             replication_factor=wanted.replication_factor,
             groups_given=wanted.groups_given,
-            protected=all(peer.semantics >= PROTECTED_MODE for peer in peers.values()),
+            protected=True,
             founded_with_users=wanted.has_users,
             secret=wanted.secret or UNSET,
             founding_semantics=min(peer.semantics for peer in peers.values()),

@@ -9,7 +9,6 @@ Invariants:
 - Because the checksums are chained, a change is valid only on top of the exact bytes that preceded it.  A
   crash therefore leaves a topology that was saved, and at least the last one whose `save` returned.
 - The first save after a start or a failure writes a full copy, so nothing is appended to a torn change.
-- Release 0.2 can't read changes, so none are written while the cluster could still roll back to it.
 """
 
 from __future__ import annotations
@@ -84,10 +83,10 @@ class TopologyFile:
                 "%s is ignored starting at offset %d: the rest is incomplete, outdated or damaged", path, at
             )
 
-    def save(self, topology: Topology, *, may_append: bool) -> None:
+    def save(self, topology: Topology) -> None:
         """Durably save a topology, by appending only the difference if possible.  Raises OSError."""
         saved, self._saved = self._saved, None
-        if not (may_append and saved is not None and self._append(change_of(saved, topology))):
+        if saved is None or not self._append(change_of(saved, topology)):
             encoded = encode_topology(topology)
             self._crc, self._allowance = zlib.crc32(encoded), ChangeAllowance(len(encoded))
             self._replace(self._directory, TOPOLOGY, b"%08x" % self._crc + encoded)

@@ -28,8 +28,8 @@ sends its passwords, each encrypted with its own hash.  Only a node that has the
 the hash alone proves nothing.
 
 During a secret rotation, the acceptor accepts both secrets and answers with the one that the dialer used.
-Release 0.1 treats a byte-order mark at the start of the secret file as part of the secret.  For compatibility
-a dialer does the same, and an acceptor accepts each secret with and without the mark.
+Release 0.9 dials with the byte-order mark of its secret file, so an acceptor accepts each secret with and
+without the mark.
 
 Invariants:
 - A peer's data is used only after its MAC is verified.
@@ -175,8 +175,7 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     machine: Annotated[str, Meta(pattern="^([0-9a-f]{40})?$")] = ""
     """The ID of the node's machine (`redraft.topology.machines`), or "" if it equals the node's hex ID.
 
-    It is stored in the node's record when the node joins, along with `process`, its number on the machine.  A
-    node that specifies a machine is admitted only from the semantics version of release 0.3 on.
+    It is stored in the node's record when the node joins, along with `process`, its number on the machine.
     """
     process: Annotated[int, Meta(ge=0, lt=NODES_MAX)] = 0
     auto_join: bool = False

@@ -6,8 +6,7 @@ from redraft import __version__
 from redraft.base.plurals import listed
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX
-from redraft.commands.gates import UPGRADE_ORDERS
-from redraft.node.control.semantics_upgrade import ADVICE_WITHOUT_ORDERS, FINISH, FINISHING, HOLD
+from redraft.node.control.semantics_upgrade import FINISH, FINISHING, HOLD
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.state.group_transactions import CHANGED
 from redraft.replica.stored_scripts import UPGRADE_ORDER, versioned
@@ -44,8 +43,6 @@ def upgrade(connection: Session, args: list[bytes]) -> Value:
 
 def _store_order(connection: Session, action: bytes) -> None:
     node = connection.front.node
-    if node.semantics < UPGRADE_ORDERS:
-        raise CommandError(f"ERR {ADVICE_WITHOUT_ORDERS}")
     if action == FINISH and (awaited := node.semantics_upgrade.awaited_nodes()):
         raise CommandError(
             f"ERR The upgrade can't finish yet: start {listed('node', awaited)} with {__version__}"

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from redraft.base.address import Address, parse_addresses
 from redraft.base.errors import DirectoryError
 from redraft.commands.gates import PROVEN_REFUSALS
-from redraft.commands.semantics import NEWEST, RELEASE_0_3, RELEASE_0_6
+from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.transport.handshake import BootstrapStage, Purpose, RefusalKind
@@ -313,13 +313,10 @@ def test_bootstrap_updates_ports(start: Start) -> None:
     assert nodes[0].initial_cluster.members == nodes[2].initial_cluster.members
 
 
-def test_node_moves_only_from_its_own_address_and_after_the_switch(start: Start, tmp_path: Path) -> None:
+def test_node_moves_only_from_its_own_address(start: Start) -> None:
     """It may take the address of a member that is down; the initial topology stays."""
     nodes = [start(0), start(1), start(2)]
     form(nodes)
-    with pytest.raises(DirectoryError, match="upgrade_delay_ms"):
-        start(0, own=THREE[2], previous=THREE[0])
-    (tmp_path / "0" / "semantics").write_text(str(NEWEST))
     with pytest.raises(DirectoryError, match=f"--previous-address {THREE[0]}"):
         start(0, own=THREE[2], previous=THREE[1])
     moved = start(0, own=THREE[2], previous=THREE[0])
@@ -342,7 +339,7 @@ def test_a_refused_copy_stays_down_until_the_operator_decides(start: Start, tmp_
 
 @pytest.mark.parametrize("last_gathers", [False, True])
 def test_cluster_begins_gathered_only_if_all_founders_ask_for_it(start: Start, last_gathers: bool) -> None:
-    """An older release never asks.  A restart with other settings does not change what was promised."""
+    """A restart with other settings does not change what was promised."""
     first, second, third = start(0, gathers=True), start(1, gathers=True), start(2, gathers=last_gathers)
     introduce(first, second)
     introduce(first, third)
@@ -351,8 +348,6 @@ def test_cluster_begins_gathered_only_if_all_founders_ask_for_it(start: Start, l
     topology = nodes[0].initial_cluster.topology
     assert (topology.groups[1].slots == ((8191, 8191),)) == bool(topology.gathering.home) == last_gathers
     joiner = start(2, "new", joins=True)
-    older = replace(joiner.descriptor(), semantics=RELEASE_0_3)
-    assert (second.check_peer(older, Purpose.JOIN) is not None) == last_gathers
     joiner.complete_join(second.join_info(topology), 4)
     assert all(node.initial_cluster.topology == topology for node in (*nodes, joiner))
 
@@ -487,7 +482,6 @@ def test_cluster_is_founded_by_locality(start: Start, zones: str, gathers: bool)
     for voters in (topology_group_placement(topology)[0], *(each.voters for each in topology.groups)):
         assert 2 * max(Counter(zones[voter - 1] for voter in voters).values()) < len(voters)
     joiner = start(0, "new", cluster=parse_addresses("127.0.0.1:7000"), joins=True)
-    assert nodes[0].check_peer(replace(joiner.descriptor(), semantics=RELEASE_0_6), Purpose.JOIN)
     joiner.complete_join(nodes[0].join_info(topology), 10)
     relabeled = in_zone(start, "x" * len(zones), 0)
     assert all(node.initial_cluster.topology == topology for node in (*nodes, joiner, relabeled))
@@ -528,3 +522,18 @@ def test_member_trusts_only_proven_refusals_once_its_cluster_has_switched(start:
     assert node.trusts_refusal(None)
     node.known_members.semantics = PROVEN_REFUSALS
     assert [node.trusts_refusal(key) for key in (None, b"", b"derived")] == [False, not secret, True]
+
+
+@pytest.mark.parametrize(("version", "kind"), [(FLOOR - 1, RefusalKind.VERSION), (FLOOR, None)])
+def test_node_below_the_floor_can_neither_found_nor_join_nor_be_joined(start: Start, version, kind) -> None:
+    def verdict(judge, peer, purpose):
+        refusal = judge.check_peer(replace(peer.descriptor(), semantics=version), purpose)
+        return refusal and refusal.kind
+
+    nodes = [start(0), start(1), start(2)]
+    assert verdict(nodes[0], nodes[1], Purpose.INTRODUCE) == kind
+    form(nodes)
+    joiner = start(0, "new", cluster=parse_addresses("127.0.0.1:7000"), joins=True)
+    assert verdict(nodes[0], nodes[1], Purpose.LINK) == kind
+    assert verdict(nodes[0], joiner, Purpose.JOIN) == kind
+    assert verdict(joiner, nodes[0], Purpose.JOIN) == kind

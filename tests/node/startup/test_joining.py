@@ -11,7 +11,6 @@ import trio
 
 from redraft.base.address import Address
 from redraft.base.errors import PeerRefusedError
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.startup import joining
 from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
@@ -147,21 +146,12 @@ async def test_join_of_a_node_that_has_a_cluster_is_refused(tmp_path: Path) -> N
     await with_member(tmp_path, then)
 
 
-def test_process_of_a_machine_waits_until_all_nodes_know_machines(tmp_path: Path) -> None:
-    """Older nodes would take it for a machine of its own, and place second copies on it."""
+def test_process_names_its_machine_when_it_asks_to_join(tmp_path: Path) -> None:
     member = Process(tmp_path / "member", Address(HOST, 7001), joins=False)
     machine = member.directory.identity.hex_id
     new = Process(tmp_path / "new", Address(HOST, 7002), joins=True, machine=machine)
     asking, asked = new.bootstrap.descriptor(), member.bootstrap.descriptor()
     assert (asking.machine, asking.process) == (machine, 1)
-    older = msgspec.structs.replace(asked, semantics=RELEASE_0_2)
-    for refusal in (
-        member.bootstrap.check_peer(asking, Purpose.JOIN),
-        new.bootstrap.check_peer(older, Purpose.JOIN),
-    ):
-        assert refusal is not None
-        assert refusal.kind == RefusalKind.NOT_READY
-    member.directory.save_semantics(RELEASE_0_3)
     assert member.bootstrap.check_peer(asking, Purpose.JOIN) is None
     assert new.bootstrap.check_peer(asked, Purpose.JOIN) is None
     member.close()

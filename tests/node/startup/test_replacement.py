@@ -6,7 +6,6 @@ from collections.abc import Collection
 
 import pytest
 
-from redraft.commands.semantics import NEWEST
 from redraft.node.startup.replacement import make_room
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
 from redraft.topology.records import Topology
@@ -27,7 +26,7 @@ def step(topology: Topology, node_id: int, alive: Collection[int], machine: str 
     new = NodeDescriptor(
         "f" * 40, 1, old.host, old.client_port, 1, 2, 3, BootstrapStage.NEW, "", "", "", machine=machine
     )
-    result = make_room(topology, new, alive, NEWEST)
+    result = make_room(topology, new, alive)
     return result.reason if isinstance(result, Refused) else result
 
 

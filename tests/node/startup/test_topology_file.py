@@ -1,4 +1,4 @@
-"""The saved topology: changes are appended after the switch of semantics, and survive what a crash leaves."""
+"""The saved topology: changes are appended, and survive what a crash leaves."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3
 from redraft.node.startup.data_directory import RESERVE_BYTES, DataDirectory
-from redraft.topology.records import Topology, decode_topology, encode_topology
+from redraft.topology.records import Topology, encode_topology
 from redraft.topology.state import Place, apply
 from tests.support.topologies import new_topology
 
@@ -28,16 +27,7 @@ def versions(count: int, groups: int = 30) -> list[Topology]:
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[DataDirectory]:
     with closing(DataDirectory.open(tmp_path)) as opened:
-        opened.save_semantics(RELEASE_0_3)
         yield opened
-
-
-def test_one_file_has_the_whole_topology_while_release_0_2_may_read_it(directory: DataDirectory) -> None:
-    directory.save_semantics(RELEASE_0_2)
-    for topology in versions(3):
-        directory.save_topology(topology)
-        assert decode_topology((directory.path / "topology").read_bytes()[8:]) == topology
-        assert not (directory.path / "topology-changes").exists()
 
 
 def test_each_saved_topology_is_read_back_and_most_are_appended(directory: DataDirectory) -> None:

@@ -129,17 +129,8 @@ def test_handshake_refuses_a_different_secret(other: bytes) -> None:
 @pytest.mark.parametrize("dialer", [SECRET, MARKED])
 @pytest.mark.parametrize("acceptor", [SECRET, MARKED])
 def test_handshake_accepts_a_secret_with_a_byte_order_mark(dialer: bytes, acceptor: bytes) -> None:
-    """The first release takes the mark for a part of the secret, and dials or accepts with it only."""
+    """Release 0.9 dials with the mark."""
     run = Run(dialer_handshake(config(1, dialer), Purpose.LINK), acceptor_handshake(config(2, acceptor)))
-    assert all(isinstance(end, HandshakeResult) for end in run.ends.values())
-
-
-def test_handshake_dials_a_first_release_with_the_secret_as_it_takes_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Which knows one form of it."""
-    monkeypatch.setattr(handshake, "_other_form", lambda secret: secret)
-    run = Run(dialer_handshake(config(1, MARKED), Purpose.LINK), acceptor_handshake(config(2, MARKED)))
     assert all(isinstance(end, HandshakeResult) for end in run.ends.values())
 
 
