@@ -39,7 +39,7 @@ def test_new_cluster_switches_at_once_although_its_founders_have_restarted() -> 
     for number in list(cluster.nodes):
         cluster.crash(number)
         cluster.start(number)
-    assert versions(cluster) == {semantics.OLDEST}
+    assert versions(cluster) == {semantics.FLOOR}
     cluster.elect()
     assert cluster.run(2000, until=lambda: versions(cluster) == {semantics.NEWEST})
 
@@ -55,40 +55,43 @@ def test_clients_of_a_new_node_wait_for_the_version(monkeypatch: pytest.MonkeyPa
     assert joined.api.overloaded
     assert cluster.run(2000, until=lambda: not joined.api.overloaded)
     assert joined.api.semantics == semantics.NEWEST
-    monkeypatch.setattr(Link, "semantics", semantics.OLDEST)
+    monkeypatch.setattr(Link, "semantics", semantics.FLOOR)
     cluster = Cluster()
     cluster.run(LEARNING_MS // 10)
-    assert versions(cluster) == {semantics.OLDEST}
+    assert versions(cluster) == {semantics.FLOOR}
     assert not any(node.api.overloaded for node in cluster.nodes.values())
 
 
 @checks(storage_rules.ENTRIES_CARRY_SEMANTICS_VERSION)
 def test_older_member_keeps_the_cluster_at_its_version(monkeypatch: pytest.MonkeyPatch) -> None:
     """Entries that a member could not apply are never written; the last upgrade starts the delay."""
-    monkeypatch.setattr(Link, "semantics", semantics.OLDEST)
+    monkeypatch.setattr(Link, "semantics", semantics.FLOOR)
     cluster = Cluster(settings={"upgrade_delay_ms": DELAY_MS})
     cluster.elect()
     cluster.run(5000)
-    assert versions(cluster) == {semantics.OLDEST}
+    assert versions(cluster) == {semantics.FLOOR}
     monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
     for node in cluster.nodes.values():
-        node.semantics_upgrade.founding_semantics = semantics.OLDEST
+        node.semantics_upgrade.founding_semantics = semantics.FLOOR
     cluster.run(DELAY_MS / 2)
-    assert versions(cluster) == {semantics.OLDEST}
+    assert versions(cluster) == {semantics.FLOOR}
+    assert cluster.run(2 * DELAY_MS, until=lambda: versions(cluster) == {semantics.NEWEST})
+
+
+def test_cluster_that_has_skipped_a_release_moves_to_the_floor_at_once() -> None:
+    """Its nodes then start without asking the others for their releases."""
+    cluster = Cluster(settings={"upgrade_delay_ms": DELAY_MS})
+    for node in cluster.nodes.values():
+        node.semantics_upgrade.founding_semantics = semantics.OLDEST
+    cluster.elect()
+    cluster.run(DELAY_MS / 4)
+    assert {node.topology._metadata.semantics for node in cluster.nodes.values()} == {semantics.FLOOR}
     assert cluster.run(2 * DELAY_MS, until=lambda: versions(cluster) == {semantics.NEWEST})
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("version", "old_words", "is_forced"),
-    [
-        (semantics.RELEASE_0_4, (), False),
-        (semantics.RELEASE_0_4, (), True),
-        (semantics.RELEASE_0_5, ("FROM",), False),
-        (semantics.RELEASE_0_5, ("KNOWS", "8", "FROM"), False),
-    ],
-)
-def test_older_follower_postpones_the_switch(monkeypatch, version, old_words, is_forced) -> None:
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_older_follower_postpones_the_switch(monkeypatch, is_forced) -> None:
     """It need not be a client of the topology group's leader."""
 
     def follow(*words: str) -> set[int]:
@@ -97,14 +100,16 @@ def test_older_follower_postpones_the_switch(monkeypatch, version, old_words, is
             served.run(DELAY_MS // 4)
         return versions(served.cluster)
 
-    monkeypatch.setattr(Link, "semantics", version)
+    monkeypatch.setattr(Link, "semantics", semantics.FLOOR)
     with ServedCluster(groups=1, upgrade_delay_ms=0 if is_forced else DELAY_MS) as served:
         nodes = served.cluster.nodes
         client = served.client(next(each for each in nodes if not nodes[each].replicas[TOPOLOGY_GROUP].leads))
         monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
         for node in nodes.values():
-            node.semantics_upgrade.founding_semantics = version
-        assert follow(*old_words) == {semantics.NEWEST if is_forced else version}
+            node.semantics_upgrade.founding_semantics = semantics.FLOOR
+        assert follow("KNOWS", str(semantics.FLOOR), "FROM") == {
+            semantics.NEWEST if is_forced else semantics.FLOOR
+        }
         assert follow("KNOWS", str(semantics.NEWEST), "FROM") == {semantics.NEWEST}
 
 

@@ -14,7 +14,7 @@ from redraft.base.address import Address
 from redraft.cli.admin.upgrade import newest_node
 from redraft.cli.client.status_report import merge_reports
 from redraft.cli.client.status_view import print_report
-from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, RELEASE_0_6
+from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.server.monitoring.screen import screen_of
 from redraft.tools.status import NodeRow, Report
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -25,13 +25,11 @@ DELAY_MS = 4000
 
 
 @pytest.fixture
-def site(monkeypatch, request, caplog):
-    """A cluster of an earlier release, in which each node sees only old peers."""
-    version, standing = getattr(request, "param", RELEASE_0_5), Cluster.standing
-    monkeypatch.setattr(Link, "semantics", version)
-    monkeypatch.setattr(
-        Cluster, "standing", lambda *args: replace(standing(*args), founding_semantics=version)
-    )
+def site(monkeypatch, caplog):
+    """A cluster of the previous release, in which each node sees only old peers."""
+    standing = Cluster.standing
+    monkeypatch.setattr(Link, "semantics", FLOOR)
+    monkeypatch.setattr(Cluster, "standing", lambda *args: replace(standing(*args), founding_semantics=FLOOR))
     caplog.set_level(logging.INFO, "redraft")
     with WatchedCluster(groups=1, upgrade_delay_ms=DELAY_MS) as site:
         yield site
@@ -92,7 +90,7 @@ def test_hold_outlasts_restarts_until_the_finish(site, upgrade_all, caplog):
     for number in list(site.cluster.nodes):
         site.restart(number)
     site.run(2 * DELAY_MS)
-    assert versions(site) == {RELEASE_0_5}
+    assert versions(site) == {FLOOR}
     assert "after its last node came up" not in caplog.text
     assert all("is on hold" in status(site, number) for number in site.cluster.nodes)
     assert order(site, "finish") == "OK"
@@ -107,7 +105,7 @@ def test_finish_is_refused_while_a_node_is_old(site, upgrade_all):
     assert "can't finish yet: start nodes" in order(site, "finish")
     upgrade_all()
     site.run(DELAY_MS // 2)
-    assert versions(site) == {RELEASE_0_5}
+    assert versions(site) == {FLOOR}
 
 
 def stall_disks(site, is_stuck):
@@ -125,7 +123,7 @@ def test_hold_that_is_uncommitted_when_the_time_is_up_prevents_the_switch(site, 
     stall_disks(site, False)
     assert client.next() == "OK"
     site.run(DELAY_MS)
-    assert versions(site) == {RELEASE_0_5}
+    assert versions(site) == {FLOOR}
 
 
 def test_hold_that_follows_an_uncommitted_switch_fails(site, upgrade_all):
@@ -136,7 +134,7 @@ def test_hold_that_follows_an_uncommitted_switch_fails(site, upgrade_all):
     site.run(400)
     client.post("REDRAFT", "UPGRADE", "HOLD")
     site.run(100)
-    assert versions(site) == {RELEASE_0_5}
+    assert versions(site) == {FLOOR}
     stall_disks(site, False)
     assert "nothing to hold" in str(client.next())
 
@@ -145,13 +143,13 @@ def test_finish_that_times_out_is_shown_and_can_be_cancelled(site, upgrade_all):
     upgrade_all()
     leader = site.cluster.nodes[site.cluster.leader(TOPOLOGY_GROUP)]
     link = leader.links.by_peer[follower(site)]
-    link.semantics = RELEASE_0_5
+    link.semantics = FLOOR
     assert order(site, "finish").startswith("TIMEOUT The cluster switches for good as soon as")
     assert all("hold` cancels that" in status(site, number) for number in site.cluster.nodes)
     assert order(site, "hold") == "OK"
     link.semantics = NEWEST
     site.run(2 * DELAY_MS)
-    assert versions(site) == {RELEASE_0_5}
+    assert versions(site) == {FLOOR}
 
 
 def test_command_goes_to_a_node_of_the_newest_release():
@@ -169,11 +167,7 @@ def test_order_about_another_release_has_no_effect(site, upgrade_all):
     assert versions(site) == {NEWEST}
 
 
-@pytest.mark.parametrize("site", [RELEASE_0_3], indirect=True)
-def test_old_cluster_that_cannot_store_an_order_names_the_setting(site):
-    assert "upgrade-delay-ms" in order(site, "hold")
-    assert "upgrade-delay-ms" in status(site, 1)
-    assert "redraft upgrade" not in status(site, 1)
+def test_unknown_order_is_refused(site):
     assert "syntax" in order(site, "later")
 
 
@@ -182,23 +176,3 @@ def test_status_of_an_old_node_gets_the_upgrade_from_the_others():
     text = printed(merge_reports(old, [Report(node=2, version="7.1.0", upgrade="It waits for node 1.")]))
     assert "It waits for node 1." in text
     assert "7.1.0" in text
-
-
-@pytest.mark.parametrize(
-    ("site", "known", "newer"),
-    [
-        (RELEASE_0_6, "alldbs +redraft|upgrade +@stream", "db=1 resetdbs (db=0) -changes (+changes|add)"),
-        (RELEASE_0_3, "+ft.hybrid +@search", "+redraft|upgrade -redraft|standby"),
-        (RELEASE_0_2, "+eval", "+@json +hexpire|key +commandlog|get"),
-    ],
-    indirect=["site"],
-)
-def test_acl_rules_that_the_old_release_lacks_wait_for_the_switch(site, upgrade_all, known, newer):
-    """After a rollback, it would ignore the databases, and could not restore the other rules."""
-    client = site.client(1)
-    assert client.call("ACL", "SETUSER", "u", *known.split()) == "OK"
-    for rule in newer.split():
-        assert "works once the upgrade" in str(client.call("ACL", "SETUSER", "u", rule)), rule
-    upgrade_all()
-    site.run(2 * DELAY_MS)
-    assert client.call("ACL", "SETUSER", "u", *newer.split()) == "OK"

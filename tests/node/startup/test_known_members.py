@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.commands.semantics import NEWEST
 from redraft.node.startup.known_members import KnownMembers
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor, Purpose, RefusalKind
 from redraft.topology.records import Topology
@@ -28,6 +29,7 @@ def descriptor(
         bootstrap_settings="",
         software="",
         node_id=node_id,
+        semantics=NEWEST,
     )
 
 
@@ -107,7 +109,6 @@ def test_known_members_refuse_unknown_wiped_and_foreign_nodes() -> None:
     assert kind(known, descriptor(9, cluster_id="", stage="new")) == RefusalKind.CLUSTER
     assert kind(known, descriptor(9, cluster_id="", stage="new", port=7002)) == RefusalKind.WIPED
     assert kind(known, descriptor(2, node_id=2, cluster_id="d")) == RefusalKind.CLUSTER
-    assert kind(known, descriptor(2, node_id=2, port=7999)) == RefusalKind.IDENTITY
     assert not kind(known, descriptor(9, cluster_id="", stage="new"), Purpose.JOIN)
 
 
