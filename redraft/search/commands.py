@@ -12,8 +12,6 @@ from msgspec.structs import replace
 from redraft.base.long_reply import LongReply, Reply, pieces_of
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.errors import not_upgraded
-from redraft.commands.gates import NEWER_SEARCH_FEATURES, PAGED_SEARCH
 from redraft.commands.json.paths.path import parse_path
 from redraft.commands.json.paths.values import Work
 from redraft.commands.reply import bulk, double, mapping, set_head
@@ -33,7 +31,7 @@ from redraft.search.info import info_reply
 from redraft.search.model.arguments import Arguments
 from redraft.search.model.limits import INDEXES_MAX, QUERY_TIMEOUT_MS_MAX, RESULTS_BYTES_MAX
 from redraft.search.model.query import And, Query
-from redraft.search.model.schema import Definition, GeoField, TagField
+from redraft.search.model.schema import Definition, TagField
 from redraft.search.model.schema_parser import SKIP_SCAN, parse_alter, parse_create
 from redraft.search.model.selection import Found, Selection, blocks
 from redraft.search.queries.query_options import QueryOptions
@@ -63,21 +61,11 @@ class Search:
         self._memory = QueryMemory(coordinator.node, RESULTS_BYTES_MAX)
         self.cursors = Cursors(coordinator.node.scheduler, cursor_ids, lambda: self._memory.bytes_max)
 
-    def _require_upgrade(self, feature: bytes) -> None:
-        if self._coordinator.node.semantics < NEWER_SEARCH_FEATURES:
-            raise CommandError(not_upgraded(feature))
-
     # ---- queries ----
 
     def _options(self) -> QueryOptions:
         config = self._coordinator.node.config
         return QueryOptions(config.search_default_dialect, config.search_timeout)
-
-    def _begin(self, definition: Definition, options: QueryOptions) -> float:
-        """Check that all nodes understand a query, and return the time by which it must end."""
-        if options.returns_arrays(definition):
-            self._require_upgrade(b"dialect 3 on JSON")
-        return self._coordinator.node.now_ms() + options.timeout_ms
 
     def _pause_until(self, until_ms: float) -> None:
         self.groups.pause()
@@ -95,7 +83,8 @@ class Search:
     def search(self, definition: Definition, words: list[bytes], proto: int) -> Reply:
         """Return the reply to FT.SEARCH."""
         command = SearchCommand(definition, words, self.groups.pause, self._options())
-        now_ms, until_ms = self._coordinator.node.now_ms, self._begin(definition, command.options)
+        now_ms = self._coordinator.node.now_ms
+        until_ms = now_ms() + command.options.timeout_ms
 
         def run(need: Callable[[int], None]) -> Reply:
             found = self.groups.select(definition, command.selection(), max(1, until_ms - now_ms()), need)
@@ -114,7 +103,7 @@ class Search:
         try:
             return self._run(plan, reply)
         except CommandError as failure:
-            if self._coordinator.node.semantics < PAGED_SEARCH or not can_replace(plan, failure):
+            if not can_replace(plan, failure):
                 raise
         cursor = KeyCursor(plan, partial(self._run, plan)).open()
         return encode_page(self.cursors.add(cursor), proto, self.groups.pause)
@@ -147,7 +136,7 @@ class Search:
     def _run(self, plan: Plan, work: Callable[[Select, AggregationMemory], _Result]) -> _Result:
         """Do an aggregation's work within its timeout and the node's memory limit."""
         now_ms = self._coordinator.node.now_ms
-        until_ms = self._begin(plan.definition, plan.options)
+        until_ms = now_ms() + plan.options.timeout_ms
 
         def run(need: Callable[[int], None]) -> _Result:
             def select(selection: Selection) -> Found:
@@ -179,7 +168,7 @@ class Search:
         """Execute FT.CREATE."""
         definition = parse_create(words)
         authorize(definition, READ)
-        self._check_features(definition, None)
+        filter_inputs(definition)  # This rejects an invalid filter.
 
         def edit(definitions: dict[bytes, Definition]) -> None:
             if find(definitions, definition.name):
@@ -197,7 +186,10 @@ class Search:
             definition = _existing(definitions, words[1], UNKNOWN_INDEX)
             authorize(definition, READ)
             altered = parse_alter(definition, words)
-            self._check_features(altered, definition)
+            if filter_inputs(altered) != filter_inputs(definition):
+                raise CommandError(
+                    "ERR A new field may not change the meaning of a name in the index's FILTER"
+                )
             self._put(definitions, altered)
 
         self._catalog.change(edit)
@@ -213,16 +205,6 @@ class Search:
                     b"Invalid JSONPath '%b' in attribute '%b'" % (field.source, field.name)
                 ) from None
             self.groups.pause()
-
-    def _check_features(self, definition: Definition, old: Definition | None) -> None:
-        if any(isinstance(field, GeoField) for field in definition.fields):
-            self._require_upgrade(b"a GEO field")
-        if definition.filter is not None:
-            self._require_upgrade(b"FT.CREATE with FILTER")
-            if filter_inputs(definition) != filter_inputs(old or definition):
-                raise CommandError(
-                    "ERR A new field may not change the meaning of a name in the index's FILTER"
-                )
 
     def change_alias(self, words: list[bytes], authorize: Authorize, *, may_exist: bool) -> None:
         """Give an alias to the index that the command names, or delete the alias if it names none."""

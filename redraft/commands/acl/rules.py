@@ -22,7 +22,6 @@ from redraft.base.local_login import LOCAL_USER
 from redraft.base.resp import CommandError
 from redraft.commands.acl.categories import CATEGORIES, is_absent, known_since
 from redraft.commands.arguments import INT32_MAX
-from redraft.commands.gates import DATABASE_RULES
 from redraft.commands.table.all_commands import ROWS
 from redraft.topology.users import READ, WRITE, SelectorRecord, UserRecord
 
@@ -110,12 +109,8 @@ def apply_rules(user: UserRecord, words: Sequence[bytes]) -> UserRecord:
 
 def newer_rules(users: Iterable[UserRecord], semantics: int) -> set[bytes]:
     """Return the users' rules that the release with this semantics version could not enforce or restore."""
-    selectors = [selector for user in users for selector in user.selectors]
-    commands = {rule for each in selectors for rule in each.commands}
-    found = {rule for rule in commands if known_since(rule[1:]) > semantics}
-    if semantics < DATABASE_RULES:
-        found.update(filter(None, map(_database_rule, selectors)))
-    return found
+    commands = {rule for user in users for selector in user.selectors for rule in selector.commands}
+    return {rule for rule in commands if known_since(rule[1:]) > semantics}
 
 
 def _join_selectors(words: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:

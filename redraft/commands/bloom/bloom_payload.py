@@ -28,7 +28,6 @@ from redraft.commands.bloom.layout import LONG_HASHES, Layer, Layout
 from redraft.commands.command import Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART, ChangedMembers, KeyDifference, StoreValue
-from redraft.commands.gates import BLOOM_HEADER_UPDATES
 from redraft.commands.rdb.module_value import ModuleReader, module_type, module_value, version_of
 from redraft.commands.rdb.payload import LimitError, PayloadReader, SparseString
 
@@ -114,7 +113,7 @@ def import_commands(type_: int, reader: PayloadReader, key: bytes) -> Iterator[W
 
 def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:
     """Return the commands that give a standby a filter's new header and changed pieces, or else None."""
-    if change.standby_semantics < BLOOM_HEADER_UPDATES:
+    if not change.standby_semantics:
         return None
     bloom = BloomFilter.find(ctx, change.key)
     assert bloom is not None

@@ -8,9 +8,9 @@ A SCAN cursor is valid on every engine and replica, so it survives a failover.  
 slots until it reaches one that it does not own.  It then returns the cursor, and the client's next call is
 routed to that slot's group.
 
-In requests to groups, the cursor is `slot << 48 | position`.  Clients keep cursors in doubles, so since
-release 0.6 they get `slot << 32 | position`.  They may send either form, because the two overlap only in
-slot 0, where they are equal.
+In requests to groups, the cursor is `slot << 48 | position`.  Clients keep cursors in doubles, so they get
+`slot << 32 | position`.  They may send either form, because the two overlap only in slot 0, where they are
+equal.
 """
 
 from __future__ import annotations
@@ -85,8 +85,8 @@ def format_cursor(slot: int, position: int) -> bytes:
     return b"%d" % (slot << CURSOR_POSITION_BITS | position) if slot < SLOTS else b"0"
 
 
-def shown_cursor(slot: int, position: int, version: int) -> bytes:
-    """Encode a SCAN cursor for a client, in a form that all nodes of that semantics version understand."""
+def shown_cursor(slot: int, position: int, version: int = semantics.NEWEST) -> bytes:
+    """Encode a SCAN cursor for a client.  `version` is the semantics version of the log entry."""
     if version < SHORT_CURSORS or slot >= SLOTS:
         return format_cursor(slot, position)
     return b"%d" % (slot << SHOWN_POSITION_BITS | min(position, POSITION_END - 1))

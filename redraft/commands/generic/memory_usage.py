@@ -38,7 +38,7 @@ def memory(ctx: Context, args: list[bytes]) -> bytes:
     subcommand = args[1].lower()
     if subcommand == b"usage":
         return _usage(ctx, args)
-    if subcommand == b"purge":  # The front end purges.  Scripts and earlier releases still send it here.
+    if subcommand == b"purge":  # The front end purges.  Only scripts and old log entries bring it here.
         return OK
     return {b"help": _HELP, b"doctor": _NO_DIAGNOSIS, b"malloc-stats": _NO_ALLOCATOR}[subcommand]
 

@@ -12,7 +12,6 @@ from redraft.accel.words import split_request
 from redraft.commands.command import Executed, Words
 from redraft.commands.context import Context
 from redraft.commands.data_type import PART, ChangedMembers, KeyDifference
-from redraft.commands.gates import EXACT_STREAM_PARTS
 from redraft.commands.rdb.payload import add_footer
 from redraft.commands.streams.add_request import parse_add
 from redraft.commands.streams.consumer_group import GroupChange, PendingEntry, changes_of_groups
@@ -49,7 +48,7 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
     if change.standby_semantics:
         idmp = producers.remembered(members) if (producers := Producers(ctx, stream)).is_stored else None
         part: Words = []
-        with_gaps = stream if _overstates_deletions(stream, change, entries) else None
+        with_gaps = stream if _overstates_deletions(stream, entries) else None
         if groups or idmp or with_gaps is not None:
             part = [b"0", add_footer(write_part(ctx, groups, idmp, with_gaps)), b"REPLACE", PART]
         return [
@@ -62,13 +61,9 @@ def edits(ctx: Context, change: KeyDifference, members: ChangedMembers) -> list[
     return entries + [words for group in groups for words in _consumer_group(ctx, change.name, group)]
 
 
-def _overstates_deletions(stream: Stream, change: KeyDifference, commands: list[Words]) -> bool:
+def _overstates_deletions(stream: Stream, commands: list[Words]) -> bool:
     """Return whether the XDEL for a trim's gaps leaves a highest deleted ID that only a part can correct."""
-    return (
-        change.standby_semantics >= EXACT_STREAM_PARTS
-        and stream.max_deleted_id == MIN_ID
-        and any(words[0] == b"XDEL" for words in commands)
-    )
+    return stream.max_deleted_id == MIN_ID and any(words[0] == b"XDEL" for words in commands)
 
 
 def _stream_entries(stream: Stream, change: KeyDifference, members: ChangedMembers) -> list[Words] | None:

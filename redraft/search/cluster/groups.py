@@ -27,7 +27,6 @@ from msgspec.structs import replace
 from redraft.accel.scan import key_slot
 from redraft.base.resp import CommandError, error
 from redraft.commands.errors import ABANDONED, KEYS_KEPT_CHANGING, SLOT_MIGRATING, SLOT_UNSERVED
-from redraft.commands.gates import PAGED_SEARCH
 from redraft.commands.reply import bulk
 from redraft.node.runtime.questions import Answer, Question, Round, Status
 from redraft.node.runtime.scheduler import Task, current_task, sleep, wait
@@ -113,7 +112,7 @@ class Groups:
             check_paths(selection.loads)
         until_ms = self._node.now_ms() + (timeout_ms or QUERY_TIMEOUT_MS)
         ask = partial(self._founds, definition, until_ms, need)
-        may_page = (selection.loads or selection.loads_all) and self._node.semantics >= PAGED_SEARCH
+        may_page = selection.loads or selection.loads_all
         if not may_page or selection.offset <= pages.SKIPPED_HITS_MAX:
             try:
                 return merge(selection, list(ask(selection).values()), self.pause)

@@ -9,7 +9,6 @@ from itertools import islice
 from operator import or_
 from typing import Final
 
-from redraft.commands.gates import INDEX_MEMORY_DENIAL
 from redraft.node.hosting.jobs import SingleTask
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.health import IndexState
@@ -178,10 +177,10 @@ class ReplicaIndexes:
     def _keep_to_budget(self) -> None:
         """Have writes refused while complete indexes are over their limit, and drop builds that can't fit.
 
-        A standby, or a cluster that still works as release 0.4, can't refuse writes.  It drops any index.
+        A standby can't refuse writes, so it drops any index.
         """
         node, memory = self.node, self.node.memory
-        can_refuse = node.semantics >= INDEX_MEMORY_DENIAL and not node.role.is_standby
+        can_refuse = not node.role.is_standby
         while self._exceed_limit(BUILD_ROOM if can_refuse else 1, lambda live: not live.failure):
             kept = [live for live in self._all() if live.memory_bytes and not live.failure]
             live = max(kept, key=lambda each: (not each.is_complete, each.memory_bytes))

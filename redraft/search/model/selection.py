@@ -19,7 +19,7 @@ from redraft.search.model.query import Query
 
 BLOCK_ROWS: Final = 1024
 ALL_MATCHES: Final = b"\0"
-"""A prefix for a JSON path in `Selection.loads`, which asks for an array of all its matches (release 0.5)."""
+"""A prefix for a JSON path in `Selection.loads`, which asks for an array of all its matches."""
 _INVERTED: Final = bytes(reversed(range(256)))
 
 Windows = dict[int, list[tuple[int, int]]]
@@ -62,7 +62,7 @@ class Selection(Struct, frozen=True, omit_defaults=True):
     offset: int = 0
     """The number of merged hits that the caller skips, which may lack their values.  Groups never see it."""
     windows: Windows | None = None
-    """The hits whose values the groups load, or None for all.  Nodes send it from release 0.5 on."""
+    """The hits whose values the groups load, or None for all."""
     neighbors: Selection | None = None
     """The vector query of FT.HYBRID.  Its hits follow the others, and only they have distances."""
 

@@ -36,7 +36,6 @@ from redraft.base.resp import encode_request, error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES, BlockingCommand, command_of
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_SUCH_KEY, SLOT_UNSERVED, UNBLOCKED, WRONG_TYPE
-from redraft.commands.gates import EMPTINESS_PROBES, KEY_RESERVATIONS, POP_RUNS, STORED_READS
 from redraft.commands.reply import NULL_ARRAY, REFUSED
 from redraft.node.blocking.blocked_keys import JUST_NOW, BlockedRequest
 from redraft.node.node_api import NodeApi
@@ -261,7 +260,7 @@ class BlockedClient(LightTask):
             return (yield from self._ask(woken_at, shares[woken_at], has_priority))
         elif command.blocks.moves or (command.reads_streams and not self._was_empty):
             reply = yield from self._transact(command, has_priority)
-        elif command.reads_streams or self._node.semantics < STORED_READS:
+        elif command.reads_streams:
             for group, share in shares.items():
                 reply = yield from self._ask(group, share, has_priority)
                 if reply not in NULL_REPLIES or self._is_leaving():
@@ -364,11 +363,7 @@ class BlockedClient(LightTask):
 
     def is_overdue(self) -> bool:
         """Return whether the client has timed out and has yielded to other waiters for long enough."""
-        return (
-            self._final_reply is not None
-            and self._node.now_ms() - self.since_ms > RESERVED_MS_MAX
-            and self._node.semantics >= KEY_RESERVATIONS
-        )
+        return self._final_reply is not None and self._node.now_ms() - self.since_ms > RESERVED_MS_MAX
 
     def _is_final(self, reply: bytes) -> bool:
         """Record the outcome of a try, and return whether its reply should go to the client."""
@@ -549,17 +544,16 @@ class BlockedClients:
         """Return whether a probe can stand in for a try that finds nothing."""
         if not command.written or command.claim_idle_ms is not None:
             return False
-        return len(command.request) <= PROBE_BYTES_MAX and self.coordinator.node.semantics >= EMPTINESS_PROBES
+        return len(command.request) <= PROBE_BYTES_MAX
 
     def may_pop(self, group: int, request: bytes) -> bool:
         """Return whether the fast path should take a pipeline with pops.
 
         `request` is its first pop, or empty if that follows a write.
         """
-        node = self.coordinator.node
-        if request and _seems_empty(node, group, command_of(request)):
+        if request and _seems_empty(self.coordinator.node, group, command_of(request)):
             return False
-        return node.semantics >= POP_RUNS and not self._is_stopping
+        return not self._is_stopping
 
     def of(self, connection: Connection) -> BlockedClient | None:
         """Return the blocking command that a connection is running, if any."""
@@ -588,10 +582,7 @@ class BlockedClients:
         """Block the connection and run a blocking command until it replies.  A timeout of 0 means never."""
         port = connection.port
         where = port.route(query)
-        takes_apart = port.splits_commands and not (command.blocks.moves or command.reads_streams)
-        if isinstance(where, bytes) and not (
-            query.group == SEVERAL and (takes_apart or connection.writes_several_groups)
-        ):
+        if isinstance(where, bytes) and not (query.group == SEVERAL and port.splits_commands):
             connection.reply(where)
             return
         blocked = BlockedClient(connection, self, command, timeout_ms)

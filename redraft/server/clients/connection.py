@@ -51,7 +51,6 @@ from redraft.base.limits import (
 from redraft.base.long_reply import Reply, whole
 from redraft.base.resp import CommandError, error
 from redraft.commands.acl.throttle import Attempt
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.node.transport.tls_socket import AnySocket, TlsSocket
 from redraft.server.clients.client_memory import EVICTED
 from redraft.server.clients.connection_set import ConnectionSet
@@ -149,11 +148,6 @@ class Connection:
         self._has_large_replies = False  # Whether the last replies were too large for the fast path.
         self.output = OutputBuffer(sock)
         self.pushed = PushedMessages()
-
-    @property
-    def writes_several_groups(self) -> bool:
-        """Whether a transaction may write or watch keys of several groups."""
-        return self.port.splits_commands and self.clients.node.semantics >= CROSS_GROUP_TRANSACTIONS
 
     # ---- states ----
 

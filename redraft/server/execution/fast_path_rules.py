@@ -65,7 +65,7 @@ def profile_of(connection: Session) -> Profile:
         prefix_of(connection.database),
         None if user.may_do_everything else user.permits(connection.database),
         _NOT_WATCHING if watched is None else watch_of(watched),
-        connection.writes_several_groups,
+        connection.port.splits_commands,
     )
 
 

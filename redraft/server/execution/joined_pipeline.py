@@ -36,7 +36,6 @@ from redraft.base.long_reply import Reply, head_of, whole
 from redraft.base.resp import error, split_replies
 from redraft.commands.acl.permissions import User
 from redraft.commands.errors import ABANDONED, READ_ONLY, exec_aborted
-from redraft.commands.gates import PIPELINES_AS_JOBS, SEQUENCER
 from redraft.commands.reply import array
 from redraft.commands.table.all_commands import ids_of
 from redraft.node.runtime.light_task import LightTask, Pausing
@@ -122,10 +121,9 @@ class JoinedPipeline(LightTask):
         self._parts: list[Part] = []
         """The part that awaits replies.  There is none while the client is reading."""
         self._in_flight: Pipeline | None = None
-        self._may_divide = connection.writes_several_groups and not is_taken_over
+        self._may_divide = connection.port.splits_commands and not is_taken_over
         self._held_bytes_max = REPLIES_BYTES_MAX if is_taken_over else 0
         """The replies that may wait for later steps.  A bundle's statistics see only the first delivery."""
-        self._may_use_workspace = node.semantics >= PIPELINES_AS_JOBS and not self._was_fenced
         self._kept_apart: set[int] = set()
         """The commands that may no longer share a batch."""
         self._scripts_max: int = SHARED_OUTCOME_OPERATIONS_MAX
@@ -191,7 +189,7 @@ class JoinedPipeline(LightTask):
 
     def _refuse_writes(self) -> None:
         """Fail the remaining writes, because the cluster has become a standby.  Scripts check that anyway."""
-        self._was_fenced, self._may_use_workspace = True, False
+        self._was_fenced = True
         for each in self._undelivered:
             if each.writes and each.reply is None:
                 each.reply = error(READ_ONLY)
@@ -245,7 +243,7 @@ class JoinedPipeline(LightTask):
         if self._may_divide:
             kinds = _DIVIDED_IN_ORDER if self._node.orders_pipelines else _DIVIDED
             divided = max(self._count_leading(steps, each) for each in kinds)
-        if self._may_use_workspace:
+        if not self._was_fenced:
             on_workspace = self._count_leading(steps, _JOBS_WITHOUT_ROOM if self._node.denial else _JOBS)
         first_two = {steps[0][0].group, steps[1][0].group}
         steps_min = 2 if first_two == {SCRIPTS} else WORKSPACE_STEPS_MIN
@@ -262,9 +260,7 @@ class JoinedPipeline(LightTask):
             return sum(1 for _ in self._fitting(steps, kind))
         quorums, keys = self._coordinator.quorums, list[bytes]()
         together, apart = SharedCommit(quorums), SharedCommit(quorums)
-        may_lock = (
-            may_split_pipelines(self._node) if kind.uses_workspace else self._node.semantics >= SEQUENCER
-        )
+        may_lock = not kind.uses_workspace or may_split_pipelines(self._node)
         alike = separable = reading = 0
         for count, step in enumerate(self._fitting(steps, kind)):
             own = list(map(keys_of, step))

@@ -34,7 +34,7 @@ from redraft.base.limits import LONG_REQUEST_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError, encode_request, error
 from redraft.commands.blocking.wait_conditions import parse_blocking
-from redraft.commands.errors import SLOT_UNSERVED, wrong_arity
+from redraft.commands.errors import wrong_arity
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import (
     BLOCKING_COMMANDS,
@@ -85,7 +85,6 @@ from redraft.server.sessions.multi import COMMAND_COST, EXEC, CommandQueue, Scan
 from redraft.server.sessions.session import Session
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.transactions.requests.plan import ClientCommand
-from redraft.transactions.requests.split_commands import SPLIT_BY_KEY, merge_replies, split_by_key
 
 KEYSPACE_READS_MAX: Final = 256
 """The most SCANs and other reads of all groups that run at the same time in one pipeline.  Each is a task."""
@@ -550,10 +549,7 @@ class Planner:
         if command.group > 0:
             return command.group
         if command.group == SEVERAL and connection.port.splits_commands:
-            if not write or connection.writes_several_groups:
-                return JOINED
-            if COMMANDS[command.number].name in SPLIT_BY_KEY:
-                return partial(_run_split, connection, split_request(command.request))
+            return JOINED
         return connection.route(command.slot, command.group, write=write)
 
     # ---- statistics, monitors, tracking and eviction ----
@@ -636,7 +632,7 @@ def _moments(command: ScannedCommand, queue: CommandQueue | None) -> list[Moment
 def _locate(connection: Session, command: ScannedCommand) -> tuple[int, int]:
     """Return the slot and group of a command whose keys the scanner can't find."""
     words, port = split_request(command.sent), connection.port
-    if reads_other_slots(words) and connection.writes_several_groups and len(port.leaders.all_groups) > 1:
+    if reads_other_slots(words) and port.splits_commands and len(port.leaders.all_groups) > 1:
         return SEVERAL, SEVERAL
     return port.scanner.locate([words[at] for at in COMMANDS[command.number].key_positions(words)])
 
@@ -652,14 +648,3 @@ def _run_local(connection: Session, handler: Handler, request: bytes) -> None:
     reply = run(connection, handler, split_request(request))
     if reply is not None:
         connection.reply(reply)
-
-
-def _run_split(connection: Session, words: list[bytes]) -> None:
-    """Run a command such as DEL separately in each group, because release 0.1 has no transactions."""
-    name, requests = words[0].lower(), split_by_key(words, connection.port.slot_map)
-    if all(group for group, _ in requests):
-        connection.fan_out(
-            requests, write=True, then=lambda each: connection.reply(merge_replies(name, each))
-        )
-    else:
-        connection.reply(error(SLOT_UNSERVED))

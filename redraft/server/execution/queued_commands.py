@@ -47,7 +47,6 @@ from redraft.commands.errors import (
     several_groups,
     wrong_arity,
 )
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.generic.database_commands import flushes_database_0
 from redraft.commands.reply import NULL_ARRAY, OK, array, array_head
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, OBJECT, ids_of, reads_usage
@@ -90,7 +89,6 @@ _NOT_QUEUED: Final = ids_of(lambda command: command.never_queued)
 _DENIED_ON_OOM: Final = ids_of(lambda command: command.denied_on_oom)
 _WRITES: Final = ids_of(lambda command: command.kind is CommandKind.WRITE)
 _ON_ALL_KEYS: Final = ids_of(lambda command: command.all_groups)
-_LOCKING: Final = _WRITES | _ON_ALL_KEYS
 _NUMBER, _DENIAL = attrgetter("number"), attrgetter("denial")
 _HELLO, _SCRIPT, _FUNCTION = (COMMAND_IDS[name] for name in (b"hello", b"script", b"function"))
 _INFO: Final = COMMAND_IDS[b"info"]
@@ -225,11 +223,10 @@ def _group_of(connection: Session, command: ScannedCommand) -> int | bytes:
         return 0
     write = row.kind is CommandKind.WRITE
     if not row.all_groups:
-        may_split = connection.writes_several_groups if write else port.splits_commands
-        if command.group == SEVERAL and may_split:
+        if command.group == SEVERAL and port.splits_commands:
             return SEVERAL
         return connection.route(command.slot, command.group, write=write)
-    if connection.writes_several_groups and len(port.leaders.all_groups) > 1:
+    if port.splits_commands and len(port.leaders.all_groups) > 1:
         return SEVERAL
     if write and port.role != "master":
         return error(READ_ONLY)
@@ -298,9 +295,7 @@ def _group_of_exec(
         len(remote) < len(queue.commands) and numbers.isdisjoint(_ON_ALL_KEYS) and bool(_inner_times(queue))
     )
     queue.runs_as_script = not numbers.isdisjoint(script_calls.CALLS) or (
-        needs_steps
-        and connection.front.node.semantics >= CROSS_GROUP_TRANSACTIONS
-        and (port.splits_commands or len(slots) == len(groups) == 1)
+        needs_steps and (port.splits_commands or len(slots) == len(groups) == 1)
     )
     if not (queue.runs_as_script or len(groups) > 1 or SEVERAL in groups):
         if port.cluster_enabled and len(slots) > 1:
@@ -311,12 +306,9 @@ def _group_of_exec(
         return error(exec_aborted(too_much_memory(bytes_max)))
     if queue.runs_as_script:
         return SCRIPTS
-    locks = watched or not numbers.isdisjoint(_LOCKING)
-    is_allowed = connection.writes_several_groups if locks else port.splits_commands
-    if not is_allowed:
+    if not port.splits_commands:
         return error(CROSSSLOT)
-    may_run_as_script = connection.writes_several_groups and numbers.isdisjoint(_ON_ALL_KEYS)
-    queue.runs_as_script = may_run_as_script and _is_stamped(connection, queue)
+    queue.runs_as_script = numbers.isdisjoint(_ON_ALL_KEYS) and _is_stamped(connection, queue)
     return SCRIPTS if queue.runs_as_script else JOINED
 
 

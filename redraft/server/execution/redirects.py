@@ -36,7 +36,6 @@ from redraft.base.resp import error
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.command import CommandKind
 from redraft.commands.errors import CROSSSLOT, NOT_EXECUTED, SLOT_UNSERVED
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED, array, bulk, simple
 from redraft.commands.transaction import asks_for_position, segments_of, watched_keys, watched_of
 from redraft.node.runtime.light_task import LightTask, Pausing
@@ -51,10 +50,7 @@ from redraft.transactions.requests.folded_transactions import split_requests
 from redraft.transactions.requests.outcomes import Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.requests.plan import ClientCommand, WatchedKey
 from redraft.transactions.requests.split_commands import (
-    SPLIT_BY_KEY,
-    GroupRequest,
     merge_replies,
-    split_by_key,
     split_by_slot,
 )
 from redraft.transactions.requests.transaction import OnStamp
@@ -346,27 +342,25 @@ class _Redirection(LightTask):
 
     def _execute_in_several_groups(self, command: ClientCommand) -> Pausing[bytes]:
         """Execute a command whose keys now span several groups, and return its reply."""
-        row, words, slot_map = command.row, command.words, self._node.group_of_slot
-        has_transactions = self._node.semantics >= CROSS_GROUP_TRANSACTIONS
-        if row.name == b"redraft":  # The syntax is REDRAFT SLOTS ranges command.
-            return (yield from self._merge(words[3].lower(), split_by_slot(words, slot_map)))
-        if row.name in SPLIT_BY_KEY and not has_transactions:
-            return (yield from self._merge(row.name, split_by_key(words, slot_map)))
+        row = command.row
+        if row.name == b"redraft":
+            return (yield from self._execute_by_slot(command.words))
         if row.name == b"exec":
-            return (yield from self._exec(command)) if has_transactions else TRYAGAIN
-        if self._request.write and (row.kind is CommandKind.LOCAL or not has_transactions):
+            return (yield from self._exec(command))
+        if self._request.write and row.kind is CommandKind.LOCAL:
             return TRYAGAIN
         return (yield from self._transact([command], [])).reply
 
-    def _merge(self, name: bytes, requests: list[GroupRequest]) -> Pausing[bytes]:
-        """Send the parts of a split command to their groups without a transaction, and merge the replies."""
+    def _execute_by_slot(self, words: list[bytes]) -> Pausing[bytes]:
+        """Split `REDRAFT SLOTS ranges command` among groups without a transaction, and merge the replies."""
+        requests = split_by_slot(words, self._node.group_of_slot)
         answered: list[list[bytes]] = []
         fan_out(
             single_commands(requests, self._request.proto, write=self._request.write, client=self._request),
             self._node.submit,
             partial(self._receive, answered),
         )
-        return merge_replies(name, (yield from self._result(answered)))
+        return merge_replies(words[3].lower(), (yield from self._result(answered)))
 
     def _exec(self, command: ClientCommand) -> Pausing[bytes]:
         """Run a single-group EXEC whose keys now span several groups, and reply as one group would."""

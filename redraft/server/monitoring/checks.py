@@ -28,7 +28,6 @@ from typing import Final
 
 from redraft.base.checks import Check, StopStep, Verdict
 from redraft.base.plurals import listed
-from redraft.commands.gates import PROGRESS_REQUESTS, REACHABILITY_PROBES
 from redraft.node.control.crash_loops import describe
 from redraft.node.node import Node
 from redraft.node.peers.peer_progress import index_of
@@ -111,8 +110,6 @@ class Survey:
     def unproven_links(self, peers: Collection[int]) -> list[frozenset[int]]:
         """Return the pairs of these peers that haven't yet shown that they are linked, and ask them to."""
         reachability = self._node.reachability
-        if self._node.context.semantics < REACHABILITY_PROBES:
-            return []
         pairs = [frozenset(each) for each in combinations(sorted(peers), 2)]
         for pair in pairs:
             if pair not in self._asked_links:
@@ -275,11 +272,7 @@ class Checks:
                 return False
             raft, leader = replica.raft, route.leader
             if (
-                (
-                    leader == self._id
-                    or survey.has_answered(leader)
-                    or node.context.semantics < PROGRESS_REQUESTS
-                )
+                (leader == self._id or survey.has_answered(leader))
                 # Until an entry of the current term commits, not even the leader knows what is committed
                 # (Raft §8).
                 and raft.log.term(raft.commit_index) == raft.term
@@ -336,8 +329,7 @@ class Checks:
     def _why_not_counted(self, survey: Survey, voter: int, group: int) -> str:
         node = self._node
         if not survey.has_answered(voter):
-            is_old = node.links.link_id(voter) and not node.progress.can_ask(voter)
-            return "the cluster still works as release 0.1" if is_old else "no answer"
+            return "no answer"
         flags = node.liveness.peer(voter).flags
         if flags & (STOPPING | DISK_FULL):  # The latter also stands for a lack of open files or memory.
             return "stopping" if flags & STOPPING else "can't write"

@@ -16,8 +16,7 @@ import msgspec
 from redraft.base.address import is_ip_address
 from redraft.base.recent_log import RECENT_LOG
 from redraft.base.resp import CommandError
-from redraft.commands.errors import SYNTAX, not_upgraded
-from redraft.commands.gates import CRASH_LOOP_RECOVERY, SEVERAL_NODES_PER_CHANGE, SILENT_NODES_IN_REMOVALS
+from redraft.commands.errors import SYNTAX
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Encoded, Value
@@ -27,10 +26,9 @@ from redraft.server.sessions.handler import (
     begin_wait,
     call_groups,
     in_task,
-    require_semantics,
 )
 from redraft.server.sessions.session import Session
-from redraft.topology.founding_ranges import after_migrations, is_placeholder, with_founding_ranges
+from redraft.topology.founding_ranges import after_migrations, with_founding_ranges
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
@@ -45,10 +43,10 @@ log = logging.getLogger("redraft.server")
 @in_task
 def _remove_node(connection: Session, args: list[bytes]) -> Value:
     is_forced = len(args) > 3 and args[-1].lower() == b"force"
-    node_id, together = _parse_members(connection, args[:-1] if is_forced else args)
+    node_id, together = _parse_members(args[:-1] if is_forced else args)
     node = connection.front.node
     silent = [each.node_id for each in node.members if not node.heartbeat.contact(each.node_id).answers]
-    removal = Remove(node_id, tuple(silent) if node.semantics >= SILENT_NODES_IN_REMOVALS else (), together)
+    removal = Remove(node_id, tuple(silent), together)
     if is_forced or node.objection(removal) is not None:
         return change_topology(connection, removal)
     begin_wait(connection)
@@ -57,18 +55,16 @@ def _remove_node(connection: Session, args: list[bytes]) -> Value:
 
 @in_task
 def _drain_node(connection: Session, args: list[bytes]) -> Value:
-    node_id, together = _parse_members(connection, args)
+    node_id, together = _parse_members(args)
     return change_topology(connection, Drain(node_id, args[1].lower() == b"drain-node", together))
 
 
-def _parse_members(connection: Session, args: list[bytes]) -> tuple[int, tuple[int, ...]]:
+def _parse_members(args: list[bytes]) -> tuple[int, tuple[int, ...]]:
     """Parse a list of node ids into the first id and the rest.
 
     All the nodes are changed in one log entry, so that none of them receives another's replicas.
     """
     node_id, *together = dict.fromkeys(_parse_ids(args[2:]))
-    if together and connection.front.node.semantics < SEVERAL_NODES_PER_CHANGE:
-        raise CommandError(not_upgraded(b"redraft %b with several nodes" % args[1].lower()))
     return node_id, tuple(together)
 
 
@@ -122,12 +118,6 @@ def _merge_groups(connection: Session, args: list[bytes]) -> Value:
 @in_task
 def _drop_group(connection: Session, args: list[bytes]) -> Value:
     (group,) = _parse_ids(args[2:])
-    node = connection.front.node
-    # Until release 0.3, new nodes got no such group, and its id went to the first empty group of an operator.
-    if node.topology.gathering.home and is_placeholder(
-        node.topology, group, len(node.initial_topology.groups)
-    ):
-        return change_topology(connection, MergeGroups(group, node.topology.gathering.home))
     return change_topology(connection, DropGroup(group))
 
 
@@ -135,7 +125,6 @@ def _resume_group(connection: Session, args: list[bytes]) -> Value:
     node, (group, index), how = connection.front.node, _parse_ids(args[2:4]), args[4].upper()
     if how not in {b"RETRY", b"SKIP", b"ACCEPT-LOSS"}:
         raise CommandError(SYNTAX)
-    require_semantics(connection, CRASH_LOOP_RECOVERY, b"redraft resume-group")
     node.crash_loops.decide(group, index, skips=how != b"RETRY", accepts_loss=how == b"ACCEPT-LOSS")
     return OK
 

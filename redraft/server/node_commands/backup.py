@@ -12,13 +12,6 @@ from redraft.base.errors import ConfigError
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, semantics
 from redraft.commands.errors import LOADING
-from redraft.commands.gates import (
-    BACKUP_REQUESTS,
-    BACKUP_VERIFICATIONS,
-    FILE_BACKUPS,
-    STANDBY_CLUSTERS,
-    TIMELINES,
-)
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import send_all
 from redraft.node.runtime.scheduler import sleep, wait_until
@@ -38,7 +31,7 @@ from redraft.replica.state.stored_reads import (
 from redraft.replica.stored_scripts import LAST_BACKUP, OLD_FOLLOWER, versioned
 from redraft.replica.topology_applier import topology_request
 from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import Handler, begin_wait, call_groups, in_task, require_semantics
+from redraft.server.sessions.handler import Handler, begin_wait, call_groups, in_task
 from redraft.server.sessions.session import Session
 from redraft.storage.archive.encryption import Keys
 from redraft.storage.archive.frames import encode_entries
@@ -73,11 +66,9 @@ def _snapshot(connection: Session, args: list[bytes]) -> Value:
     """REDRAFT BACKUP-SNAPSHOT: open a stream of a group's snapshot, and reply with its index and size.
 
     The snapshot includes all acknowledged writes, so a lagging or partitioned replica can't supply a stale
-    one.  The size isn't known yet and is reported as INT64_MAX: the tool of release 0.2 reads up to the size,
-    or until a reply is empty.
+    one.  The size isn't known yet and is reported as INT64_MAX, so the tool reads until a reply is empty.
     """
     node, (name, (group,)) = connection.front.node, _arguments(args)
-    require_semantics(connection, BACKUP_REQUESTS, b"redraft backup-snapshot")
     if not node.backups.has_new_stream(name, group):
         begin_wait(connection)
         node.backups.open_stream(name, group, _read_indexes(node, [group])[group])
@@ -92,7 +83,6 @@ def _files(connection: Session, args: list[bytes]) -> Value:
     BACKUP-READ then supplies the files one after another, and BACKUP-SEND uploads one.
     """
     node, (name, (group, checks)) = connection.front.node, _arguments(args)
-    require_semantics(connection, FILE_BACKUPS, b"redraft backup-files")
     if not node.backups.has_new_stream(name, group, as_files=True):
         begin_wait(connection)
         node.backups.open_stream(name, group, _read_indexes(node, [group])[group], as_files=True)
@@ -200,23 +190,11 @@ def _checked_histories(node: NodeApi, firsts: dict[int, int], positions: _Positi
     firsts, positions = firsts.copy(), [(group, each) for group, each in positions if group in firsts]
     for group, position in positions:
         firsts[group] = min(firsts[group], position.index)
-    histories = _histories_before_switch(node, list(firsts))
-    if histories is None:
-        requests = {group: encode_fetch(NOW, HistorySince(first)) for group, first in firsts.items()}
-        answers = _fetch(node, requests)
-        histories = {group: msgspec.convert(each.found, History) for group, each in answers.items()}
+    answers = _fetch(node, {group: encode_fetch(NOW, HistorySince(first)) for group, first in firsts.items()})
+    histories = {group: msgspec.convert(each.found, History) for group, each in answers.items()}
     for group, position in positions:
         check_position(group, histories[group], position)
     return histories
-
-
-def _histories_before_switch(node: NodeApi, groups: list[int]) -> dict[int, History] | None:
-    """Return the groups' histories if the cluster has no timelines yet, or else None."""
-    if node.semantics >= TIMELINES:
-        return None
-    histories = {group: History(index) for group, index in _read_indexes(node, groups).items()}
-    apply_topology_log(node)
-    return histories if node.semantics < TIMELINES else None
 
 
 def apply_topology_log(node: NodeApi) -> None:
@@ -243,18 +221,17 @@ def _news(connection: Session, args: list[bytes]) -> Value:
     The child process of a replication stream also gets the messages published so far.  With STAMP, each group
     first logs an entry, whose timestamp tells a standby that no earlier write can follow.  With FROM, the
     given positions must lie in the groups' histories, and each index is followed by its timeline.  KNOWS
-    names the newest semantics version that the replicator can execute.  Those before 0.6 omit it.
+    names the newest semantics version that the replicator can execute.
     """
-    words, known = args[2:], semantics.RELEASE_0_5
+    words, known = args[2:], semantics.FLOOR
     if stamps := bool(words) and words[0].upper() == b"STAMP":
         words = words[1:]
         if len(words) > 1 and words[0].upper() == b"KNOWS":
             known, words = arguments.non_negative(words[1]), words[2:]
     positions = _positions(words)
     node, messages = connection.front.node, connection.front.rdb_sync.messages_for(connection)
-    require_semantics(connection, BACKUP_REQUESTS, b"redraft backup-news")
     begin_wait(connection)
-    if stamps and node.semantics >= STANDBY_CLUSTERS and max(known, node.semantics) < semantics.NEWEST:
+    if stamps and max(known, node.semantics) < semantics.NEWEST:
         _note_old_follower(node, connection.front.config.upgrade_delay_ms)
     if stamps:
         send_all(node.submit, {each.group_id: STAMP_REQUEST for each in node.groups}, write=True).result()
@@ -276,7 +253,6 @@ def _instant(connection: Session, args: list[bytes]) -> Value:
     """
     positions = _positions(args[2:])
     node, role = connection.front.node, connection.front.node.role
-    require_semantics(connection, BACKUP_REQUESTS, b"redraft backup-instant")
     begin_wait(connection)
     indexes, unix_ms = _timed_cut(connection.front.coordinator)
     if positions is None:
@@ -339,7 +315,6 @@ def _verified(connection: Session, args: list[bytes]) -> Value:
     The last call wins, so a time from a wrong clock hides failures only until the next backup.
     """
     node = connection.front.node
-    require_semantics(connection, BACKUP_VERIFICATIONS, b"redraft backup-verified")
     unix_ms = min(arguments.non_negative(args[2]), int(node.wall_ms()))
     version, _value = versioned(node.script_record(LAST_BACKUP))
     request = topology_request(StoreNewer(LAST_BACKUP, version + 1, b"%d" % unix_ms))

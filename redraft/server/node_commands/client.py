@@ -9,7 +9,6 @@ from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import SYNTAX, subcommand_syntax
-from redraft.commands.gates import SIBLING_PROCESSES
 from redraft.node.transport.client_messages import ClientCommand
 from redraft.server.clients.connection_set import ID_STEP
 from redraft.server.clients.waiting import BlockedOn
@@ -93,7 +92,7 @@ def _info(connection: Session, _args: list[bytes]) -> Value:
 def _owners(connection: Session, ids: Iterable[int] | None) -> list[int]:
     """Return the other nodes that a command covers: those that issued these client ids, or all."""
     wanted = None if ids is None else {number % ID_STEP for number in ids}
-    peers = peers_for(connection, SIBLING_PROCESSES)
+    peers = peers_for(connection)
     return [peer for peer in peers if wanted is None or peer % ID_STEP in wanted]
 
 
@@ -172,7 +171,7 @@ def _pause(connection: Session, args: list[bytes]) -> Value:
 
     connection.block(BlockedOn.PEERS)
     _begin_pause(connection.front, args)
-    ask_peers(connection, peers_for(connection, SIBLING_PROCESSES), ClientCommand(args), rest)
+    ask_peers(connection, peers_for(connection), ClientCommand(args), rest)
     pause.await_quiet()
     return OK
 
@@ -237,5 +236,5 @@ SUBCOMMANDS: dict[bytes, Handler] = {
     b"setinfo": _setinfo,
     b"setname": _setname,
     b"unblock": ClusterCommand(_unblock, _unblock_here),
-    b"unpause": on_all_nodes(lambda front, _args: front.pause.end(), since=SIBLING_PROCESSES),
+    b"unpause": on_all_nodes(lambda front, _args: front.pause.end()),
 }

@@ -10,11 +10,10 @@ from redraft.base.limits import TRACKED_PREFIXES_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.errors import SYNTAX
-from redraft.commands.gates import CHANGE_FEED
 from redraft.node.transport.client_messages import Invalidate
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.protocol.resp_encoder import OK, Members, Value
-from redraft.server.sessions.handler import Handler, Reply, in_task, reply_when, require_semantics, wait_for
+from redraft.server.sessions.handler import Handler, Reply, in_task, reply_when, wait_for
 from redraft.server.sessions.session import Session
 from redraft.server.sessions.tracking import Tracking
 
@@ -88,7 +87,6 @@ def _tracking(connection: Session, args: list[bytes]) -> Value | Reply:
     if args[2].lower() != b"on":
         raise CommandError(SYNTAX)
     _check(options, connection.tracking)
-    require_semantics(connection, CHANGE_FEED, b"client tracking")
 
     peers = front.peer_clients.peers(connection, [options.redirect]) if options.redirect else []
 

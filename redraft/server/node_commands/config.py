@@ -32,13 +32,9 @@ from redraft.base.errors import ConfigError
 from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands.acl.rules import with_password
-from redraft.commands.errors import not_upgraded, wrong_arity
+from redraft.commands.errors import wrong_arity
 from redraft.commands.gates import (
-    CLUSTER_SETTINGS,
-    NEWER_SEARCH_FEATURES,
     ONE_SERVER,
-    SIBLING_PROCESSES,
-    SPREAD_LAYOUT,
 )
 from redraft.node.runtime.scheduler import Event
 from redraft.node.transport.client_messages import ChangedSettings, SharedChanges
@@ -59,7 +55,6 @@ from redraft.server.sessions.handler import (
     on_all_nodes,
     peers_for,
     reply_when,
-    require_semantics,
     save_file,
 )
 from redraft.server.sessions.session import Services, Session
@@ -146,17 +141,11 @@ def _set(connection: Session, args: list[bytes]) -> Value | Reply:
     config = _checked(front, changes, _quoted(args[2]))
     stored = {name: getattr(config, name) for name in changes if SETTING_BY_NAME[name].cluster_wide}
     own = {name: value for name, value in changes.items() if name not in stored}
-    if not stored or not connection.may_wait or front.node.semantics < CLUSTER_SETTINGS:
+    if not stored or not connection.may_wait:
         for name in (name for name, value in stored.items() if value != getattr(front.config, name)):
-            if connection.may_wait:
-                raise CommandError(not_upgraded(b"config set " + _public(name).encode()))
             raise _failed(_public(name), "it changes the whole cluster, so it can't be part of a transaction")
         _change(connection, own, ignored)
         return OK
-    if stored.get("controller_layout") == "spread" and front.node.semantics < SPREAD_LAYOUT:
-        raise CommandError(not_upgraded(b"config set controller-layout spread"))
-    for name in stored.keys() & {"search_default_dialect", "search_timeout"}:
-        require_semantics(connection, NEWER_SEARCH_FEATURES, b"config set " + _public(name).encode())
     command = ChangeSettings(
         tuple((name, SETTING_BY_NAME[name].show(value)) for name, value in stored.items())
     )
@@ -347,7 +336,7 @@ def _rewrite(front: Services, _args: list[bytes]) -> None:
 
 SUBCOMMANDS: dict[bytes, Handler] = {
     b"get": _get,
-    b"resetstat": on_all_nodes(_resetstat, since=SIBLING_PROCESSES),
+    b"resetstat": on_all_nodes(_resetstat),
     b"rewrite": on_all_nodes(_rewrite, since=ONE_SERVER),
     b"set": _set,
 }

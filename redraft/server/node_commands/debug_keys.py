@@ -18,7 +18,6 @@ from redraft.accel.scan import key_slot
 from redraft.base.databases import prefix_of
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.errors import NO_SUCH_KEY, SLOT_UNSERVED
-from redraft.commands.gates import FIELD_EXPIRY, NUMBERED_DATABASES
 from redraft.commands.generic.keyspace_commands import parse_cursor, stored_cursor
 from redraft.commands.rdb.payload import add_footer
 from redraft.node.runtime.scheduler import Event
@@ -77,9 +76,7 @@ class KeyInspector:
     def digest(self) -> Value:
         """DEBUG DIGEST: return a digest of all keys in all databases."""
         total = _NOTHING
-        for database in range(
-            self._node.config.databases if self._node.semantics >= NUMBERED_DATABASES else 1
-        ):
+        for database in range(self._node.config.databases):
             for nth, digest in enumerate(self._digests_in(prefix_of(database))):
                 total = _add(total if nth else _mix(total, database.to_bytes(4)), digest)
         return Status(total.hex())
@@ -116,7 +113,7 @@ class KeyInspector:
         asked = {
             key: [b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields]
             for key, fields in hashes.items()
-            if fields and self._node.semantics >= FIELD_EXPIRY
+            if fields
         }
         replies = self._read([(key_slot(key), words) for key, words in asked.items()])
         return {

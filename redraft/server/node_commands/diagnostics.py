@@ -11,7 +11,7 @@ from typing import Any, Final
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.errors import subcommand_syntax
-from redraft.commands.gates import ONE_SERVER, SIBLING_PROCESSES
+from redraft.commands.gates import ONE_SERVER
 from redraft.node.transport.client_messages import Monitoring
 from redraft.server.diagnostics.command_log import CommandLog
 from redraft.server.diagnostics.latency import History
@@ -79,13 +79,11 @@ def _newest_entries(_connection: Session, args: list[bytes], parts: list[Any]) -
 
 
 COMMAND_LOG: dict[bytes, Handler] = {
-    b"get": on_all_nodes(_entries, _newest_entries, SIBLING_PROCESSES),
+    b"get": on_all_nodes(_entries, _newest_entries),
     b"len": on_all_nodes(
-        lambda front, args: len(_log(front, args).entries),
-        lambda _connection, _args, counts: sum(counts),
-        SIBLING_PROCESSES,
+        lambda front, args: len(_log(front, args).entries), lambda _connection, _args, counts: sum(counts)
     ),
-    b"reset": on_all_nodes(lambda front, args: _log(front, args).entries.clear(), since=SIBLING_PROCESSES),
+    b"reset": on_all_nodes(lambda front, args: _log(front, args).entries.clear()),
 }
 """The subcommands of COMMANDLOG and of SLOWLOG."""
 

@@ -17,7 +17,6 @@ from redraft.base.resp import CommandError, error
 from redraft.commands import arguments
 from redraft.commands.arguments import timeout_in_milliseconds
 from redraft.commands.errors import NOT_BETWEEN, SYNTAX
-from redraft.commands.gates import MORE_SIBLING_COMMANDS, PROGRESS_REQUESTS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime import scheduler
 from redraft.node.runtime.questions import send_all
@@ -53,7 +52,7 @@ def _wait_for_replicas(
     """
     front, node = connection.front, connection.front.node
     certain = node.quorum_size - 1
-    if wanted <= certain or not connection.may_wait or node.semantics < PROGRESS_REQUESTS:
+    if wanted <= certain or not connection.may_wait:
         return reply(certain)
     end_ms = node.now_ms() + (timeout_ms or inf)
     if timeout_ms:
@@ -153,7 +152,7 @@ def _save(connection: Session, args: list[bytes]) -> Value | Reply:
     front, questions = connection.front, connection.front.node.questions
     _refuse_second_save(front)
     own = _begin_save(front, args, with_all_nodes=not connection.port.cluster_enabled)
-    begun = [own, *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]
+    begun = [own, *parts_of_peers(connection, args)]
     states = {each["node"]: each for each in begun}
 
     def received(results: list[Any]) -> None:
@@ -196,7 +195,7 @@ def _bgsave(connection: Session, args: list[bytes]) -> Value:
     if len(args) == 1:
         _refuse_second_save(connection.front)
     own = _bgsave_here(connection.front, args, with_all_nodes=not connection.port.cluster_enabled)
-    if not any([own, *parts_of_peers(connection, args, MORE_SIBLING_COMMANDS)]):
+    if not any([own, *parts_of_peers(connection, args)]):
         raise CommandError("ERR Background saving is currently not in progress or scheduled")
     if args[-1].lower() == b"cancel":
         return Status("Background saving cancelled")

@@ -22,7 +22,6 @@ from redraft.base.databases import split_database
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands import arguments
 from redraft.commands.errors import NO_LEADER, READ_ONLY, SLOT_UNSERVED, SYNTAX
-from redraft.commands.gates import SEARCH_INDEXES
 from redraft.commands.generic.keyspace_commands import (
     format_cursor,
     parse_cursor,
@@ -115,7 +114,7 @@ def _read_all(connection: Session, args: list[bytes]) -> Value:
     requests = _requests(connection, args, _slots(connection, is_summed=True))
     if not requests:
         return 0 if args[0].lower() == b"dbsize" else []
-    if len(requests) < 2 or not connection.writes_several_groups:
+    if len(requests) < 2 or not connection.port.splits_commands:
         return Encoded(merge_replies(args[0].lower(), ask_groups(connection, requests, write=False)))
     return Encoded(_at_one_instant(connection, args))
 
@@ -134,7 +133,7 @@ def swapdb(connection: Session, args: list[bytes]) -> Value:
 @in_task
 def flush(connection: Session, args: list[bytes]) -> Value:
     """FLUSHALL and FLUSHDB.  As in Redis, the search indexes are dropped with the keys of database 0."""
-    if split_database(args)[0] or connection.front.node.semantics < SEARCH_INDEXES:
+    if split_database(args)[0]:
         return Encoded(_write_all(connection, args))
     catalog = connection.front.index_catalog
     begin_wait(connection)
@@ -147,11 +146,10 @@ def flush(connection: Session, args: list[bytes]) -> Value:
 
 def drop_indexes(connection: Session, version: float = inf) -> bytes:
     """Drop the search indexes after a flush in a transaction or a script.  Return OK or an error reply."""
-    if connection.front.node.semantics >= SEARCH_INDEXES:
-        try:
-            connection.front.index_catalog.drop_all(version)
-        except CommandError as failure:
-            return failure.reply
+    try:
+        connection.front.index_catalog.drop_all(version)
+    except CommandError as failure:
+        return failure.reply
     return OK
 
 
@@ -166,7 +164,7 @@ def _are_all_keys_gone(connection: Session) -> bool:
 
 def _write_all(connection: Session, args: list[bytes]) -> bytes:
     """Execute a write in all groups in scope, as one transaction if there are several."""
-    if len(_scope(connection, write=True)) > 1 and connection.writes_several_groups:
+    if len(_scope(connection, write=True)) > 1 and connection.port.splits_commands:
         command = ClientCommand(encode_request(args), connection.proto)
         outcome: Outcome = wait_for(
             connection, BlockedOn.GROUPS, partial(connection.front.coordinator.execute, [command])
@@ -197,7 +195,7 @@ def _randomkey(connection: Session, args: list[bytes]) -> Value:
         [reply] = call_groups(connection, [requests[chosen]], write=False)
         if reply not in NIL:
             return Encoded(reply)
-    if len(requests) < 2 or not connection.writes_several_groups:
+    if len(requests) < 2 or not connection.port.splits_commands:
         return None
     return None if (reply := _at_one_instant(connection, args)) in NIL else Encoded(reply)
 
@@ -328,7 +326,7 @@ def _scan(
             found += split_request(names)
         slot = parse_cursor(following)[0]
         if only_slot is not None and (following == b"0" or slot != only_slot):
-            return _scan_reply(connection, b"0", [each for each in found if key_slot(each) == only_slot])
+            return _scan_reply(b"0", [each for each in found if key_slot(each) == only_slot])
         end = SLOTS if following == b"0" else slot
         scan = scan._replace(done=scan.done | (1 << end) - (1 << first))
         cursor = advance(None if following == b"0" else following)
@@ -342,12 +340,11 @@ def _scan(
         rewinds = cursor == b"0"
         cursor = format_cursor(0, 1) if rewinds else format_cursor(*parse_cursor(cursor))
         record(cursor, scan._replace(rewinds=rewinds))
-    return _scan_reply(connection, b"0" if cursor is None else cursor, found)
+    return _scan_reply(b"0" if cursor is None else cursor, found)
 
 
-def _scan_reply(connection: Session, cursor: bytes, keys: list[bytes]) -> Encoded:
-    shown = shown_cursor(*parse_cursor(cursor), connection.front.node.semantics)
-    return Encoded(array([bulk(shown), bulk_array(keys)]))
+def _scan_reply(cursor: bytes, keys: list[bytes]) -> Encoded:
+    return Encoded(array([bulk(shown_cursor(*parse_cursor(cursor))), bulk_array(keys)]))
 
 
 def _skip_unserved(cursor: bytes, group_of_slot: Sequence[int], slots: int) -> bytes | None:

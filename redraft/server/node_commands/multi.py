@@ -79,7 +79,7 @@ def _groups_of(connection: Session, keys: list[bytes]) -> dict[int, list[bytes]]
     groups: dict[int, list[bytes]] = {}
     for key in keys:
         groups.setdefault(slot_map[key_slot(key)], []).append(key)
-    if len(groups) > 1 and 0 not in groups and connection.writes_several_groups:
+    if len(groups) > 1 and 0 not in groups and port.splits_commands:
         return groups
     slots = {key_slot(key) for key in keys}
     slot = slots.pop() if len(slots) == 1 else SEVERAL
@@ -92,7 +92,7 @@ def _groups_of(connection: Session, keys: list[bytes]) -> dict[int, list[bytes]]
         watched is not None
         and watched.groups != {where}
         and not watched.is_lost(slot_map)
-        and not connection.writes_several_groups
+        and not port.splits_commands
     ):
         raise CommandError(CROSSSLOT)
     return {where: keys}

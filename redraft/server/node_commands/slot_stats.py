@@ -13,10 +13,9 @@ from redraft.accel.words import split_request
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.errors import SYNTAX, subcommand_syntax
-from redraft.commands.gates import SLOT_STATISTICS
 from redraft.commands.generic.keyspace_commands import SLOT_FIGURES, SLOT_STATS
 from redraft.server.protocol.resp_encoder import Encoded, Value
-from redraft.server.sessions.handler import call_groups, in_task, require_semantics
+from redraft.server.sessions.handler import call_groups, in_task
 from redraft.server.sessions.session import Session
 from redraft.topology.slots import SLOTS
 from redraft.transactions.requests.split_commands import for_slots, merge_replies
@@ -42,7 +41,6 @@ class _Query(NamedTuple):
 def slot_stats(connection: Session, args: list[bytes]) -> Value:
     """CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT limit] [ASC|DESC]."""
     query = _parse(args)
-    require_semantics(connection, SLOT_STATISTICS, b"cluster slot-stats")
     connection.front.refresh()
     requests = []
     for group in connection.port.scope():

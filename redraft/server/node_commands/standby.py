@@ -14,13 +14,12 @@ from redraft.base.limits import STANDBY_NAME_BYTES_MAX
 from redraft.base.resp import CommandError
 from redraft.commands import arguments, reply
 from redraft.commands.errors import ROLE_CHANGED, SYNTAX
-from redraft.commands.gates import STANDBY_CLUSTERS, STANDBY_RETIREMENT
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.stored_scripts import LOADED
 from redraft.server.node_commands.backup import cut, read_groups
 from redraft.server.protocol.resp_encoder import OK, Value
-from redraft.server.sessions.handler import begin_wait, in_task, require_semantics
+from redraft.server.sessions.handler import begin_wait, in_task
 from redraft.server.sessions.session import Session
 from redraft.topology.role import FENCED, RETIRED, ROLE_KEY, ClusterRole
 from redraft.topology.scripts import StoreNewer
@@ -33,7 +32,6 @@ _NOT_OWNER: Final = "NOTOWNER The cluster is no standby, or has another owner"
 @in_task
 def standby(connection: Session, args: list[bytes]) -> Value:
     node = connection.front.node
-    require_semantics(connection, STANDBY_CLUSTERS, b"redraft standby")
     begin_wait(connection)
     match args[2].lower(), list(map(_name, args[3:])):
         case b"state", []:
@@ -46,7 +44,7 @@ def standby(connection: Session, args: list[bytes]) -> Value:
                     "instant_ms": role.instant_ms,
                     "loading": role.is_loading,
                     "cluster_id": node.cluster.cluster_id,
-                    "last_indexes": dict(role.last_indexes) if node.semantics >= STANDBY_RETIREMENT else None,
+                    "last_indexes": dict(role.last_indexes),
                 }
             )
         case b"limits", []:
@@ -65,7 +63,6 @@ def standby(connection: Session, args: list[bytes]) -> Value:
         case b"begin", [owner, source, *previous] if owner and len(previous) <= 1:
             return _fence(connection, partial(_begun, owner, source, previous, int(node.wall_ms())))
         case b"retire", [source, *numbers] if len(numbers) % 2 == 0:
-            require_semantics(connection, STANDBY_RETIREMENT, b"redraft standby retire")
             values = list(map(arguments.non_negative, args[4:]))
             last_indexes = tuple(zip(values[::2], values[1::2], strict=True))
             return _fence(connection, partial(_retired, source, last_indexes))

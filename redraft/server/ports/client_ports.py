@@ -45,7 +45,7 @@ class Port:
     mode = "cluster"
     cluster_enabled = True
     splits_commands = False
-    """Whether a multi-key command such as DEL may span several groups."""
+    """Whether a command or a transaction may use or watch keys of several groups."""
     role = reported_role = "master"
     """ROLE, INFO and HELLO show `reported_role`, and `role` decides what the port allows."""
 

@@ -19,7 +19,7 @@ from redraft.base.databases import has_prefix, name_of, prefix_of
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
 from redraft.commands.command import Command, CommandKind, Merge
-from redraft.commands.errors import DB_OUT_OF_RANGE, NOT_INTEGER, not_upgraded
+from redraft.commands.errors import DB_OUT_OF_RANGE, NOT_INTEGER
 from redraft.commands.generic.keyspace_commands import stored_cursor
 from redraft.commands.table.all_commands import COMMANDS
 
@@ -36,7 +36,6 @@ class Databases(NamedTuple):
 
     end: int
     is_cluster_port: bool = False
-    is_upgraded: bool = True
 
     def select(self, word: bytes) -> int:
         """Parse the argument of SELECT.  Raises CommandError if the client can't use that database."""
@@ -48,8 +47,6 @@ class Databases(NamedTuple):
             raise CommandError("ERR SELECT is not allowed in cluster mode")
         if not 0 <= number < self.end:
             raise CommandError(DB_OUT_OF_RANGE)
-        if number and not self.is_upgraded:
-            raise CommandError(not_upgraded(b"select"))
         return number
 
     def find(self, word: bytes) -> int | None:

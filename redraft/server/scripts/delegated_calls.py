@@ -18,7 +18,6 @@ from msgspec import Struct, msgpack
 
 from redraft.base.limits import SCRIPT_SLICE_MS
 from redraft.commands.acl.permissions import User
-from redraft.commands.gates import PIPELINES_AS_JOBS
 from redraft.commands.reply import integer
 from redraft.commands.table.all_commands import COMMAND_IDS, reads_usage
 from redraft.node.transport.node_messages import Stamp
@@ -103,7 +102,7 @@ def _decode_caller(encoded: bytes) -> tuple[_SentCaller, User]:
     return sent, User(UserRecord(b"", selectors=sent.selectors))
 
 
-def to_send(job: Job, semantics: int) -> SentJob | None:
+def to_send(job: Job) -> SentJob | None:
     """Describe a job for the delegate, or return None if only this node can run it."""
     caller = job.caller.encode()
     if not caller or job.is_withdrawn:
@@ -113,8 +112,6 @@ def to_send(job: Job, semantics: int) -> SentJob | None:
     if any(call.failure or call.caller is not job.caller for call in job.calls):
         return None
     if any(isinstance(each, ClientCommand) and each.row.name == b"time" for each in job.commands):
-        return None
-    if semantics < PIPELINES_AS_JOBS and job.has_message:
         return None
     commands = [
         (each.request, each.proto, each.database if isinstance(each, Call) else NO_SCRIPT)

@@ -15,10 +15,8 @@ from redraft.base.databases import MARK
 from redraft.base.denial import NO_DISK_ROOM, Denial, denies_all
 from redraft.base.limits import AUDIT_ENTRY_BYTES, SCRIPT_BATCH_BYTES, SCRIPT_SLICE_MS
 from redraft.base.resp import CommandError, error
-from redraft.commands.blocking.wait_conditions import block_timeout_ms
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.errors import DISKS_WITHOUT_ROOM, FULL_INDEXES, READ_ONLY, denied
-from redraft.commands.gates import BLOCKING_IN_SCRIPTS
 from redraft.commands.generic.database_commands import flushes_database_0
 from redraft.commands.reply import OK, ONE, ZERO, bulk_array
 from redraft.commands.table import version_gate
@@ -53,8 +51,6 @@ _ALLOWED: Final = frozenset(
 A script may be rerun, so node-local commands are included only if they have no immediate side effects.
 """
 REJECTED: Final = None
-_BLOCKING: Final = frozenset(row.name for row in COMMANDS if row.blocks and row.blocks.timeout_at != 1)
-"""The blocking commands that a leader before release 0.6 refuses in a script that it runs for others."""
 
 _Rules = tuple[dict[bytes, Command], Unchecked]
 _CHECKED: Final[_Rules] = {}, unchecked(())
@@ -71,7 +67,6 @@ def _plain(version: int, may_write: bool) -> _Rules:
         row
         for row in COMMANDS
         if row.name in _ALLOWED - ALWAYS_REWRITTEN
-        and (version >= BLOCKING_IN_SCRIPTS or row.name not in _BLOCKING)
         and (row.kind is CommandKind.READ or (may_write and row.kind is CommandKind.WRITE))
         and row.semantics <= version
         and not row.subcommands
@@ -379,12 +374,6 @@ class ScriptHost(Host[Job]):
                 raise AbortError(error(FULL_INDEXES))
         if self._is_overdrawn and command.denied_on_oom:
             raise AbortError(error(DISKS_WITHOUT_ROOM))
-        if (
-            self._node.semantics < BLOCKING_IN_SCRIPTS
-            and name in _BLOCKING
-            and block_timeout_ms(words) is not None
-        ):
-            return "ERR Scripts can call blocking commands once all nodes run release 0.6"
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
 
     def seed(self) -> int:

@@ -146,7 +146,7 @@ class ScriptRunner:
 
     def to_send(self, job: Job) -> SentJob | None:
         self.audit.pending.pop(job.caller, None)
-        return to_send(job, self.node.semantics)
+        return to_send(job)
 
     def take_effect(self, job: Job, effect: Effect, stamp: Stamp | None) -> None:
         if effect.is_message:

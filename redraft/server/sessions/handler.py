@@ -21,9 +21,9 @@ import msgspec
 from redraft.base.address import Audience
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command
-from redraft.commands.errors import NOT_IN_TRANSACTION, not_upgraded, unknown_subcommand, wrong_arity
-from redraft.commands.gates import MORE_SIBLING_COMMANDS
+from redraft.commands.errors import NOT_IN_TRANSACTION, unknown_subcommand, wrong_arity
 from redraft.commands.reply import help_text
+from redraft.commands.semantics import FLOOR
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME, find_row
 from redraft.commands.table.unsupported import with_reason
 from redraft.node.hosting.jobs import run_job
@@ -148,12 +148,6 @@ def call_groups(connection: Session, requests: Sequence[tuple[int, bytes]], *, w
     return replies
 
 
-def require_semantics(connection: Session, version: int, what: bytes) -> None:
-    """Raise CommandError unless all nodes have been upgraded to a semantics version."""
-    if connection.front.node.semantics < version:
-        raise CommandError(not_upgraded(what))
-
-
 def reply_when(
     connection: Session,
     reason: BlockedOn,
@@ -207,7 +201,7 @@ class ClusterCommand(msgspec.Struct, frozen=True):
 def on_all_nodes(
     part: Part,
     join: Callable[[Session, list[bytes], list[Any]], Value | Reply] = lambda _connection, _args, _parts: OK,
-    since: int = MORE_SIBLING_COMMANDS,
+    since: int = FLOOR,
 ) -> ClusterCommand:
     """Return the handler of a command that every node executes in the same way, from version `since` on.
 
@@ -222,13 +216,13 @@ def on_all_nodes(
     return ClusterCommand(execute, part)
 
 
-def peers_for(connection: Session, since: int) -> Collection[int]:
+def peers_for(connection: Session, since: int = FLOOR) -> Collection[int]:
     """Return the other nodes that a client's command covers, if they know it since version `since`."""
     node = connection.front.node
     return () if connection.port.cluster_enabled or node.semantics < since else node.peers
 
 
-def parts_of_peers(connection: Session, args: list[bytes], since: int) -> list[Any]:
+def parts_of_peers(connection: Session, args: list[bytes], since: int = FLOOR) -> list[Any]:
     """Have the other nodes that a command covers execute their parts, and return the results."""
     results = ask_peers(connection, peers_for(connection, since), ClientCommand(args))
     return [each if isinstance(each, int) else msgspec.msgpack.decode(each) for each in results]

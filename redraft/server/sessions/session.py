@@ -18,7 +18,6 @@ from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.acl.permissions import User
 from redraft.commands.errors import ARGUMENT_TOO_LONG
-from redraft.commands.gates import NUMBERED_DATABASES, ORDERED_MESSAGES
 from redraft.commands.generic.dialects import Dialect
 from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
@@ -248,10 +247,7 @@ class Session(Connection):
     @property
     def databases(self) -> Databases:
         """The databases that the client may select."""
-        clients = self.clients
-        return Databases(
-            clients.config.databases, self.port.cluster_enabled, clients.node.semantics >= NUMBERED_DATABASES
-        )
+        return Databases(self.clients.config.databases, self.port.cluster_enabled)
 
     def fan_out(
         self, requests: Sequence[tuple[int, bytes]], *, write: bool, then: Callable[[list[bytes]], None]
@@ -277,11 +273,11 @@ class Session(Connection):
 
     def publish(self, message: Published, stamp: Stamp | None = None, rank: int = 0) -> int:
         """Publish the client's message, and return the number of local receivers."""
-        if (stamp := stamp or self.stamp) or self.front.node.semantics >= ORDERED_MESSAGES:
-            message = Ordered(message.shard, message.channel, message.message, self.number, stamp, rank)
+        stamp = stamp or self.stamp
+        ordered = Ordered(message.shard, message.channel, message.message, self.number, stamp, rank)
         pushed = self.pushed
         at = len(pushed.ready)
-        count = self.front.publish(message, self.number)
+        count = self.front.publish(ordered, self.number)
         if pushed.own_at is None and len(pushed.ready) > at:
             pushed.own_at = at
         return count

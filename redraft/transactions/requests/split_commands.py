@@ -1,10 +1,8 @@
 """Splits commands among groups without a transaction, and merges the groups' replies.
 
-    DEL key [key ...] and the like           by key: each key goes to the group that owns its slot
-    REDRAFT SLOTS ranges DBSIZE (and so on)  by slot: a whole-keyspace command names the slots to cover
-
-A group executes REDRAFT SLOTS for exactly the named slots or refuses it, so every slot is counted once, even
-during a migration.  A part can be split again, and merged replies can be merged further.
+A whole-keyspace command names the slots to cover, as in `REDRAFT SLOTS ranges DBSIZE`.  A group executes it
+for exactly the named slots or refuses it, so every slot is counted once, even during a migration.  A part can
+be split again, and merged replies can be merged further.
 """
 
 from __future__ import annotations
@@ -13,7 +11,6 @@ import random
 from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 
-from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request, error
 from redraft.commands.command import CommandKind, Merge
 from redraft.commands.errors import NOT_EXECUTED, PARTLY_EXECUTED
@@ -29,14 +26,6 @@ SPLIT_BY_KEY = frozenset(row.name for row in COMMANDS if row.divides_by_key and 
 """The names of the commands that can be executed key by key, and whose replies are then summed."""
 _MERGED_LIKE = {WRITTEN: b"dbsize", SLOT_STATS: b"keys"}
 """Maps internal commands to the public commands whose replies are merged in the same way."""
-
-
-def split_by_key(words: Sequence[bytes], group_of_slot: Sequence[int]) -> list[GroupRequest]:
-    """Split a command such as DEL or EXISTS into one command per group, with that group's keys."""
-    keys: dict[int, list[bytes]] = {}
-    for key in words[1:]:
-        keys.setdefault(group_of_slot[key_slot(key)], [words[0]]).append(key)
-    return [(group, encode_request(some)) for group, some in keys.items()]
 
 
 def for_slots(ranges: Iterable[tuple[int, int]], words: Sequence[bytes]) -> bytes:
