@@ -26,13 +26,7 @@ from typing import Any
 from redraft.base.limits import TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.base.wiring import unwired
-from redraft.commands.errors import CROSSSLOT, TRANSACTION_TOO_LARGE
-from redraft.commands.gates import (
-    CROSS_GROUP_TRANSACTIONS,
-    DELEGATION,
-    SEQUENCER,
-    SHARED_LOOKUPS,
-)
+from redraft.commands.errors import TRANSACTION_TOO_LARGE
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import Delegate
 from redraft.replica.request import Request
@@ -285,9 +279,7 @@ class Coordinator:
         elif plan is None or any(each.row.has_patterns for each in read.commands):
             # SORT with patterns needs a workspace too, because only named keys can be watched.
             self._start_on_workspace(read)
-        elif node.semantics >= CROSS_GROUP_TRANSACTIONS and (
-            read.waits_for_locks or any(each.row.all_groups for each in read.commands)
-        ):
+        elif read.waits_for_locks or any(each.row.all_groups for each in read.commands):
             node.scheduler.spawn(self._try_read, single_reads.read_locked, read)
         else:
             node.scheduler.spawn(self._try_read, single_reads.read, read)
@@ -296,7 +288,6 @@ class Coordinator:
         """Reads are cheap to repeat, so even those of contended keys first try where they are."""
         if (
             read.conflicts < WRITE_TRIES
-            or self.node.semantics < SEQUENCER
             or not ways.fits_sequencer(self.node, read)
             or any(mixed_writes.has_unlike_operations(self.quorums, read))
         ):
@@ -308,7 +299,7 @@ class Coordinator:
     def _lookup_queue_of(self, read: Transaction) -> tuple[int, frozenset[int]] | None:
         """Return the RESP version and any quorums of a light read's batch, or None if it runs alone."""
         assert read.plan is not None
-        if read.conflicts >= lookups.LOOKUP_TRIES or self.node.semantics < SHARED_LOOKUPS:
+        if read.conflicts >= lookups.LOOKUP_TRIES:
             return None
         needed = self.quorums.of_groups(read.branches)
         if read.sharing < Sharing.SAME_QUORUMS:
@@ -330,8 +321,6 @@ class Coordinator:
     def _start_on_workspace(self, transaction: Transaction) -> None:
         if isinstance(transaction, BundleTransaction):  # A workspace can't execute a bundle.
             transaction.fall_apart()
-        elif self.node.semantics < CROSS_GROUP_TRANSACTIONS:
-            transaction.then(Failed(error(CROSSSLOT)))
         else:
             self._on_workspace.add([transaction])
 
@@ -341,7 +330,7 @@ class Coordinator:
         """Queue the jobs that a peer has sent under its session with a group, or decline them."""
         delegation = Delegation(self.node, peer, group, message)
         payload = delegation.payload
-        if self.node.semantics < DELEGATION or not self.node.gateways[group].writes.admits_jobs_of(peer):
+        if not self.node.gateways[group].writes.admits_jobs_of(peer):
             delegation.decline()
             return
         self.contended.add(payload.contended)

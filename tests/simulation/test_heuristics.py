@@ -21,6 +21,7 @@ from typing import NamedTuple
 import pytest
 
 from redraft.accel.multiplexer import Role
+from redraft.accel.scan import key_slot
 from redraft.node.node_api import NodeApi
 from redraft.node.requests import batch_delay, holds, latches
 from redraft.node.requests.barriers import Barrier
@@ -45,7 +46,9 @@ from redraft.transactions.commit.lock_waits import LockWaits
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.divided import ways, writes
-from redraft.transactions.jobs import batch, contention, job_queues
+from redraft.transactions.divided.ways import Way
+from redraft.transactions.jobs import batch, contention
+from redraft.transactions.jobs.job_queues import JobQueues
 from redraft.transactions.reads import lookups
 from redraft.transactions.reads.lookups import Lookups
 from redraft.transactions.requests import delegation
@@ -146,6 +149,38 @@ def no_fetching_scripts() -> AbstractContextManager[object]:
     return replaced(ScriptCosts, note=lambda *given, **found: note(*given, **found | {"has_fetched": False}))
 
 
+def no_mixed_writes() -> AbstractContextManager[object]:
+    best_way = ways._best_way
+
+    def unmixed_way(*arguments):
+        way = best_way(*arguments)
+        return Way.BY_QUORUMS if way in {Way.OPTIMISTIC, Way.QUEUED} else way
+
+    return replaced(ways, _best_way=unmixed_way)
+
+
+def no_mixed_jobs() -> AbstractContextManager[object]:
+    queue_of = JobQueues._queue_of
+
+    def by_quorums(queues, jobs, keys):
+        jobs[0].sharing = Sharing.SAME_QUORUMS
+        return queue_of(queues, jobs, keys)
+
+    return replaced(JobQueues, _queue_of=by_quorums)
+
+
+def no_sequencer() -> AbstractContextManager[object]:
+    """Send contended jobs to the leader of their lowest group."""
+    destination_of = delegation.destination_of
+
+    def to_lowest_group(node, keys, **options):
+        lowest = min((node.group_of_slot[key_slot(key)] for key in keys), default=0)
+        with replaced(delegation, sequencer_group=lambda _node: lowest):
+            return destination_of(node, keys, **options)
+
+    return replaced(delegation, destination_of=to_lowest_group)
+
+
 def crowded(command: str, keys: int, clients: int) -> Load:
     """Three nodes use random pairs of a few keys, in groups with different voters."""
     rng = Random(1)
@@ -156,7 +191,6 @@ def crowded(command: str, keys: int, clients: int) -> Load:
 
 
 NO_DELEGATION = returning(delegation, "is_possible", False)
-UNMIXED = setting(ways, MIXED_WRITES=inf)
 
 INCR_2 = "INCR count{2}"
 MULTI_2 = "MULTI; INCR count{1}; INCR count{2}; EXEC"
@@ -301,7 +335,7 @@ HEURISTICS = {
         1.1,
     ),
     "mixed-jobs": Heuristic(
-        setting(job_queues, MIXED_WRITES=inf),
+        no_mixed_jobs,
         on_six_nodes(tuple(BOTH + "a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
         "calls",
         1.3,
@@ -357,7 +391,7 @@ HEURISTICS = {
         1.3,
     ),
     "mixed-writes": Heuristic(
-        UNMIXED,
+        no_mixed_writes,
         SCATTERED_DELETES._replace(profiled=(6,), pause_us=0, measured_rounds=15),
         "calls",
         1.3,
@@ -376,7 +410,7 @@ HEURISTICS = {
         setting(steps, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
     ),
     "sequencer": Heuristic(
-        setting(delegation, SEQUENCER=inf),
+        no_sequencer,
         crowded(BOTH, 1, 4)._replace(nodes=(1, 2, 3, 4, 5, 6), warm_up_rounds=100),
         "rounds",
         1.3,

@@ -13,7 +13,6 @@ from redraft.accel.words import split_request
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LARGE
 from redraft.commands.reply import OK, REFUSED, bulk
-from redraft.commands.semantics import RELEASE_0_5, RELEASE_0_6
 from redraft.node.chores import RECOVERY_MS
 from redraft.node.runtime.questions import Answer, Round
 from redraft.replica.request import Request
@@ -22,7 +21,6 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.simulation.world.stand_ins import bare_coordinator
 from redraft.storage.keyspace.group_votes import Branch, Phase
 from redraft.topology.records import MigrationRecord
-from redraft.topology.slots import encode_ranges
 from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
 from redraft.transactions.commit.protocol import Branches, Commit, Replies
 from redraft.transactions.commit.recovery import ABANDONED_MS, SLOW_MS
@@ -453,15 +451,3 @@ def test_transaction_is_committed_although_all_disks_fill_up_after_the_votes() -
     assert run.result == {group: [b":1\r\n"] for group in groups}
     assert cluster.run(1000, until=lambda: not node.replicas[1].applier.keyspace.transactions.votes)
     assert not any(request.replies == [b":1\r\n"] for request in others)
-
-
-@pytest.mark.parametrize("semantics", [RELEASE_0_5, RELEASE_0_6])
-def test_slots_are_locked_as_ranges_only_if_all_nodes_read_them(semantics: int) -> None:
-    node = FakeNode()
-    node.semantics = semantics
-    whole = Branch([], [], [], whole_slots=True, ranges=encode_ranges([(0, 2)]))
-    encoded = Commit(bare_coordinator(node).steps, Retries(node, 1))._encoded([whole])
-    listed = Branch([0, 1, 2], [], [], whole_slots=True)
-    assert msgspec.msgpack.decode(encoded, type=list[Branch]) == [
-        listed if semantics == RELEASE_0_5 else whole
-    ]

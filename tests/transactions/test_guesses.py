@@ -12,7 +12,6 @@ import pytest
 
 from redraft.commands.context import Context
 from redraft.commands.generic import keyspace_commands
-from redraft.commands.semantics import RELEASE_0_6
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.jobs.attempt import Attempt
@@ -216,12 +215,6 @@ def test_key_expires_by_the_clock_of_its_own_group(site, monkeypatch, skew_ms):
     expiry = "'px', 100" if skew_ms > 0 else f"'pxat', '{site.node.unix_ms - 100}'"
     run_all(site, [f"redis.call('set', 'c', 1, {expiry})"])
     assert site.client().ask("PTTL", "c") == b":100\r\n"
-
-
-def test_nothing_is_guessed_beside_nodes_of_release_0_6(site):
-    site.node.semantics, site.node.submitted = RELEASE_0_6, []
-    assert run_all(site, ["return redis.call('incr', 'a')"]) == [b":2\r\n"]
-    assert not any(b"Gather" in data for _group, data, _count, _write in site.node.submitted)
 
 
 @checks(transaction_rules.TIME_FOLLOWS_READS)

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from redraft.base.resp import split_replies
-from redraft.commands.semantics import NEWEST, RELEASE_0_7
+from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.replica.proposals import CLUSTERDOWN, TIMEOUT
 from redraft.transactions.batching.quorums import Quorums
 from tests.rules import checks, transaction_rules
@@ -44,7 +44,7 @@ def test_lost_group_holds_only_the_keys_that_were_used_with_it(seed, monkeypatch
     with Site(
         notify_keyspace_events=rng.choice(("", "", "KA")), ordered_pipelines=rng.random() < 0.2
     ) as site:
-        site.node.semantics = rng.choice((NEWEST, NEWEST, NEWEST, RELEASE_0_7))
+        site.node.semantics = rng.choice((NEWEST, NEWEST, NEWEST, FLOOR))
         if seed % 3 == 0:
             del site.node.replicas[1]
         if rng.random() < 0.3:

@@ -15,7 +15,6 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.node import Node
 from redraft.node.runtime.context import NoClients
 from redraft.replica.request import Request
@@ -73,7 +72,6 @@ class Run:
         self.rng = random.Random(seed)
         self.cluster = ClusterWithClients(size=3, groups=3, seed=seed)
         self.cluster.elect()
-        self.wait(lambda: all(node.api.semantics >= RELEASE_0_2 for node in self.nodes.values()))
         group_of_slot = self.nodes[1].api.group_of_slot
         names = [b"list:%d" % number for number in range(50)]
         self.lists = [

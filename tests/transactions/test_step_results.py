@@ -3,7 +3,7 @@
 import pytest
 
 from redraft.base.resp import error
-from redraft.commands.errors import NO_LEADER, NO_QUORUM, OVER_MEMORY, unknown_subcommand
+from redraft.commands.errors import NO_LEADER, NO_QUORUM, OVER_MEMORY
 from redraft.commands.reply import OK, REFUSED, bulk
 from redraft.node.runtime.questions import Answer
 from redraft.replica.proposals import FENCED, MISCONF
@@ -19,7 +19,6 @@ REPLIES = {
     Result.CONFLICT: [CHANGED, UNMET],
     Result.RESERVED: [RESERVED],
     Result.REFUSED: [REFUSED],
-    Result.NOT_UPGRADED: [error(unknown_subcommand(b"redraft", b"TRANSACTION"))],
     Result.NOT_EXECUTED: [error(NO_LEADER), error(OVER_MEMORY), TRYAGAIN, MISCONF, FENCED, error(b"ERR no")],
     Result.NOT_FORWARDED: [NOT_FORWARDED],
     Result.UNKNOWN: [error(NO_QUORUM)],

@@ -85,7 +85,6 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import scaled_down
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
-from redraft.transactions.divided import ways
 from redraft.transactions.requests import delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
@@ -349,8 +348,6 @@ class Run(ABC):
                 stack.enter_context(replaced(disk_room, PLENTY_MS=0.0))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
-            if not self.shape.mixes_writes:
-                stack.enter_context(replaced(ways, MIXED_WRITES=semantics.NEWEST + 1))
             stack.enter_context(self.batch_faults.installed())
             if self.shape.delivery_ms:
                 stack.enter_context(replaced(change_delivery, PERIOD_MS=self.shape.delivery_ms))

@@ -107,14 +107,9 @@ class Branch(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     absent: tuple[bytes, ...] = ()
     """The keys that must not exist for the transaction to commit."""
     ranges: bytes = b""
-    """More slots of a branch with `whole_slots`, as encoded ranges.  They need the gate `LOCKED_RANGES`."""
+    """More slots of a branch with `whole_slots`, as encoded ranges."""
     owners: Owners | None = None
     """Set in the only branch of a mixed transaction."""
-
-    def without_ranges(self) -> Branch:
-        """Return the same branch with all its slots listed."""
-        slots = [*self.slots, *slot_set_of(self.ranges)]
-        return msgspec.structs.replace(self, slots=slots, ranges=b"") if self.ranges else self
 
 
 @lru_cache(maxsize=64)

@@ -18,7 +18,6 @@ from typing import Final
 from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
-from redraft.commands.gates import CONTENTION_NOTICES, CROSS_GROUP_TRANSACTIONS, LOCK_NOTICES
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
@@ -84,7 +83,7 @@ class LockWaits:
     def contend(self, group: int) -> None:
         """Tell all coordinators, through a group's log, that a command is waiting for its locked keys."""
         node = self._node
-        if node.semantics >= CONTENTION_NOTICES and node.now_ms() >= self._contends_at_ms.get(group, 0):
+        if node.now_ms() >= self._contends_at_ms.get(group, 0):
             self._contends_at_ms[group] = node.now_ms() + CONTENDED_MS / 2
             self._send_step(group, [b"CONTEND", b"%d" % CONTENDED_MS])
 
@@ -101,14 +100,12 @@ class LockWaits:
                 or votes.contended_until_ms > replica.applier.clock_ms
             ):
                 return True
-        return node.semantics < CONTENTION_NOTICES or node.now_ms() % BREAK_EVERY_MS < BREAK_MS
+        return node.now_ms() % BREAK_EVERY_MS < BREAK_MS
 
     def is_locked(self, group: int, slots: Collection[int], keys: Keys) -> bool:
         """Return whether a transaction has locked any of `keys`.  Without a local replica, assume so."""
         replica = self._node.replicas.get(group)
-        if replica is None:
-            return self._node.semantics >= CROSS_GROUP_TRANSACTIONS
-        return replica.transactions.locks(slots, keys)
+        return replica is None or replica.transactions.locks(slots, keys)
 
     def stalled_by(self, group: int, slots: Collection[int], keys: Keys) -> int:
         """Return a leaderless group whose unknown vote keeps any of `keys` locked, or 0 if none is known."""
@@ -225,7 +222,7 @@ class LockWaits:
         """Report the end of locks to those waiting peers that don't follow the group's log."""
         node, votes = self._node, replica.transactions
         others = set(peers).difference(replica.group.voters, (NOBODY, node.node_id))
-        for peer in sorted(others) if node.semantics >= LOCK_NOTICES else ():
+        for peer in sorted(others):
             granted = [
                 name.number
                 for name, claim in votes.claims.items()

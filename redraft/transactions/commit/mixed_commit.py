@@ -139,8 +139,7 @@ class MixedCommit:
 
     def _send_steps(self, tally: Tally) -> None:
         """Ask for lost votes, and send COMMIT to the groups that lack this tally."""
-        positions = positions_words(self._commit.positions, self._node.semantics)
-        commit = [b"COMMIT", self._word, *tally.encode(), *positions]
+        commit = [b"COMMIT", self._word, *tally.encode(), *positions_words(self._commit.positions)]
         for group in self._behind(tally):
             assert self._votes[group].result is Result.YES, "COMMIT goes only to groups that have voted yes"
             if group not in self._late:

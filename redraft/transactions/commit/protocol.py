@@ -42,7 +42,6 @@ from redraft.commands.errors import (
     SLOT_UNSERVED,
     locked_for_group,
 )
-from redraft.commands.gates import EARLY_UNLOCK, LOCKED_RANGES, PREDICTED_REPLIES
 from redraft.commands.transaction import POSITIONED, Position
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Round, send_all
@@ -84,7 +83,6 @@ VOTE_APPLIED_MS_MAX: Final = 1.0
 
 A leader sends the coordinator its commit index together with the vote, so the wait is normally short.
 """
-_WORTH_WAITING: Final = (Result.REFUSED, Result.NOT_UPGRADED)
 
 Branches = Mapping[int, Sequence[Branch]]
 """Maps each group to its parts of a transaction, with one branch per client."""
@@ -174,11 +172,6 @@ class Commit:
     def _is_voting(self) -> bool:
         return self._phase is CommitPhase.VOTING
 
-    def _encoded(self, branches: Sequence[Branch]) -> bytes:
-        if self._node.semantics < LOCKED_RANGES:
-            branches = [branch.without_ranges() for branch in branches]
-        return encode_branches(branches)
-
     # ---- locks without a vote ----
 
     def lock(self, branches: Branches) -> Replies:
@@ -188,7 +181,7 @@ class Commit:
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
         answers = self._lease(
-            {group: [b"LOCK", self._word, self._encoded(own)] for group, own in branches.items()}
+            {group: [b"LOCK", self._word, encode_branches(own)] for group, own in branches.items()}
         )
         if refused := other_than(answers, Result.REPLIES):
             self.release()
@@ -217,17 +210,15 @@ class Commit:
             self.take_turn(self._branches)
         while pending:
             held = list(answers.keys() - pending)
-            asked = pending if self._node.semantics >= EARLY_UNLOCK else pending[:1]
-            self.leased = held + asked
-            sent = self.steps.send_all({group: steps[group] for group in asked}, self.retries.has_priority)
+            self.leased = held + pending
+            sent = self.steps.send_all({group: steps[group] for group in pending}, self.retries.has_priority)
             answers |= (given := self._await(sent))
-            self.leased = held + sorted(set(asked).difference(groups_with(given, *_WORTH_WAITING)))
+            self.leased = held + sorted(set(pending).difference(groups_with(given, Result.REFUSED)))
             if not (refused := other_than(answers, Result.REPLIES)):
-                pending = pending[len(asked) :]
-                continue
+                break
             del pending[: pending.index(min(refused))]
             self.has_rivals = True
-            if other_than(refused, *_WORTH_WAITING):
+            if other_than(refused, Result.REFUSED):
                 break
             if len(pending) < len(steps):
                 until_ms = min(until_ms, self._node.request_clock_ms() + LOCK_WAIT_MS_MAX)
@@ -254,11 +245,6 @@ class Commit:
     def unlock(self) -> None:
         """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
         assert self._phase is CommitPhase.LOCKED
-        # Older releases lack UNLOCK, so only a vote can confirm the locks.
-        if self._node.semantics < EARLY_UNLOCK:
-            self.vote({})
-            self.commit()
-            return
         refused = other_than(self.steps.ask_all(self.leased, b"UNLOCK", self._word), Result.YES)
         self.leased = list(refused)
         self.release()
@@ -311,7 +297,7 @@ class Commit:
         if not leased:
             self._begin(branches, in_order=in_order)
         branches = {group: branches.get(group, ()) for group in (*leased, *branches)}
-        leased_mode = WRITES if frees_reads and self._node.semantics >= EARLY_UNLOCK else LOCKED
+        leased_mode = WRITES if frees_reads else LOCKED
         steps = self._begin_vote(branches, ALL if in_order or leased else SOME, leased_mode, latest_ms)
         votes = self._ask_in_order(steps) if in_order else self._ask(steps)
         if self._keeper is not None:
@@ -368,7 +354,7 @@ class Commit:
                 leased_mode if group in leased else mode,
                 groups,
                 *([b"%d" % latest_ms[group]] if latest_ms and group in latest_ms else ()),
-                self._encoded(own),
+                encode_branches(own),
             ]
             for group, own in branches.items()
         }
@@ -426,8 +412,7 @@ class Commit:
         assert self._phase is CommitPhase.DECIDED
         node, voted, replies = self._node, self.steps.lock_waits.voted, {}
         may_predict = (
-            node.semantics >= PREDICTED_REPLIES
-            and self._branches.keys() <= node.replicas.keys()
+            self._branches.keys() <= node.replicas.keys()
             and self.may_answer_early
             and all(map(is_worth_predicting, self._branches.values()))
         )
@@ -465,12 +450,7 @@ class Commit:
         """Send COMMIT, wait until all groups have executed it, and return the replies."""
         self._enter(CommitPhase.COMMITTING)
         assert self.id in self.steps.active, "recovery must leave a running attempt alone"
-        step = (
-            b"COMMIT",
-            self._word,
-            *self._left_out,
-            *positions_words(self.positions, self._node.semantics),
-        )
+        step = (b"COMMIT", self._word, *self._left_out, *positions_words(self.positions))
         sent = self.steps.send_all(dict.fromkeys(self._branches, step), author=self.author)
         self.latch.end()
         answers = decode_steps(sent.result())
@@ -554,7 +534,7 @@ class Commit:
         until_ms = math.inf
         for group in sorted(steps):
             answers |= self._ask({group: steps[group]})
-            while answers[group].result in _WORTH_WAITING and self._wait_in_queue(group, until_ms):
+            while answers[group].result is Result.REFUSED and self._wait_in_queue(group, until_ms):
                 answers |= self._ask({group: steps[group]})
             if answers[group].result is not Result.YES:
                 break

@@ -136,7 +136,7 @@ class Recovery:
             left_out = left_out_by(each.reply for each in votes.values())
             if left_out:
                 reached("recovery commits only some branches")
-            positions = positions_words(positions_in(votes), self._node.semantics)
+            positions = positions_words(positions_in(votes))
             answers = steps.ask_all(vote.groups, b"COMMIT", word, *left_out, *positions)
             pending = other_than(answers, Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
             if vote.phase is Phase.COMMITTED and not pending:
@@ -156,7 +156,7 @@ class Recovery:
             votes = {group: answers[group] for group in groups_with(answers, Result.YES, Result.NO)}
             if (tally := tally_of(vote.groups, votes)) != told:
                 told, voters = tally, tally.voters(vote.groups)
-                positions = positions_words(positions_in(votes), self._node.semantics)
+                positions = positions_words(positions_in(votes))
                 sent = steps.send_all(dict.fromkeys(voters, (b"COMMIT", word, *tally.encode(), *positions)))
             if len(answers) == len(vote.groups):
                 break

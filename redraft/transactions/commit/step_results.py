@@ -10,7 +10,6 @@ from msgspec import Struct
 
 from redraft.base.resp import error
 from redraft.commands.errors import REPLIES_TOO_LARGE
-from redraft.commands.gates import KEPT_POSITIONS
 from redraft.commands.reply import REFUSED
 from redraft.commands.transaction import Position, position_in
 from redraft.node.runtime.questions import Answer, Status
@@ -36,8 +35,6 @@ class Result(Enum):
     """A key is reserved for a blocked client."""
     REFUSED = auto()
     """The keys are locked, their slots have moved, or the group is gone."""
-    NOT_UPGRADED = auto()
-    """The group's leader doesn't know yet that all nodes support cross-group transactions."""
     NOT_EXECUTED = auto()
     """The step failed with an error, and has no effect now or later."""
     NOT_FORWARDED = auto()
@@ -48,7 +45,7 @@ class Result(Enum):
 
 LOST: Final = (Result.UNKNOWN, Result.NOT_FORWARDED)
 """The results that hide the group's reply.  The group may have locked the keys or voted yes."""
-UNFINISHED: Final = (Result.UNKNOWN, Result.NOT_EXECUTED, Result.NOT_UPGRADED)
+UNFINISHED: Final = (Result.UNKNOWN, Result.NOT_EXECUTED)
 """The results after which COMMIT must be repeated."""
 
 _RESULTS: Final = {
@@ -76,9 +73,7 @@ def result_of(answer: Answer) -> Result:
         return result
     if answer.is_done:
         return Result.YES if is_yes(answer.reply) else Result.DONE
-    if answer.status is Status.UNKNOWN:
-        return Result.UNKNOWN
-    return Result.NOT_UPGRADED if answer.has_error(b"-ERR unknown subcommand") else Result.NOT_EXECUTED
+    return Result.UNKNOWN if answer.status is Status.UNKNOWN else Result.NOT_EXECUTED
 
 
 def decode_steps(answers: Mapping[int, Answer]) -> dict[int, StepAnswer]:
@@ -99,9 +94,9 @@ def positions_in(votes: Mapping[int, StepAnswer]) -> dict[int, Position]:
     }
 
 
-def positions_words(positions: Mapping[int, Position] | None, semantics: int) -> list[bytes]:
+def positions_words(positions: Mapping[int, Position] | None) -> list[bytes]:
     """Return the last arguments of COMMIT, which tell the groups each other's positions."""
-    return [encode_positions(positions)] if positions and semantics >= KEPT_POSITIONS else []
+    return [encode_positions(positions)] if positions else []
 
 
 def tally_of(groups: Iterable[int], votes: Mapping[int, StepAnswer]) -> Tally:

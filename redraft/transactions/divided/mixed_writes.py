@@ -23,7 +23,6 @@ from operator import not_
 from redraft.base.databases import name_of
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
-from redraft.commands.gates import SEQUENCER
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.request import Authorship
@@ -213,7 +212,7 @@ class MixedWrites:
         locks = locks_on(dict.fromkeys(keys), self._node.group_of_slot)
         self._running.keep_turn()
         commit.until_ms = self._node.request_clock_ms() + steps.lock_patience_ms()
-        if self._node.semantics >= SEQUENCER and any(map(needs_all_locks, batch)):
+        if any(map(needs_all_locks, batch)):
             commit.has_rivals = history.has_rivals
             try:
                 commit.lock(locks)

@@ -15,7 +15,6 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.commands.blocking.awaited_entries import ADD, Awaited, may_remove
 from redraft.commands.blocking.wait_conditions import may_cut_in
-from redraft.commands.gates import MIXED_WRITES, SEQUENCER
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.storage.keyspace.group_votes import locks_of
@@ -99,28 +98,20 @@ def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: T
 
 
 def _best_way(node: NodeApi, contended: ContendedKeys, write: Transaction) -> Way:
-    can_lock, must_queue = node.semantics >= SEQUENCER, contended.is_crowded and not write.watched
     if write.needs_outcomes:
-        is_possible = (
-            can_lock and write.sharing < Sharing.SAME_QUORUMS and is_cheap(write) and not node.denial
-        )
+        is_possible = write.sharing < Sharing.SAME_QUORUMS and is_cheap(write) and not node.denial
         return Way.QUEUED if is_possible else Way.ALONE
+    must_queue = contended.is_crowded and not write.watched
     if write.waits_for_locks and not must_queue and fits_sequencer(node, write):
         return Way.SEQUENCED
-    if write.sharing >= Sharing.SAME_QUORUMS or write.has_priority or node.semantics < MIXED_WRITES:
-        return Way.BY_QUORUMS
-    if not can_lock and _has_lost_turns(write):
+    if write.sharing >= Sharing.SAME_QUORUMS or write.has_priority:
         return Way.BY_QUORUMS
     return Way.QUEUED if must_queue or write.waits_for_locks else Way.OPTIMISTIC
 
 
-def _has_lost_turns(write: Transaction) -> bool:
-    return write.conflicts >= 2 * WRITE_TRIES
-
-
 def needs_all_locks(write: Transaction) -> bool:
     """Return whether a queued write must not be left out, so that a turn in one group is not enough."""
-    return _has_lost_turns(write) or write.needs_outcomes
+    return write.conflicts >= 2 * WRITE_TRIES or write.needs_outcomes
 
 
 def fits_sequencer(node: NodeApi, request: Transaction) -> bool:

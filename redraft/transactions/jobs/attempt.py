@@ -26,7 +26,6 @@ from typing import Final
 from redraft.accel.words import slots_of_keys
 from redraft.base.resp import encode_request
 from redraft.commands.context import AFTER_ENTRY
-from redraft.commands.gates import PREPARE_TIME_LIMITS
 from redraft.commands.transaction import Position, position_in
 from redraft.node.peers.publications import stamp_of
 from redraft.node.requests.latches import Latch
@@ -37,7 +36,6 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.commit.protocol import Branches, Commit, locks_on
-from redraft.transactions.commit.step_results import Result, result_of
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import AbortError
@@ -178,10 +176,6 @@ class Attempt:
             keys = {group: [write.key for write in own] for group, own in writes.items()}
             self._store(workspace, writes, keys, delegated)
         else:
-            # Before release 0.4, PREPARE can't check the time.
-            if latest_ms and self._steps.node.semantics < PREPARE_TIME_LIMITS:
-                _confirm(reads)
-                latest_ms = {}
             commit = self.open_commit()
             has_all_locks = locks is not None and not any(
                 reads.unlocked(view.records) for view in views.values()
@@ -243,7 +237,7 @@ def _confirm(reads: ReadSet) -> None:
 
 def _check(answers: Iterable[Answer]) -> None:
     for answer in answers:
-        if answer.has_error() and result_of(answer) is not Result.NOT_UPGRADED:
+        if answer.has_error():
             raise AbortError(answer.reply)
         if not answer.reply.startswith(b"+OK"):
             raise ConflictError

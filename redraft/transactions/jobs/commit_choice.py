@@ -17,7 +17,6 @@ from typing import Final, Generic
 
 from msgspec import Struct
 
-from redraft.commands.gates import EARLY_UNLOCK, SEQUENCER
 from redraft.node.node_api import NodeApi
 from redraft.transactions.batching.quorums import Quorums, SharedCommit
 from redraft.transactions.jobs.attempt import Attempt
@@ -98,7 +97,7 @@ class CommitChoice(Struct, Generic[JobT]):
         if not unused or not self.quorums.are_spanned_by(used + locked):
             return
         if tries.has_relocked:
-            if not reads.unlocked(used) and self.node.semantics >= EARLY_UNLOCK:
+            if not reads.unlocked(used):
                 attempt.leaves_unused_groups = True  # The vote frees the other keys.
                 return
             tries.put_aside += locked
@@ -112,8 +111,6 @@ class CommitChoice(Struct, Generic[JobT]):
         if not self.is_shared or workspace.footprints is None or reads.locked is None or reads.leased:
             return False
         delegations = delegations_of(self.pending.jobs)
-        if (reads.locked or delegations) and self.node.semantics < SEQUENCER:
-            return False
         if any(each.payload.is_listening or not each.payload.spans_groups for each in delegations):
             return False
         return sum(bool(view.records) for view in reads.views.values()) > 1
@@ -147,7 +144,7 @@ def may_go_together(quorums: Quorums, jobs: Sequence[Job]) -> bool:
 def may_split_pipelines(node: NodeApi) -> bool:
     """Events must keep their order, and a group that lacks memory refuses even the writes that delete."""
     has_events = node.config.entry_settings.event_classes or node.change_rules.in_force.rules
-    return node.semantics >= SEQUENCER and not (has_events or node.denial)
+    return not (has_events or node.denial)
 
 
 def _keys_read(reads: GuessingReads) -> list[bytes]:

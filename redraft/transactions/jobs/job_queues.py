@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, Final, Generic, NamedTuple
 
-from redraft.commands.gates import MIXED_WRITES
 from redraft.transactions.batching.batches import Batches, RunningBatch
 from redraft.transactions.batching.quorums import groups_of
 from redraft.transactions.jobs.batch import Batch, JobContext
@@ -97,8 +96,7 @@ class JobQueues(Generic[JobT]):
             batch = SharedBatch if context.steps.may_meet_lasting_locks(groups) else Batch
             return _JobQueue(batch, job.writes, job.has_priority, min(groups, default=0))
         contended = context.contended.among(keys)
-        may_share = job.sharing < Sharing.SAME_QUORUMS and not context.steps.first_silent(groups)
-        if may_share and self._node.semantics >= MIXED_WRITES:
+        if job.sharing < Sharing.SAME_QUORUMS and not context.steps.first_silent(groups):
             if self._needs_separate_outcomes(jobs):
                 return _JobQueue(LockingBatch, job.writes, job.has_priority)
             was_sent = job.delegation is not None and job.delegation.payload.contended

@@ -28,25 +28,18 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.outcomes import AbortError, Executed
-from redraft.transactions.requests.split_commands import SPLIT_BY_KEY
 
 if TYPE_CHECKING:
     from redraft.transactions.requests.transaction import Transaction
 
 
 def read(steps: Steps, transaction: Transaction) -> Executed:
-    """Make one attempt to read from several groups without locking, waiting for any existing locks.
-
-    While some nodes don't support locks, commands such as EXISTS whose keys keep changing fall back to
-    counting in each group at a different instant.
-    """
+    """Make one attempt to read from several groups without locking, waiting for any existing locks."""
     plan = transaction.plan
     assert plan is not None
     if 0 in plan.by_group:
         raise AbortError(error(SLOT_UNSERVED))
     keys = {group: list(dict.fromkeys(own.keys)) for group, own in plan.by_group.items() if own.keys}
-    if transaction.waits_for_locks and plan.names <= SPLIT_BY_KEY:
-        keys = {}
     steps.node.latches.wait_for_commit(chain.from_iterable(keys.values()))
     indexes = _indexes(steps.node, transaction, keys)
     requests = {

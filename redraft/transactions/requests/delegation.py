@@ -31,7 +31,6 @@ from msgspec import Struct, msgpack
 from redraft.accel.words import slots_of_keys
 from redraft.base.rare_states import reached
 from redraft.commands.blocking.reserved_keys import encode_priority
-from redraft.commands.gates import DELEGATION, SEQUENCER
 from redraft.commands.reply import OK, bulk
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, Question
@@ -85,7 +84,7 @@ class Payload(Struct, array_like=True, gc=False):
     The delegate must then lead all groups, and answer after COMMIT.
     """
     session_key: bytes = b""
-    """One of the jobs' keys in the session slot.  Releases before 0.8 omit it and the next field."""
+    """One of the jobs' keys in the session slot."""
     spans_groups: bool = False
 
 
@@ -97,7 +96,7 @@ class Effect(Struct, array_like=True, gc=False):
     database: int
     is_message: bool
     rank: int = 0
-    """A message's place among those of its commit.  Releases before 0.8 omit and ignore it."""
+    """A message's place among those of its commit."""
 
 
 class Results(Struct, array_like=True, gc=False):
@@ -108,9 +107,9 @@ class Results(Struct, array_like=True, gc=False):
     contended: Sequence[bytes] = ()
     """The keys that jobs of different nodes have shared.  Receipts omit them."""
     stamp: Stamp | None = None
-    """The stamp for the messages, since release 0.8.  A receipt precedes the commit, and has an estimate."""
+    """The stamp for the messages.  A receipt precedes the commit, and has an estimate."""
     groups: Sequence[int] = ()
-    """The group of each place in an estimated stamp, with which the origin corrects it.  It is new in 0.9."""
+    """The group of each place in an estimated stamp, with which the origin corrects it."""
 
 
 _decode_payload: Final = msgpack.Decoder(Payload).decode
@@ -122,7 +121,7 @@ _decode_results: Final = msgpack.Decoder(Results).decode
 
 def is_possible(node: NodeApi) -> bool:
     """Return whether this node may delegate jobs at all."""
-    return node.semantics >= DELEGATION and not (node.role.is_standby or node.drains_writes)
+    return not (node.role.is_standby or node.drains_writes)
 
 
 def sequencer_group(node: NodeApi) -> int:
@@ -143,7 +142,7 @@ def destination_of(node: NodeApi, keys: Sequence[bytes], *, is_contended: bool) 
     """Return where jobs on these keys should go, or None if they run at this node."""
     key_of = dict(zip(map(node.group_of_slot.__getitem__, slots_of_keys(keys)), keys, strict=True))
     session_group = led_group = min(key_of, default=0)
-    if is_contended and len(key_of) > 1 and node.semantics >= SEQUENCER:
+    if is_contended and len(key_of) > 1:
         led_group = sequencer_group(node)
     gateway = node.gateways.get(session_group)
     if (
@@ -209,8 +208,7 @@ class PendingDelegation:
             return False
         if self._led is not self._session and self._session.route not in (None, self._session_route):
             return True
-        is_sequenced = self._payload.spans_groups and self._node.semantics >= SEQUENCER
-        group = sequencer_group(self._node) if is_sequenced else self._led.group_id
+        group = sequencer_group(self._node) if self._payload.spans_groups else self._led.group_id
         return bool(group) and self._node.leader_of(group) not in (0, delegate)
 
     def suspects(self) -> list[int]:

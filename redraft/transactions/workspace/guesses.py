@@ -31,7 +31,6 @@ from msgspec import Struct, field
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
 from redraft.base.limits import MIB, SCRIPT_CLOCK_LAG_MS_MAX, TRANSACTION_BYTES_MAX
-from redraft.commands.gates import GATHERED_READS
 from redraft.node.runtime.questions import Answer
 from redraft.replica.state.stored_reads import (
     WHOLE_BYTES_MAX,
@@ -122,7 +121,7 @@ class GuessingReads(ReadSet):
             self._began_ms, self.wanted = now_ms, []
         self.runs += 1
         self._resumed_ms, self._run_ms, self._is_alone = now_ms, 0.0, is_alone
-        self._may_guess = self.runs - self._free_runs <= RUNS_MAX and self._node.semantics >= GATHERED_READS
+        self._may_guess = self.runs - self._free_runs <= RUNS_MAX
         self.resume()
 
     def resume(self) -> None:
@@ -311,8 +310,7 @@ class GuessingReads(ReadSet):
 
     def _fetch_with_neighbors(self, group: int, read: Read) -> Any:
         """Wait for one answer, and keep the members that a loop would want next."""
-        may_gather = self._node.semantics >= GATHERED_READS and self._may_fetch_more()
-        if not (ahead := self._ahead_of(read, 1) if may_gather else []):
+        if not (ahead := self._ahead_of(read, 1) if self._may_fetch_more() else []):
             return super()._fetch_answer(group, *read)
         query = Gather((), (), [self._query(*each) for each in (read, *ahead)])
         found, *others = self.fetch({group: query})[0][-1]
@@ -377,9 +375,7 @@ class GuessingReads(ReadSet):
         if keys and self.locked is None and self._may_fetch_more():
             group = self.slot_map[key_slot(keys[-1])]
             keys = keys + self._by_group(self._listed.after(keys[-1])).get(group, [])
-        if keys and self._node.semantics >= GATHERED_READS:
-            return Gather(keys, self.unlocked(keys))
-        return super()._records_query(keys)
+        return Gather(keys, self.unlocked(keys)) if keys else super()._records_query(keys)
 
     def _keep(self, group: int, query: Records, found: Any) -> None:
         if not isinstance(query, Gather):

@@ -18,12 +18,9 @@ from redraft.accel.words import split_request
 from redraft.base.apply_format import SCAN_COUNT_MAX
 from redraft.base.databases import prefix_of, split_database
 from redraft.base.resp import CommandError
-from redraft.commands.gates import RANDOM_KEYS
 from redraft.commands.generic.keyspace_commands import parse_cursor, shown_cursor, stored_cursor
-from redraft.commands.reply import NIL
 from redraft.replica.state.stored_reads import NOW, ConflictError, RandomKeys, WholeKeyspace
 from redraft.storage.engine.interface import scan_position
-from redraft.storage.engine.value_record import payload
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
 from redraft.topology.slots import SLOTS
 from redraft.transactions.requests.outcomes import AbortError
@@ -63,8 +60,6 @@ class KeyspaceReads:
 
     def random_keys(self, words: list[bytes]) -> list[bytes]:
         """Return the name of a random key from each group that has any."""
-        if self._semantics < RANDOM_KEYS:
-            return [payload(reply) for reply in self.ask_all(words) if reply not in NIL]
         database = split_database(words)[0]
         if not (samples := self._samples[database]):
             self._sample_size = max(1, min(2 * self._sample_size, SAMPLE_KEYS_MAX))

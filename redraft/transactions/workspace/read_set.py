@@ -35,7 +35,6 @@ from redraft.base.apply_format import KEY_OVERHEAD_BYTES
 from redraft.base.limits import SCRIPT_CLOCK_LAG_MS_MAX, TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
-from redraft.commands.gates import LEADER_VIEWS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, send_all
 from redraft.replica import direct_reads
@@ -213,8 +212,7 @@ class ReadSet:
             return True
         if not self._may_skip_round or not group or group in self._failures:
             return False
-        time = self._node.leader_time(group)
-        if time is None or self._node.semantics < LEADER_VIEWS:
+        if (time := self._node.leader_time(group)) is None:
             return False
         self._add_view(group, direct_reads.index_of(self._replicas[group]), *time, self._node.now_ms())
         self.views[group].era = direct_reads.current_era(self._replicas[group])

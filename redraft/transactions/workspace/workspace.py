@@ -35,7 +35,6 @@ from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.blocking.wait_conditions import adds_behind, may_cut_in
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
-from redraft.commands.gates import REMOTE_KEY_USAGE
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
@@ -678,7 +677,7 @@ class WorkspaceUsage:
 
     def _recorded(self, key: bytes) -> tuple[int | None, int | None]:
         node, group = self._node, self._reads.slot_map[key_slot(key)]
-        if group in node.replicas or node.semantics < REMOTE_KEY_USAGE:
+        if group in node.replicas:
             return KeyUse(key).look_up(node.key_usage)
         node.key_usage.flush()
         seconds, frequency = self._reads.fetch({group: KeyUse(key)})[0]

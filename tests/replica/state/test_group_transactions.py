@@ -152,7 +152,7 @@ def test_whole_slots_are_locked_by_commands_on_the_whole_keyspace(group: Group, 
     """Nobody can execute anything on them, and no other transaction may have locked a key."""
     ranges = [(0, SLOTS - 1)]
     flush = Branch([], [], [for_slots(ranges, [b"FLUSHALL"])], whole_slots=True, ranges=encode_ranges(ranges))
-    flush = flush if as_ranges else flush.without_ranges()
+    flush = flush if as_ranges else Branch(list(range(SLOTS)), [], flush.requests, whole_slots=True)
     group.apply("SET", "b", "1")
     assert group.prepare(ONE, "SET a 1") == YES
     assert group.vote(TWO, ALL, flush) == REFUSED

@@ -6,12 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from redraft.accel.words import split_request
 from redraft.base.limits import SCRIPT_TRIES_MIN
 from redraft.base.resp import encode_request, error
 from redraft.commands.context import Context
 from redraft.commands.errors import INTERNAL_ERROR, KEYS_KEPT_CHANGING
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_7
 from redraft.commands.table.all_commands import ROWS
 from redraft.replica import stored_scripts
 from redraft.replica.proposals import CLUSTERDOWN
@@ -21,7 +19,6 @@ from redraft.replica.state.stored_reads import ConflictError
 from redraft.server.scripts.calls import Call
 from redraft.server.scripts.host import ScriptHost
 from redraft.transactions.commit.recovery import SLOW_MS
-from redraft.transactions.jobs import shared_batch
 from redraft.transactions.jobs.attempt import Attempt
 from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.scripting.programs import sha1hex
@@ -123,14 +120,6 @@ def test_vote_checks_the_time_of_a_script_in_several_groups(
     assert all(write for group, _data, _count, write in site.node.submitted if group)
     monkeypatch.setattr(site.node, "leader_time", lambda _group: (site.node.unix_ms - 60_000, 0, 0))
     assert client.ask("EVAL", script, "0") == b":9000\r\n"
-
-
-def test_script_begins_with_a_read_round_beside_nodes_of_release_0_2(site: Site) -> None:
-    """They do not know write sets with a time limit."""
-    site.node.semantics, site.node.submitted = RELEASE_0_2, []
-    site.client().ask("EVAL", INCREMENT, "0")
-    read, write = (data for group, data, _count, _write in site.node.submitted if group)
-    assert (split_request(read)[1], split_request(write)[2].isdigit()) == (b"FETCH", True)
 
 
 def test_script_on_a_large_key_writes_only_its_changes(site: Site) -> None:
@@ -318,14 +307,6 @@ def test_ports_of_redis_cluster_redirect_by_the_declared_keys(site: Site) -> Non
     assert primary.ask("EVAL", INCREMENT, "1", "a") == b":1\r\n"
 
 
-def test_nothing_of_scripts_is_sent_during_an_upgrade(site: Site) -> None:
-    """Older nodes could not apply it."""
-    client, site.node.semantics, site.node.submitted = site.client(), 1, []
-    for words in (("EVAL", INCREMENT, "0"), ("SCRIPT", "LOAD", INCREMENT), ("FUNCTION", "FLUSH")):
-        assert b"once the upgrade" in client.ask(*words)
-    assert not site.node.submitted
-
-
 def test_transaction_is_not_executed_without_its_script(site: Site) -> None:
     """The topology group, which has the script, does not answer."""
     client, execute = site.client(), site.node.execute
@@ -413,11 +394,3 @@ def test_rest_of_a_pipeline_follows_a_mixed_commit_that_had_its_first_jobs(site:
     monkeypatch.setattr(Run, "execute", lambda run, jobs, *rest, **how: execute(run, jobs[:4], *rest, **how))
     for client in send_counters(site, 3, 3, 3):
         client.expect(b":1\r\n:2\r\n:3\r\n")
-
-
-def test_jobs_under_locks_share_their_outcome_beside_nodes_of_release_0_7(site: Site, monkeypatch) -> None:
-    site.node.semantics = RELEASE_0_7
-    monkeypatch.setattr(shared_batch.SharedBatch, "_begins_with_locks", True)
-    monkeypatch.setattr(shared_batch, "MixedCommit", None)
-    for client in send_counters(site, 1, 1, 1):
-        client.expect(b":1\r\n")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_5
 from tests.support.server.harness import Site
 
 CALL = "return cjson.encode(redis.call(unpack(ARGV)))"
@@ -41,15 +40,3 @@ def test_wait_counts_the_replicas_that_every_write_has(site: Site) -> None:
     client = site.client()
     assert client.ask("EVAL", CALL, "0", "WAIT", "9", "0") == b"$1\r\n1\r\n"
     assert client.ask("EVAL", CALL, "0", "WAITAOF", "1", "9", "0") == b"$5\r\n[1,1]\r\n"
-
-
-def test_blocking_commands_are_refused_beside_older_nodes(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The script would otherwise fail whenever it ran at an older leader."""
-    monkeypatch.setattr(site.node, "semantics", RELEASE_0_5)
-    client = site.client()
-    for command in ("BLPOP a 0", "XREAD BLOCK 0 STREAMS a 0"):
-        assert b"once all nodes run release 0.6" in client.ask("EVAL", CALL, "0", *command.split())
-    for command in ("BLMPOP 0 1 a LEFT", "XREAD STREAMS a 0"):
-        assert client.ask("EVAL", CALL, "0", *command.split()) == b"$5\r\nfalse\r\n"

@@ -84,13 +84,10 @@ def test_monitor_sees_scripts_of_the_fast_path_and_their_commands(site: Site) ->
     assert monitor.reply().endswith(b'[0 lua] "incr" "a"\r\n')
 
 
-def test_fast_path_redirects_scripts_and_refuses_them_during_an_upgrade(site: Site) -> None:
+def test_fast_path_redirects_scripts(site: Site) -> None:
     """As a connection does."""
     client = site.client(site.front.primary_port)
     client.ask("GET", "a")
     assert client.connection.state is FAST_PATH
     assert client.ask("EVAL", INCREMENT, "2", "a", "b").startswith(b"-CROSSSLOT")
-    site.node.semantics, site.node.submitted = 1, []
-    assert b"once the upgrade" in client.ask("EVAL", INCREMENT, "1", "a")
     assert client.connection.state is FAST_PATH
-    assert not site.node.submitted
