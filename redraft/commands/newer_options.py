@@ -2,15 +2,14 @@
 
 In a log entry with an older semantics version, such an option fails as it did in that release, with an error
 that does not mention upgrades.  The client's node therefore checks for these options first, and rejects the
-command with a clear error until all nodes support them.
+command with a clear error until all nodes support them.  A row drops its `newer_options` once they are
+no newer than the floor.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
-
-from redraft.commands.semantics import RELEASE_0_3
 
 OptionFinder = Callable[[Sequence[bytes]], Iterable[bytes]]
 """A function that yields a request's arguments in option positions.  It must tolerate a wrong arity."""
@@ -22,7 +21,7 @@ class NewerOptions(NamedTuple):
     names: bytes
     """The names of the options, in lower case and separated by spaces."""
     find: OptionFinder
-    semantics: int = RELEASE_0_3
+    semantics: int
 
     def first_in(self, words: Sequence[bytes]) -> bytes | None:
         """Return the first newer option in a request, ignoring keys and values that have the same name."""

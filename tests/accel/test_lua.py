@@ -13,8 +13,6 @@ from redraft.accel.native import NATIVE
 from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
 from redraft.commands.reply import bulk
-from redraft.commands.semantics import NEWEST
-from redraft.commands.table.claims import versions
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import parse_script
@@ -78,8 +76,8 @@ def run(interpreter: Interpreter, source: str, argument: bytes = b"", proto: int
 def twins() -> Iterator[tuple[Interpreter, Interpreter]]:
     """With the libraries in C, and in Lua."""
     with (
-        closing(Interpreter(32 * MIB, versions(NEWEST))) as in_c,
-        closing(Interpreter(32 * MIB, versions(NEWEST), in_c=False)) as in_lua,
+        closing(Interpreter(32 * MIB)) as in_c,
+        closing(Interpreter(32 * MIB, in_c=False)) as in_lua,
     ):
         yield in_c, in_lua
 
@@ -154,10 +152,10 @@ def test_table_with_a_very_large_key_is_an_object(twins: tuple[Interpreter, Inte
 def test_limits_hold_in_c(source: str, reason: bytes) -> None:
     """A tree whose branches are one table is small, and its encoding is not."""
     tree = "local function tree(n) local t = n > 0 and tree(n - 1) or ('x'):rep(999) return {t, t, t} end "
-    with closing(Interpreter(4 * MIB, versions(NEWEST))) as interpreter:
+    with closing(Interpreter(4 * MIB)) as interpreter:
         assert reason in run(interpreter, tree + source)
 
 
 def test_struct_reports_errors_in_the_order_of_the_fields() -> None:
-    with closing(Interpreter(4 * MIB, versions(NEWEST))) as interpreter:
+    with closing(Interpreter(4 * MIB)) as interpreter:
         assert b"unfinished string" in run(interpreter, "struct.unpack('sq', 'a')")

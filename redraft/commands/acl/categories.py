@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from redraft.commands.semantics import NEWEST, OLDEST
+from redraft.commands.semantics import OLDEST
 from redraft.commands.table.all_commands import ROWS
-from redraft.commands.table.claims import modules
+from redraft.commands.table.claims import MODULES
 from redraft.commands.table.unsupported import reason_for
 
 _OTHER_CATEGORIES: Final = frozenset(b"@array @cms @cuckoo @tdigest @timeseries @topk".split())
-_MODULE_PREFIXES: Final = tuple(module.prefix for module in modules(NEWEST))
+_MODULE_PREFIXES: Final = tuple(module.prefix for module in MODULES)
 """Rules may name any command with a module's prefix, because Redis's modules also have internal commands."""
 
 
@@ -49,10 +49,10 @@ def commands_of(name: bytes) -> list[bytes]:
 
 
 def known_since(name: bytes) -> int:
-    """Return the semantics version of the first release in whose rules a command or `@category` is valid."""
+    """Return the semantics version that rules need to name a command or `@category`."""
     if name.startswith(b"@"):
         return min(map(known_since, commands_of(name)), default=OLDEST)
-    if name.startswith(_MODULE_PREFIXES):  # The first release with a module accepted the names of all.
-        return min(module.semantics for module in modules(NEWEST))
+    if name.startswith(_MODULE_PREFIXES):  # The previous release already accepts any such name.
+        return OLDEST
     rows = filter(None, (ROWS.get(name), ROWS.get(name.partition(b"|")[0])))
     return max((max(row.semantics, row.acl_semantics) for row in rows), default=OLDEST)

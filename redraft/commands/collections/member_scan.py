@@ -21,14 +21,12 @@ from redraft.commands.collections.collection import NAME_HASH_BYTES, Collection,
 from redraft.commands.context import Context
 from redraft.commands.errors import SYNTAX
 from redraft.commands.gates import SCAN_COUNT_LIMIT, SCAN_NAMES_ONLY
-from redraft.commands.newer_options import NewerOptions, options_from
 from redraft.commands.reply import array, bulk, bulk_array, bulk_mapping
 from redraft.storage.keyspace.budget import UNLIMITED
 
 _HASHES_END: Final[Format] = 1 << (8 * NAME_HASH_BYTES)
 _DEFAULT_COUNT: Final[Format] = 10
 _NAMES_ONLY: Final = {b"novalues": b"HSCAN", b"noscores": b"ZSCAN"}
-NAMES_ONLY_OPTIONS: Final = NewerOptions(b" ".join(_NAMES_ONLY), options_from(3, b"match count"))
 
 Shown = Callable[[Collection, list[bytes], list[bytes]], Columns]
 """A function of (collection, members, stored values) that returns the members and values to show."""

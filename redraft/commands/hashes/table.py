@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from redraft.commands import costs
-from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
 from redraft.commands.command import ONE_KEY, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.hashes import (
@@ -100,7 +99,7 @@ _COMMANDS = (
         since="2.8.0", summary="Iterates over the fields and values of a hash",
         usage="key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         complexity="O(1) per call, O(N) for all N fields",
-        tips="nondeterministic_output", handler=hash_commands.hscan, newer_options=NAMES_ONLY_OPTIONS,
+        tips="nondeterministic_output", handler=hash_commands.hscan,
     ),
     _hash(
         "hrandfield", -2, "readonly", ONE_KEY, "RO access", has_unbounded_reply=True,

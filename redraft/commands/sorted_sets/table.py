@@ -8,12 +8,10 @@ from itertools import takewhile
 
 from redraft.base.changes import KeyEvent
 from redraft.commands import costs
-from redraft.commands.arguments import multi_pop, parse_integer
-from redraft.commands.collections.member_scan import NAMES_ONLY_OPTIONS
+from redraft.commands.arguments import multi_pop
 from redraft.commands.command import ALL_BUT_LAST, FIRST, LAST, ONE_KEY, Blocking, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, single_key
-from redraft.commands.newer_options import NewerOptions
 from redraft.commands.sorted_sets import (
     range_commands,
     sorted_set,
@@ -37,16 +35,6 @@ def _zadd_events(words: Sequence[bytes], keys: Iterable[bytes]) -> list[KeyEvent
     options = takewhile(_ZADD_OPTIONS.__contains__, map(bytes.lower, words[2:]))
     event = b"zincr" if b"incr" in options else b"zadd"
     return [(event, key) for key in keys]
-
-
-def _aggregate_count(numkeys_at: int) -> NewerOptions:
-    """Declare AGGREGATE COUNT as a newer option of a command whose `numkeys` is at `numkeys_at`."""
-
-    def find(words: Sequence[bytes]) -> Sequence[bytes]:
-        keys = parse_integer(words[numkeys_at]) if len(words) > numkeys_at else None
-        return words[numkeys_at + 1 + keys :] if keys is not None and keys > 0 else ()
-
-    return NewerOptions(b"count", find)
 
 
 def _pop_of(words: Sequence[bytes]) -> bytes:
@@ -142,7 +130,7 @@ _COMMANDS = (
         since="2.8.0", summary="Iterates over the members and scores of a sorted set",
         usage="key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         complexity="O(1) per call, O(N) for all N members",
-        tips="nondeterministic_output", handler=sorted_set_commands.zscan, newer_options=NAMES_ONLY_OPTIONS,
+        tips="nondeterministic_output", handler=sorted_set_commands.zscan,
     ),
     _sorted(
         "zcount", 4, "readonly fast", ONE_KEY, "RO access",
@@ -215,13 +203,13 @@ _COMMANDS = (
         "zunion", -3, "readonly movablekeys", key_specs=_COUNTED,
         since="6.2.0", summary="Returns the union of several sorted sets",
         usage=f"numkeys key [key ...] {_WEIGHED} [WITHSCORES]", complexity=_COMBINED,
-        handler=sorted_set_operations.zunion, newer_options=_aggregate_count(1), cost=costs.SORTS,
+        handler=sorted_set_operations.zunion, cost=costs.SORTS,
     ),
     _sorted(
         "zinter", -3, "readonly movablekeys", key_specs=_COUNTED,
         since="6.2.0", summary="Returns the intersection of several sorted sets",
         usage=f"numkeys key [key ...] {_WEIGHED} [WITHSCORES]", complexity=_COMBINED,
-        handler=sorted_set_operations.zinter, newer_options=_aggregate_count(1), cost=costs.SORTS,
+        handler=sorted_set_operations.zinter, cost=costs.SORTS,
     ),
     _sorted(
         "zdiff", -3, "readonly movablekeys", key_specs=_COUNTED,
@@ -233,13 +221,13 @@ _COMMANDS = (
         "zunionstore", -4, "write denyoom movablekeys", ONE_KEY, key_specs=_STORED,
         since="2.0.0", summary="Stores the union of several sorted sets in a key",
         usage=f"destination numkeys key [key ...] {_WEIGHED}", complexity=_COMBINED,
-        handler=sorted_set_operations.zunionstore, newer_options=_aggregate_count(2), cost=costs.SORTS,
+        handler=sorted_set_operations.zunionstore, cost=costs.SORTS,
     ),
     _sorted(
         "zinterstore", -4, "write denyoom movablekeys", ONE_KEY, key_specs=_STORED,
         since="2.0.0", summary="Stores the intersection of several sorted sets in a key",
         usage=f"destination numkeys key [key ...] {_WEIGHED}", complexity=_COMBINED,
-        handler=sorted_set_operations.zinterstore, newer_options=_aggregate_count(2), cost=costs.SORTS,
+        handler=sorted_set_operations.zinterstore, cost=costs.SORTS,
     ),
     _sorted(
         "zdiffstore", -4, "write denyoom movablekeys", ONE_KEY, key_specs=_STORED,

@@ -6,7 +6,6 @@ in the handlers: their null reply tells the client's node that the request must 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from typing import Final
 
 from msgspec import Struct, field
@@ -74,15 +73,6 @@ def parse_read(args: list[bytes], now_ms: int, version: int = semantics.NEWEST) 
     if grouped and request.group is None:
         raise CommandError(b"ERR Missing GROUP option for XREADGROUP")
     return request
-
-
-def options_of(words: Sequence[bytes]) -> Iterator[bytes]:
-    """Yield the options and any `+` IDs of an XREAD or XREADGROUP, which need not be valid."""
-    at = 1
-    while at < len(words) and (option := words[at].lower()) != b"streams":
-        yield option
-        at += {b"noack": 1, b"group": 3}.get(option, 2)
-    yield from (word for word in words[(at + 1 + len(words)) // 2 :] if word == b"+")
 
 
 def _parse_idle(text: bytes) -> int:

@@ -7,10 +7,8 @@ from functools import partial
 from redraft.commands import costs
 from redraft.commands.command import ONE_KEY, Blocking, make_command
 from redraft.commands.data_type import DataType
-from redraft.commands.newer_options import NewerOptions
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.streams import (
-    add_request,
     consumer_group_commands,
     delete_commands,
     idempotence,
@@ -33,7 +31,6 @@ _BY_IDS = "O(N) where N is the number of IDs given"
 _BY_REPLY = "O(N) where N is the number of entries returned"
 _BY_DELETED = "O(N) where N is the number of entries deleted, or kept by ACKED"
 
-_NEWER_TRIM = NewerOptions(b"keepref delref acked", add_request.options_of)
 
 _XGROUP = (
     _stream(
@@ -98,7 +95,6 @@ _COMMANDS = (
         complexity="O(1), plus O(N) for trimming where N is the number of entries deleted, or kept by ACKED",
         tips="nondeterministic_output", handler=stream_commands.xadd, only_adds=True,
         rewrite=stream_edits.exact_xadd, event=stream_commands.xadd_events,
-        newer_options=_NEWER_TRIM._replace(names=_NEWER_TRIM.names + b" idmp idmpauto"),
     ),
     _stream(
         "xlen", 2, "readonly fast", ONE_KEY, "RO",
@@ -151,7 +147,6 @@ _COMMANDS = (
         "xtrim", -4, "write", ONE_KEY, "RW delete", trims=True,
         summary="Deletes the oldest entries of a stream", usage=f"key {_TRIM} {_RULE}",
         complexity=_BY_DELETED, tips="nondeterministic_output", handler=stream_commands.xtrim,
-        newer_options=_NEWER_TRIM,
     ),
     _stream(
         "xsetid", -3, "write denyoom fast", ONE_KEY, "RW update",
@@ -191,7 +186,6 @@ _COMMANDS = (
         summary="Returns the entries of streams after the given IDs; can block",
         usage="[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", complexity=_BY_REPLY,
         handler=stream_commands.xread, blocks=Blocking(STREAM, timeout_at=None),
-        newer_options=NewerOptions(b"+", read_request.options_of),
     ),
     _stream(
         "xreadgroup", -7, "write blocking movablekeys", key_specs=(read_request.XREADGROUP_KEYS,),
@@ -199,7 +193,7 @@ _COMMANDS = (
         usage="GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] "
         "STREAMS key [key ...] id [id ...]", complexity=_BY_REPLY, handler=consumer_group_commands.xreadgroup,
         blocks=Blocking(STREAM, timeout_at=None),
-        newer_options=NewerOptions(b"claim", read_request.options_of), cost=costs.REPEATS,
+        cost=costs.REPEATS,
     ),
     _stream("xgroup", -2, summary="Manages consumer groups", complexity="By subcommand", subcommands=_XGROUP),
     _stream("xinfo", -2, summary="Describes streams and their consumer groups", complexity="By subcommand",

@@ -10,7 +10,7 @@ from redraft.commands import costs
 from redraft.commands.command import ONE_KEY, Merge, make_command
 from redraft.commands.data_type import DataType
 from redraft.commands.key_specs import counted_keys, single_key
-from redraft.commands.newer_options import NewerOptions, options_from
+from redraft.commands.newer_options import options_from
 from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.strings import (
     comparisons,
@@ -68,7 +68,6 @@ _COMMANDS = (
         since="1.0.0", summary="Sets the value of a string key, whatever type the key had",
         usage=f"key value [NX|XX|{_COMPARE}] [GET] [{_EXPIRY}|KEEPTTL]", handler=string_commands.set_,
         idempotent=True, stores_at=2, keeps_expiry=_set_keeps_expiry,
-        newer_options=NewerOptions(b"ifeq ifne ifdeq ifdne", _options_of_set),
     ),
     _string(
         "incr", 2, "write denyoom fast", ONE_KEY, _UPDATE,

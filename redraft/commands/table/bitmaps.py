@@ -8,7 +8,6 @@ from functools import partial
 from redraft.commands import costs
 from redraft.commands.command import ONE_KEY, Command, Executed, Words, make_command
 from redraft.commands.key_specs import range_specs, single_key
-from redraft.commands.newer_options import NewerOptions
 from redraft.commands.strings import bitfield, bitmaps
 
 _bitmap = partial(make_command, group="bitmap", cost=costs.PLAIN)
@@ -61,7 +60,6 @@ BITMAPS: tuple[Command, ...] = (
         usage="<AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE> destkey key [key ...]",
         complexity="O(N) where N is the length of the longest value", handler=bitmaps.bitop, event=b"set",
         rewrite=_unless_newer,
-        newer_options=NewerOptions(b" ".join(bitmaps.NEWER_OPERATIONS), lambda words: words[1:2]),
         cost=costs.COPIES,
     ),
     _bitmap(

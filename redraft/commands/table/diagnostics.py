@@ -6,7 +6,6 @@ from functools import partial
 
 from redraft.base.databases import ALL_DATABASES
 from redraft.commands.command import WITH_ARGUMENTS, Command, make_command
-from redraft.commands.semantics import RELEASE_0_3
 
 _server = partial(make_command, group="server", local=True)
 _generic = partial(make_command, group="generic", local=True)
@@ -79,7 +78,7 @@ DIAGNOSTIC: tuple[Command, ...] = (
             summary="Takes snapshots of the replicas in the background",
             usage="[SCHEDULE|CANCEL]", audit=WITH_ARGUMENTS),
     _commandlog("commandlog", -2, summary="Shows commands that were slow or large, or had a large reply",
-                complexity=_BY_SUBCOMMAND, subcommands=_COMMANDLOG, acl_semantics=RELEASE_0_3),
+                complexity=_BY_SUBCOMMAND, subcommands=_COMMANDLOG),
     _server("lastsave", 1, "loading stale fast", since="1.0.0", tips="nondeterministic_output",
             summary="Returns when the nodes last finished a SAVE or BGSAVE, or started",
             categories="admin fast dangerous"),

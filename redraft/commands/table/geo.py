@@ -8,7 +8,6 @@ from redraft.commands import costs
 from redraft.commands.command import ONE_KEY, Command, make_command
 from redraft.commands.geo import geo_commands
 from redraft.commands.key_specs import KeySpec, keys_after, single_key
-from redraft.commands.newer_options import NewerOptions, options_from
 
 _geo = partial(make_command, group="geo", cost=costs.PLAIN)
 _FROM = "[FROMMEMBER member|FROMLONLAT longitude latitude]"
@@ -58,7 +57,7 @@ GEO: tuple[Command, ...] = (
         "geosearch", -7, "readonly", ONE_KEY, "RO access",
         since="6.2.0", summary="Returns the members of a geospatial index within a circle, box or polygon",
         usage=f"key {_FROM} {_BY} {_ORDER} {_WITH}", complexity=_BY_AREA, handler=geo_commands.geosearch,
-        newer_options=NewerOptions(b"bypolygon", options_from(2, b"frommember")), cost=costs.MEASURES,
+        cost=costs.MEASURES,
     ),
     _geo(
         "geosearchstore", -8, "write denyoom", (1, 2, 1), "OW update/RO access",
@@ -66,7 +65,7 @@ GEO: tuple[Command, ...] = (
         summary="Stores the members of a geospatial index within a circle, box or polygon in another key",
         usage=f"destination source {_FROM} {_BY} {_ORDER} [STOREDIST]", complexity=_BY_AREA,
         handler=geo_commands.geosearchstore,
-        newer_options=NewerOptions(b"bypolygon", options_from(3, b"frommember")), cost=costs.MEASURES,
+        cost=costs.MEASURES,
     ),
     _geo(
         "georadius", -6, "write denyoom movablekeys", ONE_KEY, key_specs=_read_or_store(6),

@@ -7,7 +7,6 @@ from functools import partial
 from redraft.commands import semantics
 from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
 from redraft.commands.key_specs import counted_keys
-from redraft.commands.semantics import RELEASE_0_3
 
 _scripting = partial(make_command, group="scripting", local=True, semantics=semantics.RELEASE_0_2)
 _function = partial(_scripting, since="7.0.0")
@@ -40,7 +39,7 @@ _SCRIPT = (
     _scripting("script|load", 3, "noscript stale", since="2.6.0", summary="Stores a script in the cluster",
                complexity="O(N)", usage="script", tips=_ALL_NODES, audit=Audit()),
     _scripting("script|show", 3, "noscript stale", since="8.0.0", usage="sha1",
-               summary="Returns the source of a stored script", acl_semantics=RELEASE_0_3),
+               summary="Returns the source of a stored script"),
 )  # fmt: skip
 
 _FUNCTION = (

@@ -10,7 +10,6 @@ from redraft.base.databases import ALL_DATABASES
 from redraft.commands import transaction
 from redraft.commands.command import WITH_ARGUMENTS, Audit, Command, make_command
 from redraft.commands.generic import keyspace_commands
-from redraft.commands.semantics import RELEASE_0_3, RELEASE_0_4, RELEASE_0_6, RELEASE_0_8, RELEASE_0_9
 
 _connection = partial(make_command, group="connection", local=True)
 _server = partial(make_command, group="server", local=True)
@@ -95,7 +94,7 @@ _FILTERS += " [MAXAGE seconds] [IDLE seconds] [SKIPME <YES|NO>]"
 
 _CLIENT = (
     _connection("client|capa", -3, _SELF + " allow_busy", since="8.0.0", usage="capability [capability ...]",
-                summary="Records the client's capabilities; has no other effect", acl_semantics=RELEASE_0_3),
+                summary="Records the client's capabilities; has no other effect"),
     _connection("client|caching", 3, _SELF, since="6.0.0",
                 summary="Sets whether the keys of the next command are tracked", usage="YES|NO",
                 runs_early=True),
@@ -121,7 +120,7 @@ _CLIENT = (
                 usage=f"ip:port|<{_FILTERS}>", audit=WITH_ARGUMENTS),
     _connection("client|list", -2, _ADMIN, since="2.4.0", summary="Lists the open connections",
                 complexity="O(N)", usage=_FILTERS, tips=_VARIES, audit=None),
-    _connection("client|maint_notifications", -3, _SELF, since="8.0.0", acl_semantics=RELEASE_0_8,
+    _connection("client|maint_notifications", -3, _SELF, since="8.0.0",
                 summary="Sets whether the client is sent to another node before this one stops",
                 usage="ON|OFF [MOVING-ENDPOINT-TYPE type]"),
     _connection("client|no-evict", 3, _ADMIN, since="7.0.0",
@@ -150,14 +149,14 @@ _REDRAFT = (
             audit=_BACKUP_START, fixed_database=ALL_DATABASES),
     _manage("redraft|backup-files", 5, _ADMIN, usage="backup group-id reads-keys",
             summary="Copies a group's store for a backup; lists its files once they are ready",
-            audit=_BACKUP_START, acl_semantics=RELEASE_0_8),
+            audit=_BACKUP_START),
     _manage("redraft|backup-send", -7, _ADMIN, usage="backup group-id index file url [recipient ...]",
             summary="Uploads a file of a store to a bucket; describes it once it is stored",
             reads_all_keys=True, audit=_BACKUP_START,
-            fixed_database=ALL_DATABASES, acl_semantics=RELEASE_0_8),
+            fixed_database=ALL_DATABASES),
     _manage("redraft|backup-check", 7, _ADMIN, usage="backup group-id index url sha256",
             summary="Reads an uploaded file back; returns whether it is intact once that is known",
-            audit=None, acl_semantics=RELEASE_0_8),
+            audit=None),
     _manage("redraft|backup-log", -6, _ADMIN, usage="backup group-id after-index last-index [index timeline]",
             summary="Returns committed entries of a group", reads_all_keys=True, audit=_BACKUP_START,
             fixed_database=ALL_DATABASES),
@@ -174,10 +173,9 @@ _REDRAFT = (
             "AT owner unix-time-ms | RETIRE source [group index ...] | PROMOTE [owner]", no_multi=True,
             audit=Audit(shown=lambda _words: (2,),
                         applies=lambda words: b"".join(words[2:3]).upper()
-                        in {b"BEGIN", b"LOADING", b"RETIRE", b"PROMOTE"}), acl_semantics=RELEASE_0_4),
+                        in {b"BEGIN", b"LOADING", b"RETIRE", b"PROMOTE"})),
     _manage("redraft|backup-verified", 3, _ADMIN, usage="unix-time-milliseconds", audit=WITH_ARGUMENTS,
-            summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True,
-            acl_semantics=RELEASE_0_4),
+            summary="Records the time of the last verified backup, for INFO and the metrics", no_multi=True),
     _manage("redraft|remove-node", -3, _ADMIN, summary="Removes one or more nodes",
             usage="node-id [node-id ...] [FORCE]", no_multi=True, audit=WITH_ARGUMENTS),
     _manage("redraft|drain-node", -3, _ADMIN,
@@ -206,12 +204,11 @@ _REDRAFT = (
             usage="from-group-id group-id", no_multi=True, audit=WITH_ARGUMENTS),
     _manage("redraft|resume-group", 5, _ADMIN, usage="group-id entry RETRY|SKIP|ACCEPT-LOSS", no_multi=True,
             summary="Lets a group that is set aside retry an entry, or skip the request that crashes it",
-            audit=WITH_ARGUMENTS, acl_semantics=RELEASE_0_4),
+            audit=WITH_ARGUMENTS),
     _manage("redraft|drop-group", 3, _ADMIN, summary="Drops a group that has no slots",
             usage="group-id", no_multi=True, audit=WITH_ARGUMENTS),
     _manage("redraft|upgrade", 3, _ADMIN, usage="HOLD|FINISH", no_multi=True, audit=WITH_ARGUMENTS,
-            summary="Postpones the switch to a new release's behavior, or makes it now",
-            acl_semantics=RELEASE_0_6),
+            summary="Postpones the switch to a new release's behavior, or makes it now"),
     _manage("redraft|defrag", -2, _ADMIN, usage="[STATUS]",
             summary="Starts shrinking this node's LMDB files and returns the progress as JSON",
             audit=Audit(applies=lambda words: len(words) == 2)),
@@ -219,11 +216,9 @@ _REDRAFT = (
             summary="Returns this node's recent log messages, without user data", audit=None),
     _manage("redraft|stopping", 3, _ADMIN, usage="ANNOUNCE|RESERVE", no_multi=True,
             summary="Announces or reserves this node's stop, and returns whether that is safe, as JSON",
-            audit=WITH_ARGUMENTS._replace(applies=lambda words: words[-1].lower() != b"announce"),
-            acl_semantics=RELEASE_0_9),
+            audit=WITH_ARGUMENTS._replace(applies=lambda words: words[-1].lower() != b"announce")),
     _manage("redraft|suggest-ip", -4, _ADMIN, usage="node-id ip [node-id ip ...]", audit=None,
-            summary="Makes this node look for others at IP addresses that DNS doesn't have yet",
-            acl_semantics=RELEASE_0_9),
+            summary="Makes this node look for others at IP addresses that DNS doesn't have yet"),
     _manage("redraft|digest", -2, "write admin noscript", usage="[group-id [group-id ...]]",
             summary="Makes every replica compute a digest of its state, for REDRAFT STATUS",
             handler=keyspace_commands.digest, no_multi=True, audit=WITH_ARGUMENTS),

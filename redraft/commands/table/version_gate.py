@@ -1,8 +1,8 @@
 """Rejects new commands and options until the cluster has reached their semantics version.
 
-`refusal` checks one request.  While the cluster is below the newest version, the fast paths run all client
-input through `screen`, and pass only suspicious requests on to the planner.  Once the upgrade is complete,
-nothing is checked.
+`refusal` checks one request.  While some command or option is too new for the cluster, the fast paths run all
+client input through `screen`, and pass only suspicious requests on to the planner.  Once the upgrade is
+complete, nothing is checked.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from redraft.accel.scan import scan_buffer_args
 from redraft.base.limits import CLIENT_READ_BYTES
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.errors import not_upgraded
-from redraft.commands.semantics import NEWEST
 from redraft.commands.table.all_commands import ROWS
 
 Screen = Callable[[bytes], bool]
@@ -45,10 +44,9 @@ def screen(version: int) -> Screen | None:
 
     The test looks at every word of a request, so it can report false positives.
     """
-    if version >= NEWEST:
+    if not (names := frozenset(_names_after(version))):
         return None
-    names = frozenset(_names_after(version))
-    longest = max(map(len, names), default=0)
+    longest = max(map(len, names))
 
     def has_newer_names(data: bytes) -> bool:
         if len(data) <= _SPLIT_BYTES_MAX:

@@ -30,7 +30,7 @@ from redraft.commands.errors import subcommand_syntax, unknown_command, wrong_ar
 from redraft.commands.gates import SENTINEL_REPLICA_PORTS
 from redraft.commands.reply import help_text
 from redraft.commands.table.all_commands import COMMANDS
-from redraft.commands.table.claims import versions
+from redraft.commands.table.claims import VERSIONS
 from redraft.node.node_api import NodeApi
 from redraft.node.peers.heartbeat import Contact
 from redraft.node.transport.keyspace_messages import ProgressReply
@@ -308,7 +308,7 @@ class SentinelPort(ClientPort):
     def _info(self, audience: Audience) -> Text:
         shown = self._describe_master(audience)
         return Text(
-            f"# Server\r\nredis_version:{versions(self._node.semantics).redis}\r\nredis_mode:sentinel\r\n\r\n"
+            f"# Server\r\nredis_version:{VERSIONS.redis}\r\nredis_mode:sentinel\r\n\r\n"
             f"# Sentinel\r\nsentinel_masters:1\r\nsentinel_tilt:0\r\nmaster0:name={shown['name']},"
             f"status={'ok' if self._answers(self._master) else 'sdown'},"
             f"address={shown['ip']}:{shown['port']},"

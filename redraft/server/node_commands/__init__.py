@@ -49,7 +49,7 @@ SUBCOMMANDS: dict[bytes, dict[bytes, Handler]] = {
     **search.SUBCOMMANDS,
     b"function": scripting.FUNCTION,
     b"latency": diagnostics.LATENCY,
-    b"module": {b"list": lambda connection, _args: module_list(connection)},
+    b"module": {b"list": lambda _connection, _args: module_list()},
     b"pubsub": pubsub.SUBCOMMANDS,
     b"redraft": sections.SUBCOMMANDS
     | keyspace.SUBCOMMANDS

@@ -14,7 +14,7 @@ from redraft.commands.errors import SYNTAX
 from redraft.commands.key_specs import KeynumSpec, KeySpec, KeywordSpec, RangeSpec
 from redraft.commands.table import usage_syntax
 from redraft.commands.table.all_commands import COMMANDS, COMMANDS_BY_NAME, ROWS
-from redraft.commands.table.claims import modules
+from redraft.commands.table.claims import MODULES
 from redraft.server.protocol.resp_encoder import Members, Status, Value
 from redraft.server.sessions.handler import Handler
 from redraft.server.sessions.session import Session
@@ -121,7 +121,7 @@ def _docs(_connection: Session, args: list[bytes]) -> Value:
     return {command.name.decode(): _documentation(command) for command in chosen}
 
 
-def _list(connection: Session, args: list[bytes]) -> Value:
+def _list(_connection: Session, args: list[bytes]) -> Value:
     if len(args) == 2:
         return Members(command.name for command in ROWS.values())
     if len(args) != 5 or args[2].lower() != b"filterby":
@@ -129,8 +129,7 @@ def _list(connection: Session, args: list[bytes]) -> Value:
     value = args[4].lower()
     match args[3].lower():
         case b"module":
-            listed = modules(connection.front.node.semantics)
-            return [name for each in listed if each.name.lower().encode() == value for name in each.commands]
+            return [name for each in MODULES if each.name.lower().encode() == value for name in each.commands]
         case b"aclcat":
             wanted = value.decode("ascii", "replace")
             return [command.name for command in ROWS.values() if wanted in command.categories]

@@ -7,7 +7,7 @@ from contextlib import suppress
 from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX, wrong_arity
-from redraft.commands.table.claims import versions
+from redraft.commands.table.claims import VERSIONS
 from redraft.server.node_commands.client import check_name
 from redraft.server.node_commands.info.server_version import hello_version, module_list
 from redraft.server.protocol.resp_encoder import OK, Status, Text, Value
@@ -52,8 +52,8 @@ def time_(connection: Session, _args: list[bytes]) -> Value:
     return [str(seconds), str(microseconds)]
 
 
-def lolwut(connection: Session, _args: list[bytes]) -> Value:
-    return Text(f"{_LOGO}\nRedis ver. {versions(connection.front.node.semantics).redis}\n")
+def lolwut(_connection: Session, _args: list[bytes]) -> Value:
+    return Text(f"{_LOGO}\nRedis ver. {VERSIONS.redis}\n")
 
 
 def select(connection: Session, args: list[bytes]) -> Value:
@@ -130,7 +130,7 @@ def hello(connection: Session, args: list[bytes]) -> Value:
         "id": connection.number,
         "mode": port.mode,
         "role": "replica" if port.reported_role == "slave" else port.reported_role,
-        "modules": module_list(connection),
+        "modules": module_list(),
         **({"availability_zone": zone} if zone else {}),
     }
 

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 
 from redraft.base.limits import INTERPRETERS_MAX, LIBRARY_LOAD_MS_MAX
 from redraft.base.resp import CommandError
-from redraft.commands.table.claims import versions
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import pause_if_due, sleep
 from redraft.topology.scripts import LibraryRecord
@@ -34,13 +33,12 @@ class Interpreters:
         self._taken += 1
         # Round the memory limit down to a power of two, because each change replaces the interpreters.
         limit = min(self._node.config.script_memory_limit, 1 << self._node.request_memory.bit_length() - 1)
-        claimed = versions(self._node.semantics)
         while self._idle:
             interpreter = self._idle.pop()
-            if interpreter.memory_bytes_max == limit and interpreter.versions == claimed:
+            if interpreter.memory_bytes_max == limit:
                 return interpreter
             interpreter.close()
-        return Interpreter(limit, claimed)
+        return Interpreter(limit)
 
     def give_back(self, interpreter: Interpreter) -> None:
         """Return an interpreter to the pool, or close it if it can't be reused."""

@@ -32,7 +32,7 @@ from redraft.accel.keepalive import KeepaliveThread
 from redraft.accel.words import split_request
 from redraft.base.limits import IDLE_INTERPRETER_BYTES_MAX, TRANSACTION_BYTES_MAX
 from redraft.base.resp import CommandError, encode_request, error
-from redraft.commands.table.claims import Versions
+from redraft.commands.table.claims import VERSIONS
 from redraft.topology.scripts import FunctionRecord
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.scripting.programs import FLAGS, Program, sha1hex, without_shebang
@@ -74,10 +74,10 @@ class Interpreter:
     _checkpoint: Callable[[], None]
     _run: Callable[..., bytes]
 
-    def __init__(self, memory_bytes_max: int, versions: Versions, *, in_c: bool = True) -> None:
+    def __init__(self, memory_bytes_max: int, *, in_c: bool = True) -> None:
         from lupa import lua51  # noqa: PLC0415 - a node that runs no script need not load it
 
-        self.memory_bytes_max, self.versions = memory_bytes_max, versions
+        self.memory_bytes_max = memory_bytes_max
         self._lua_error = lua51.LuaError
         self._lua = lua = lua51.LuaRuntime(
             encoding=None,
@@ -115,7 +115,7 @@ class Interpreter:
         library = native.library_for(lua51.__file__) if in_c else None
         limits = TRANSACTION_BYTES_MAX, WORDS_MAX, memory_bytes_max + self.memory_bytes - self._memory_used()
         self._compile, self._load, self._run = main(
-            host, *map(str.encode, versions), lua.table_from(FLAGS), library, *limits
+            host, *map(str.encode, VERSIONS), lua.table_from(FLAGS), library, *limits
         )
         self._bridge = native.take_bridge() if library else None
 

@@ -8,8 +8,6 @@ import pytest
 
 from redraft.accel.native import NATIVE
 from redraft.base.limits import MIB
-from redraft.commands.semantics import NEWEST
-from redraft.commands.table.claims import versions
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import parse_script
@@ -42,7 +40,7 @@ def run(interpreter: Interpreter, source: str, checkpoints: int = 20) -> bytes:
 @pytest.fixture
 def interpreter() -> Interpreter:
     """With little memory."""
-    return Interpreter(4 * MIB, versions(NEWEST))
+    return Interpreter(4 * MIB)
 
 
 def test_sandbox_lacks_what_reaches_outside(interpreter: Interpreter) -> None:
@@ -126,14 +124,14 @@ def test_endless_script_is_killed_whatever_it_catches(interpreter: Interpreter, 
     ],
 )
 def test_one_long_call_is_killed(source: str, in_c: bool) -> None:
-    interpreter = Interpreter(256 * MIB, versions(NEWEST), in_c=in_c)
+    interpreter = Interpreter(256 * MIB, in_c=in_c)
     assert run(interpreter, f"do end {source}") == b"-killed"
 
 
 @pytest.mark.parametrize("in_c", [True, False], ids=["C", "Lua"])
 def test_joining_numbers_beyond_the_end_of_a_list_is_killed(in_c: bool) -> None:
     """Each number is formatted before the missing item is found, which is far slower than a copy."""
-    interpreter, is_joining = Interpreter(256 * MIB, versions(NEWEST), in_c=in_c), False
+    interpreter, is_joining = Interpreter(256 * MIB, in_c=in_c), False
     left = iter(range(3))
 
     class Host:
@@ -160,7 +158,7 @@ def test_joining_numbers_beyond_the_end_of_a_list_is_killed(in_c: bool) -> None:
 )
 def test_checkpoint_soon_follows_a_costly_instruction(form: str) -> None:
     """The script is too short for the count of instructions to bring a second checkpoint."""
-    interpreter, events = Interpreter(256 * MIB, versions(NEWEST)), []
+    interpreter, events = Interpreter(256 * MIB), []
 
     class Host:
         def call(self, _proto: int, _words: list[bytes]) -> bytes:

@@ -13,8 +13,6 @@ from lupa import lua51
 
 from redraft.base.limits import MIB
 from redraft.commands.reply import bulk
-from redraft.commands.semantics import NEWEST
-from redraft.commands.table.claims import versions
 from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import parse_script
 from tests.support.campaign import seeds
@@ -79,7 +77,7 @@ return result .. show(rawget(list, -19999), rawget(list, -20000), rawget(list, 4
 @pytest.fixture(params=[True, False], ids=["C", "Lua"])
 def run(request: pytest.FixtureRequest) -> Iterator[Callable[[str], bytes]]:
     """A function that returns the reply to a script."""
-    with closing(Interpreter(32 * MIB, versions(NEWEST), in_c=request.param)) as interpreter:
+    with closing(Interpreter(32 * MIB, in_c=request.param)) as interpreter:
         interpreter.serve(cast("Any", type("Host", (), {"call": None})), lambda: None)
         yield lambda source: interpreter.run(parse_script(source.encode()), [], 0, 2, 0)
 

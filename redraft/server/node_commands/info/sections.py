@@ -25,7 +25,7 @@ from redraft.base.limits import STATUS_SLICE_GROUPS
 from redraft.base.locality import zone_of
 from redraft.base.resp import CommandError
 from redraft.commands.errors import SYNTAX
-from redraft.commands.table.claims import versions
+from redraft.commands.table.claims import VERSIONS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import pause_if_due
 from redraft.replica.stored_scripts import LAST_BACKUP, versioned
@@ -51,7 +51,7 @@ def _server(connection: Requester) -> Fields:
     uptime = int((front.now_ms - front.started_ms) / 1000)
     me = next(each for each in front.node.members if each.node_id == front.node.node_id)
     return {
-        "redis_version": versions(front.node.semantics).redis,
+        "redis_version": VERSIONS.redis,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": "0",
@@ -326,7 +326,7 @@ def info(connection: Session, args: list[bytes], *, is_in_script: bool = False) 
     return Text(
         "\r\n".join(
             f"# {title}\r\n"
-            + (module_lines(connection) if title == "Modules" else "")
+            + (module_lines() if title == "Modules" else "")
             + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
             for title, fields in found.items()
         )

@@ -11,7 +11,6 @@ from __future__ import annotations
 from redraft.commands.gates import REDIS_8_VERSION
 from redraft.commands.table import claims
 from redraft.server.protocol.resp_encoder import Value
-from redraft.server.sessions.handler import Requester
 from redraft.server.sessions.session import Services
 
 
@@ -19,9 +18,7 @@ def hello_version(front: Services) -> str:
     """Return the Redis version that HELLO reports: the `hello_version` setting, with `auto` resolved."""
     if front.config.hello_version != "auto":
         return front.config.hello_version
-    if front.node.founding_semantics < REDIS_8_VERSION <= front.node.semantics:
-        return claims.LAST_BEFORE_8
-    return claims.versions(front.node.semantics).redis
+    return claims.VERSIONS.redis if front.node.founding_semantics >= REDIS_8_VERSION else claims.LAST_BEFORE_8
 
 
 def has_shards_by_primary(front: Services) -> bool:
@@ -30,17 +27,14 @@ def has_shards_by_primary(front: Services) -> bool:
     return major.isdecimal() and float(major) >= 8
 
 
-def module_list(connection: Requester) -> Value:
+def module_list() -> Value:
     """Return the reply to MODULE LIST."""
-    return [
-        {"name": each.name, "ver": each.version, "path": "", "args": []}
-        for each in claims.modules(connection.front.node.semantics)
-    ]
+    return [{"name": each.name, "ver": each.version, "path": "", "args": []} for each in claims.MODULES]
 
 
-def module_lines(connection: Requester) -> str:
+def module_lines() -> str:
     """Return INFO's modules section as text.  It can't be a dict, because every field is named `module`."""
     return "".join(
         f"module:name={each.name},ver={each.version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
-        for each in claims.modules(connection.front.node.semantics)
+        for each in claims.MODULES
     )
