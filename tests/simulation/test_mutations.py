@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands import semantics
-from redraft.node import flush_cycle
 from redraft.raft import election
 from redraft.simulation.campaign import Failure, detect, run_seed
 from redraft.simulation.mutations.catalog import FOUND_BY, MUTATIONS, mutated
@@ -102,9 +100,3 @@ def test_mutations_replace_existing_functions() -> None:
     for name in MUTATIONS:
         with mutated(name):
             pass
-
-
-@pytest.mark.slow
-def test_log_is_not_offered_to_a_node_that_cannot_read_the_offer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(flush_cycle, "LOG_HANDOVER", semantics.NEWEST + 1)
-    assert "elect no leader" in run_seed(1, FOUND_BY["log-not-handed-over"][0].name).what

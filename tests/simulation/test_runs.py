@@ -13,7 +13,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from redraft.commands import semantics
 from redraft.node.keys.eviction import Eviction
 from redraft.node.requests.large_writes import LargeWrites
 from redraft.replica.apply import Applier
@@ -126,12 +125,11 @@ def test_simulation_of_caches_holds_for_fixed_seeds() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", semantics.RELEASED[:-1])
-def test_simulation_holds_during_an_upgrade_from_each_release(version: int) -> None:
-    options = RunOptions(kind=Kind.TRANSACTIONS, steps=SHORT)
-    drawn = (RandomRun(seed, options) for seed in count(first_seed()))
-    run = next(each for each in drawn if each.shape.old_nodes and each.shape.old_semantics == version)
-    check(range(run.seed, run.seed + 1), options)
+@pytest.mark.parametrize("kind", [Kind.TRANSACTIONS, Kind.RACES, Kind.QUEUES, Kind.CHANGES, Kind.SEARCH])
+def test_simulation_holds_during_an_upgrade_from_the_previous_release(kind: Kind) -> None:
+    options = RunOptions(kind=kind, steps=SHORT)
+    seed = next(seed for seed in count(first_seed()) if RandomRun(seed, options).shape.old_nodes)
+    check(range(seed, seed + 1), options)
 
 
 @pytest.mark.slow
@@ -272,7 +270,6 @@ def test_simulation_holds_when_all_thresholds_are_scaled_down(monkeypatch: pytes
     """Arguments are uploaded and replies come in parts, with the same guarantees whatever happens between."""
     monkeypatch.setattr(random_run, "THRESHOLDS_SHARES", [ALWAYS])
     monkeypatch.setitem(FEATURES, "values", ALWAYS)
-    monkeypatch.setattr(random_run, "RELEASED", [semantics.NEWEST] * 2)
     uploads, parts = Mock(wraps=call), Mock(wraps=call)
     with wrapped(LargeWrites, new_name=uploads), wrapped(Pipeline, complete_part=parts):
         totals = check(seeds(4, 50))

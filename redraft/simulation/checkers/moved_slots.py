@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from redraft.commands.gates import IMPORTS_BY_ONE_BASE
 from redraft.replica.apply import Applier
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -48,7 +47,7 @@ class MovedSlots:
         base_ms, self._bases[group] = self._bases.get(group), applier.clock_base_ms
         if keyspace.ownership is None:
             return
-        if base_ms != applier.clock_base_ms and applier.semantics >= IMPORTS_BY_ONE_BASE:
+        if base_ms != applier.clock_base_ms:
             has_keys = any(each.counts for each in keyspace.ownership.incoming.values())
             Checker.SLOTS.require(not has_keys, f"group {group} keeps keys that it imported by another base")
         self._copying |= {

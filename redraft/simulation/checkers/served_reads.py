@@ -2,7 +2,7 @@
 
 - No key of the read is locked, frozen or another group's.  A read of whole slots finds no lock in them.
 - The keys of a read over several groups have not changed since its node sent the parts.  All replies thus
-  show that instant.  Beside nodes of release 0.1, which lack locks, a count may mix several instants.
+  show that instant.
 - A long read gives the reply that it would have given at once, in the same order if its command has one.
 """
 
@@ -16,14 +16,12 @@ from redraft.accel.scan import key_slot
 from redraft.base.limits import GIB
 from redraft.base.long_reply import Reply, whole
 from redraft.commands.collections.long_read import LongRead, Slices
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, POSTPONED, REFUSED
 from redraft.node.requests.read_executor import Read, ReadExecutor
 from redraft.replica.apply import Applier
 from redraft.replica.state import group_reads
 from redraft.replica.state.request_slots import keys_of_request, keys_of_requests, slots_of_request
 from redraft.replica.state.slot_guard import ScannedRequest, requests_of
-from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.server import words_in
@@ -39,8 +37,7 @@ ORDERED = (b"HMGET", b"LRANGE", b"MGET", b"XRANGE", b"XREVRANGE", b"ZRANGE", b"Z
 
 
 class ServedReads:
-    def __init__(self, cluster: Cluster, applies: FirstApplies) -> None:
-        self._cluster = cluster
+    def __init__(self, applies: FirstApplies) -> None:
         self._newest: dict[int, Applier] = {}
         self._sent: dict[tuple[int, bytes], int] = {}
         """Maps each part of a read over several groups to its group's index when it was last sent."""
@@ -57,12 +54,8 @@ class ServedReads:
             yield
 
     def _send_all(self, send: Method, submit: Method, parts: Mapping[int, bytes], **more: Any) -> Any:
-        assert self._cluster.running is not None
-        may_lock = self._cluster.running.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
         for group in parts.keys() & self._newest.keys():
-            if not may_lock:
-                self._sent.pop((group, parts[group]), None)
-            elif b"\nEXEC\r" in parts[group][:20] or group_reads.keys_of_lookup(parts[group]):
+            if b"\nEXEC\r" in parts[group][:20] or group_reads.keys_of_lookup(parts[group]):
                 self._sent[group, parts[group]] = self._newest[group].applied_index
         return send(submit, parts, **more)
 

@@ -66,17 +66,12 @@ class Administration:
         """Whether no machine is lost or about to be lost, which could cost a new group its majority."""
         return not (self._lost or self._reserved)
 
-    @property
-    def _must_wait(self) -> bool:
-        """Whether a new group and a removal could meet in one log entry, which older releases mishandle."""
-        return self._pending > 0 and not self._cluster.is_upgraded()
-
     # ---- commands ----
 
     def join(self) -> None:
         """Add a node, sometimes as an additional process on an existing machine."""
         if self._joined < JOINED_MAX:
-            is_process = self._cluster.is_upgraded() and self._rng.random() < PROCESS_SHARE
+            is_process = self._rng.random() < PROCESS_SHARE
             self.add_node(self._rng.choice(self._cluster.usable_machines).number if is_process else 0)
 
     def add_node(self, beside: int = 0) -> None:
@@ -98,7 +93,7 @@ class Administration:
     def remove(self) -> None:
         """Remove a node, or all processes of its machine, if enough machines stay."""
         topology = self._cluster.topology()
-        if topology is None or self._lost or self._reserved or self._must_wait:
+        if topology is None or self._lost or self._reserved:
             return
         machines = list(by_machine(node for node in topology.nodes if not node.leaving).values())
         spare = len(machines) > VOTERS_MIN
@@ -166,7 +161,7 @@ class Administration:
     def create(self) -> None:
         """Create a group.  It owns no slots, but has a log and elections, and can be moved."""
         topology, rng = self._cluster.topology(), self._rng
-        if topology is None or self._lost or self._reserved or self._must_wait:
+        if topology is None or self._lost or self._reserved:
             return
         if len(topology.groups) >= GROUPS_MAX:
             return
@@ -184,7 +179,7 @@ class Administration:
     def split_or_merge(self) -> None:
         """Split a group, or merge it into another one."""
         topology, rng = self._cluster.topology(), self._rng
-        if topology is None or self._lost or self._reserved or self._must_wait:
+        if topology is None or self._lost or self._reserved:
             return
         owners = [group.group_id for group in topology.groups if group.slots]
         if len(owners) > 2 and rng.random() < 0.7:

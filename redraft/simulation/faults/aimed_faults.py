@@ -272,7 +272,7 @@ class AimedFaults:
 
         def log_base(node: Node) -> None:
             replica = node.replicas.get(group)
-            if replica and replica.can_propose and (clock := replica.clock) and self._cluster.is_upgraded():
+            if replica and replica.can_propose and (clock := replica.clock):
                 now_ms = node.heartbeat.group_clock_ms(replica)
                 steps_ms = clock.steps_ms + (error_ms if error_ms <= STEP_MS else 0)
                 replica.propose_clock_offset(now_ms, clock.base_ms - error_ms, steps_ms)

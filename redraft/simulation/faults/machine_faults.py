@@ -208,9 +208,9 @@ class MachineFaults:
             machine.clock.offset_ms += by_ms
 
     def can_record_jump(self) -> bool:
-        """Return whether the clocks of all nodes know of the switch, before which no jump is recorded."""
+        """Return whether all nodes would record a jump of the clocks."""
         cluster = self._context.cluster
-        return cluster.is_upgraded() and all(
+        return cluster.is_ready() and all(
             each.node.context.cluster_time.records_steps for each in cluster.processes
         )
 

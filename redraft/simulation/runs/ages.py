@@ -40,7 +40,7 @@ def after_merge(run: Run, rng: random.Random) -> None:
     def has_ended() -> bool:
         return administration.done and not any(each.node.api.migrations for each in cluster.processes)
 
-    _wait(run, cluster.is_upgraded)
+    _wait(run, cluster.is_ready)
     administration.submit(SplitGroup(1))
     _wait(run, has_ended)
     administration.submit(MergeGroups(1, rng.randint(2, len(cluster.map.groups) + 1)))
@@ -51,7 +51,7 @@ def after_merge(run: Run, rng: random.Random) -> None:
 def after_discard(run: Run, rng: random.Random) -> None:
     """A node returns after the logs were compacted, and has little room for its snapshots."""
     cluster, machines = run.cluster, run.faults.machines
-    _wait(run, cluster.is_upgraded)
+    _wait(run, cluster.is_ready)
     number = rng.choice(cluster.map.groups[0].voters)
     cluster.events.run(WRITING_MS * MS)
     machines.kept_down.add(number)
@@ -67,9 +67,9 @@ def after_discard(run: Run, rng: random.Random) -> None:
 
 
 def after_upgrade(run: Run, _rng: random.Random) -> None:
-    """An earlier release has founded the cluster, and has written its first entries."""
+    """The previous release has founded the cluster, and has written its first entries."""
     cluster = run.cluster
-    _wait(run, lambda: all(each.node.ready for each in cluster.processes))
+    _wait(run, cluster.is_ready)
     cluster.events.run(WRITING_MS * MS)
     for number, machine in cluster.machines.items():
         machine.semantics = NEWEST

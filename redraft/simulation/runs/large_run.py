@@ -150,7 +150,7 @@ class LargeRun:
     def _start(self) -> None:
         for number in list(self.cluster.machines):
             self.cluster.start(number)
-        self._until(self.cluster.is_upgraded, "the start")
+        self._until(self.cluster.is_ready, "the start")
         self._clients.start(count=4, think_ms=200, pauses=False)
         self._come_to_rest()
 
@@ -169,7 +169,7 @@ class LargeRun:
         count = len(self.cluster.machines) + added
         for _ in range(added):
             self._administration.add_node()
-        self._until(lambda: len(self.cluster.machines) == count and self.cluster.is_upgraded(), "new nodes")
+        self._until(lambda: len(self.cluster.machines) == count and self.cluster.is_ready(), "new nodes")
         self._come_to_rest()
 
     def _restart_all(self) -> None:
@@ -200,7 +200,7 @@ class LargeRun:
         self._wait(DOWN_MS)
         for number in numbers:
             cluster.start(number)
-        self._until(cluster.is_upgraded, f"nodes {numbers} to be ready")
+        self._until(cluster.is_ready, f"nodes {numbers} to be ready")
         self._unrest_us = cluster.events.now_us
 
     def _check(self) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
-from redraft.commands.semantics import RELEASED
+from redraft.commands.semantics import FLOOR
 from redraft.simulation.faults.aim import Aim
 from redraft.simulation.faults.machine_faults import CLOCK_ERRORS_MS
 from redraft.simulation.faults.rare_outcomes import DEFERRING_SITES, SITES
@@ -41,7 +41,7 @@ RARER_MIGRATIONS = 2
 RARER_FAULTS = (1, 10, 30, 100)
 """The possible factors by which faults are less frequent in runs with front ends."""
 START_MS = 2000
-"""The longest time that workloads wait at startup for the cluster to enable the newest semantics."""
+"""The longest time that workloads wait at startup for the cluster to be ready."""
 CALM_SHARE = 0.2
 """The fault-free fraction at the start of a run with front ends.  Stalled clients would rarely contend."""
 SCRIPTS_SHARE = 0.7
@@ -72,7 +72,6 @@ FEATURES = {
     "migrations": (3, 5),
     "mixed writes": (7, 8),
     "old nodes": (1, 4),
-    "old pipelines": (1, 5),
     "ordered pipelines": (1, 3),
     "outage": (1, 2),
     "overload": (1, 3),
@@ -88,8 +87,6 @@ SITES_SHARES = ((0, 1), (1, 8), (1, 5), (1, 3))
 """The possible shares of the runs in which each site of rare outcomes is on."""
 THRESHOLDS_SHARES = ((1, 10), (1, 3), (2, 3))
 """The same for each family of thresholds."""
-OLD_RELEASES = (*RELEASED[:-1], RELEASED[0], *RELEASED[:2])
-"""The first two releases have more turns, because the server keeps the most code for them."""
 AGES = (
     None,
     None,
@@ -182,16 +179,13 @@ class RandomRun(Run):
         super().__init__(seed, shape, trace)
         if self._age is ages.after_upgrade:
             for machine in self.cluster.machines.values():
-                machine.semantics = self.cluster.founding_semantics = shape.old_semantics
+                machine.semantics = self.cluster.founding_semantics = FLOOR
         self._own_rng = self.rng_of("own settings")
-        if self._has("differing settings") and not (self._is_timed or self._has_old_release(shape)):
+        if self._has("differing settings") and not self._is_timed:
             self.cluster.on_start.append(self._draw_own_settings)
 
     def _has(self, feature: str) -> bool:
         return self._turns.has(feature, *FEATURES[feature])
-
-    def _has_old_release(self, shape: Shape) -> bool:
-        return bool(shape.old_nodes) or self._age is ages.after_upgrade
 
     # ---- the cluster ----
 
@@ -210,10 +204,7 @@ class RandomRun(Run):
             nodes, groups, factor = max(options.nodes or 0, 4), options.groups or min(groups, 2), 3
         if self._age is ages.after_discard and factor < 3:
             self._age = None
-        # Older releases lack the commands of the other kinds.
-        may_be_mixed = kind in {Kind.PLAIN, Kind.QUEUES, Kind.TRANSACTIONS, Kind.SCRIPTS} and not self._age
-        is_mixed = may_be_mixed and self._has("old nodes")
-        is_mixed |= kind is Kind.RACES and not self._age and self._has("old pipelines")
+        is_mixed = self._has("old nodes") and not self._age
         settings = _settings(rng, factor) | (cache_settings(rng) if kind is Kind.CACHES else {})
         if kind is Kind.RACES and self._has("lfu"):  # No memory is limited, so nothing is evicted.
             settings["maxmemory_policy"] = "allkeys-lfu"
@@ -227,7 +218,6 @@ class RandomRun(Run):
             is_gathered=is_gathered,
             clocks_freeze=self._freezes,
             old_nodes=[number for number in range(1, nodes + 1) if is_mixed and rng.random() < 0.6],
-            old_semantics=turns.turn("release", OLD_RELEASES),
             front_ends=front_ends,
             all_slots=has_transactions and self._has("flushes"),
             one_tag=rng.random() < 0.5,
@@ -243,7 +233,7 @@ class RandomRun(Run):
         rng, clocks = self._rng, self._turns.turn("clocks", list(Clocks))
         if self._age is ages.after_clock_step:
             clocks = Clocks.JUMPING
-        if clocks is Clocks.ARBITRARY or self._has_old_release(shape):
+        if clocks is Clocks.ARBITRARY:
             return shape
         has_wrong = clocks in {Clocks.SOME_WRONG, Clocks.JUMPING_AND_WRONG}
         wrong = rng.sample(range(1, shape.nodes + 1), (shape.nodes - 1) // 2 * has_wrong)
@@ -256,8 +246,7 @@ class RandomRun(Run):
 
     def _with_features(self, shape: Shape) -> Shape:
         rng, kind, turns, has = self._rng, self.kind, self._turns, self._has
-        may_record = kind not in NO_CHANGES and not shape.old_nodes
-        if kind is Kind.CHANGES or (may_record and has("change streams")):
+        if kind is Kind.CHANGES or (kind not in NO_CHANGES and has("change streams")):
             room = rng.choice((1000, 4000)) * has("full outboxes")
             shape = replace(shape, changes=True, outbox_bytes=room, delivery_ms=rng.choice((0, 0, 60, 200)))
         if not self._is_timed:
@@ -265,8 +254,7 @@ class RandomRun(Run):
                 turns.turn("thresholds", THRESHOLDS_SHARES),
                 turns.turn("sites", SITES_SHARES),
             )
-            # Other clients need their large requests, and early releases could refuse part of a transaction.
-            may_be_refused = kind is Kind.RACES and not (shape.changes or shape.old_nodes)
+            may_be_refused = kind is Kind.RACES and not shape.changes  # Other clients need large requests.
             small = [each for each in FAMILIES if turns.has(each, *share)]
             small += [each for each in LIMITS if may_be_refused and turns.has(each, 1, 3)]
             deferring = DEFERRING_SITES if has("deferred writes") else ()
@@ -335,8 +323,8 @@ class RandomRun(Run):
     def _prepare(self) -> None:
         """Do what precedes the clients and faults, and doesn't count toward the run's steps."""
         cluster, shape = self.cluster, self.shape
-        if (cluster.has_front_ends or self.kind is Kind.CACHES) and not shape.old_nodes:
-            cluster.events.run(START_MS * MS, cluster.is_upgraded, every_us=10 * MS)
+        if cluster.has_front_ends or self.kind is Kind.CACHES:
+            cluster.events.run(START_MS * MS, cluster.is_ready, every_us=10 * MS)
         if shape.front_ends and shape.wrong_clocks is None and self._has("skewed groups") and not self._age:
             self.faults.machines.skew_groups()  # A clock must not jump once a reader holds a lease.
         if shape.changes:
@@ -368,11 +356,7 @@ class RandomRun(Run):
 
     def _start_front_end_clients(self) -> None:
         shape = self.shape
-        if (
-            self.kind is Kind.RACES
-            and shape.all_slots
-            and not (shape.changes or shape.old_nodes or self._age)
-        ):
+        if self.kind is Kind.RACES and shape.all_slots and not (shape.changes or self._age):
             self.races.start_on_all_keys()  # It must end before any other client writes.
             while not self.races.have_ended:
                 self.cluster.events.step()
@@ -384,8 +368,7 @@ class RandomRun(Run):
             self.visitors.start(mean_ms=25, may_write=not shape.all_slots)
         if not self.shape.all_slots and self._has("logins"):
             self.users.start(mean_ms=10)
-        may_publish = self.kind in ACROSS_GROUPS and not (self.shape.all_slots or self.shape.old_nodes)
-        if may_publish and self._has("messages"):
+        if self.kind in ACROSS_GROUPS and not shape.all_slots and self._has("messages"):
             self.messages.start(rng.choice((3, 6, 10)), think_ms=rng.choice((1, 5, 20)), has_guests=True)
         if kinds := self._kinds_for_conditions():
             has_others = self.kind in {Kind.TRANSACTIONS, Kind.SCRIPTS}
@@ -396,11 +379,10 @@ class RandomRun(Run):
             return
         if self.kind is Kind.RACES:
             clients = self._turns.turn("pipelining clients", (0, 4, 6, 10, 16))
-            self.pipelines.start(clients or 6 * bool(self.shape.old_nodes))
+            self.pipelines.start(clients)
             if not self.shape.all_slots and self._has("queues"):
                 self.queues.start(workers=3, push_ms=20, disturbers=1)
-            if not self.shape.old_nodes:
-                self.races.start(at_once=1 if clients else rng.choice((2, 4)))
+            self.races.start(at_once=1 if clients else rng.choice((2, 4)))
             return
         if self.kind is Kind.SCRIPTS:
             self.transactions.scripts_share = SCRIPTS_SHARE
@@ -474,8 +456,7 @@ class RandomRun(Run):
             faults.start(self.clients.send_long_command, only_busy=self.shape.only_busy)
         if self.shape.front_ends:
             faults.mean_us *= rng.choice(RARER_FAULTS if self.kind in ACROSS_GROUPS else RARER_FAULTS[:2])
-        if not self.shape.old_nodes:  # Older releases don't resend soft state.
-            cluster.network.conditions.soft_loss_probability = rng.choice((0.0, 0.02, 0.2))
+        cluster.network.conditions.soft_loss_probability = rng.choice((0.0, 0.02, 0.2))
         if self.shape.only_busy:
             return
         self.batch_faults.start()

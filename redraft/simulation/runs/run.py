@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from redraft.accel.keepalive import BUSY_MAX_S
-from redraft.commands import semantics
+from redraft.commands.semantics import FLOOR
 from redraft.node.hosting import transfer_directories
 from redraft.node.keys import change_delivery, change_feed
 from redraft.node.requests import thrifty
@@ -81,10 +81,12 @@ from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.log_capture import capture_logs
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import replaced, wrapped
 from redraft.simulation.world.thresholds import scaled_down
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
+from redraft.transactions.divided import ways
+from redraft.transactions.divided.ways import Way
 from redraft.transactions.requests import delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
@@ -101,15 +103,13 @@ class Shape:
     groups: int = 1
     settings: Mapping[str, Any] = field(default_factory=dict)
     old_nodes: Collection[int] = ()
-    """The nodes that start with an earlier release.  Half of all restarts upgrade a node to the newest."""
-    old_semantics: int = semantics.OLDEST
-    """The semantics version of the earlier release that `old_nodes` run."""
+    """The nodes that start with the previous release.  Half of all restarts upgrade a node to the newest."""
     front_ends: bool = False
     """Whether nodes run the RESP front end, which queues, transactions, search and backups need."""
     delegates: bool = True
-    """Whether nodes send jobs to leaders.  If not, they compete for locks, as they do during an upgrade."""
+    """Whether nodes send jobs to leaders.  If not, they compete for locks, as jobs do that can't be sent."""
     mixes_writes: bool = True
-    """Whether batches are mixed transactions.  If not, they have the branches of an unfinished upgrade."""
+    """Whether batches are mixed transactions.  If not, they have branches, as writes with priority do."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     is_gathered: bool = False
@@ -182,6 +182,11 @@ class Summary:
         self.rare_states += other.rare_states
 
 
+def _unmixed_way(best_way: Callable[..., Way], node: object, contended: object, write: Any) -> Way:
+    way = best_way(node, contended, write)
+    return Way.BY_QUORUMS if way in {Way.QUEUED, Way.OPTIMISTIC} and not write.needs_outcomes else way
+
+
 class Run(ABC):
     """A simulated cluster with its workloads and faults.  Nothing runs until the one call of `execute`."""
 
@@ -212,7 +217,7 @@ class Run(ABC):
         cluster.has_reserves = shape.short_disks or shape.fills_disks
         cluster.reads_all, cluster.busy_max_s = shape.only_busy, shape.busy_max_s
         for number in shape.old_nodes:
-            cluster.machines[number].semantics = cluster.founding_semantics = shape.old_semantics
+            cluster.machines[number].semantics = cluster.founding_semantics = FLOOR
         self.clients = Clients(cluster, self.rng_of("clients"))
         self.queues = Queues(cluster, self.rng_of("queues"), shape.queue_type, one_tag=shape.one_tag)
         ordering = Ordering(cluster)
@@ -333,7 +338,7 @@ class Run(ABC):
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
             checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
             others = ReadValues(self.cluster), self.true_time, self.messages, self.visitors
-            of_nodes = self.feeds, Logins(self.cluster), ServedReads(self.cluster, self._applies)
+            of_nodes = self.feeds, Logins(self.cluster), ServedReads(self._applies)
             for watcher in (self.points, self._applies, *checkers, *others, *of_nodes):
                 stack.enter_context(watcher.watching())
             # Lower two thresholds.  A run has too few clients to trigger thrifty replication, and its faults
@@ -348,6 +353,8 @@ class Run(ABC):
                 stack.enter_context(replaced(disk_room, PLENTY_MS=0.0))
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
+            if not self.shape.mixes_writes:
+                stack.enter_context(wrapped(ways, _best_way=_unmixed_way))
             stack.enter_context(self.batch_faults.installed())
             if self.shape.delivery_ms:
                 stack.enter_context(replaced(change_delivery, PERIOD_MS=self.shape.delivery_ms))

@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 
 from redraft.base.resp import CommandError
-from redraft.commands.semantics import RELEASED
 from redraft.node.node import Node
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.apply import Applier
@@ -64,18 +63,16 @@ class StorageRun(Run):
             groups,
             settings,
             old_nodes=old_nodes,
-            old_semantics=rng.choice(RELEASED[:-1]),
             disk_engines=1.0 if self._sends_files else rng.choice((0.0, 0.6, 1.0, 1.0)),
             scaled_down=[each for each in THRESHOLDS if rng.random() < 0.7],
             rare_outcomes=sites,
-            fills_disks=random.Random(f"{seed} reserves").random() < FULL_DISKS_SHARE and not old_nodes,
+            fills_disks=random.Random(f"{seed} reserves").random() < FULL_DISKS_SHARE,
         )
         super().__init__(seed, shape, trace)
 
     def _provoke(self) -> None:
         rng, cluster, aimed, context = self._rng, self.cluster, self.aimed, self.faults.context
-        if not self.shape.old_nodes:
-            cluster.events.run(START_MS * MS, cluster.is_upgraded, every_us=10 * MS)
+        cluster.events.run(START_MS * MS, cluster.is_ready, every_us=10 * MS)
         self.clients.start(count=3, think_ms=30)
         self.values.start(mean_ms=60)
         self.rare_outcomes.is_active = True

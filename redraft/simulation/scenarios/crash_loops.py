@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Any
 
 from redraft.base.resp import CommandError
-from redraft.commands.semantics import NEWEST, RELEASE_0_3
+from redraft.commands.semantics import NEWEST, OLDEST
+from redraft.replica import replica
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Stage, scenario
 from redraft.simulation.workloads.planted_bug import GROUP, PlantedBug
 from redraft.simulation.workloads.single_commands import read_at_leader, send, tags_of_group
 from redraft.simulation.world.machine import Process
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from redraft.topology.state import Place, Remove
 
@@ -165,14 +168,19 @@ def applied_request_crashes_at_replay(stage: Stage) -> None:
         loop.until_past(NODES, partial(loop.decide, skips=False))
 
 
-@scenario(Shape(groups=2, old_nodes=NODES, old_semantics=RELEASE_0_3), is_swept=False)
+@scenario(Shape(groups=2, old_nodes=NODES), is_swept=False)
 def request_was_applied_during_rollback(stage: Stage) -> None:
-    """A request that release 0.3 acknowledged crashes nodes after an upgrade.
+    """A request that an early release acknowledged crashes nodes after an upgrade.
 
     It must not be skipped, although that release left no record of it in the crash marker.
     """
+
+    def as_oldest(encode: Callable[..., bytes], *arguments: Any) -> bytes:
+        return encode(*arguments[:4], OLDEST)
+
     with _crash_loop(stage, ()) as loop:
-        loop.poison()
+        with wrapped(replica, encode_payload=as_oldest):
+            loop.poison()
         loop.run(PATIENCE_STEPS)
         loop.bug.crashes.update(NODES)
         for number, machine in stage.cluster.machines.items():

@@ -111,8 +111,7 @@ class Stage(Run):
         self.cluster.on_message.append(self._sent)
 
     def _provoke(self) -> None:
-        if not self.shape.old_nodes:
-            self.until(self.cluster.is_upgraded, "the upgrade")
+        self.until(self.cluster.is_ready, "the start")
         leaders = {TOPOLOGY_GROUP: 1} | {group.group_id: group.voters[0] for group in self.cluster.map.groups}
         while not all(self.leads(number, group) for group, number in leaders.items()):
             for group, number in leaders.items():

@@ -380,7 +380,7 @@ def batch_meets_lock(stage: Stage) -> None:
 
 @scenario(replace(TWO_GROUPS, mixes_writes=False))
 def branch_is_left_out_before_recovery(stage: Stage) -> None:
-    """During an upgrade, recovery commits a batch from which one group has left a branch out."""
+    """Recovery commits a batch from which one group has left a branch out."""
     _send_batch_to_lock(stage)
     stage.stall_at(Match(ForwardBatch, sender=1, group=2, word=b"COMMIT"))
     stage.restart(1)

@@ -258,7 +258,6 @@ def sender_restarts_in_transfer(stage: Stage) -> None:
 
 def _damage_sender(stage: Stage) -> list[Message]:
     """Restart a sender without its state while the notices name it, and return the offers that it makes."""
-    stage.until(stage.cluster.is_upgraded, "the upgrade")
     stage.cluster.kill(RECEIVER, power=False)
     stage.send_large(SENDER, 2)
     stage.wait(100)

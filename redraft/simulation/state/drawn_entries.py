@@ -9,7 +9,8 @@ No model can follow these, so the checks are laws that hold for every request:
 - A read has the same reply in an entry as outside the log.
 - A query or a choice of keys to evict agrees with the stored records.
 
-The episode begins with the semantics of any release, and may switch to later ones.
+The episode begins with the semantics of any release, and may switch to later ones.  Where apply doesn't ask
+for the version, a request may have its old or its new form in any of them.
 """
 
 from __future__ import annotations
@@ -351,7 +352,7 @@ class DrawnEntries:
         requests = [self._command() for _ in range(rng.choice((1, 1, 1, 3, 9)))]
         if rng.random() < 0.3:
             requests = [encode_request(encode_exec([(len(requests), proto, b"".join(requests))], []))]
-        elif rng.random() < 0.1 and self._version >= gates.POP_RUNS:
+        elif rng.random() < 0.1:
             pops = [encode_request(self._filled(POPS)) for _ in range(rng.randint(1, 4))]
             requests = [pop_runs.REQUEST, *pops, *requests]
         keyspace, before = self._group.steady.keyspace, self._records()
@@ -391,13 +392,13 @@ class DrawnEntries:
             ]
         keys = [key for key in self._keys if any(key in words for words in commands) or rng.random() < 0.05]
         branch = Branch(slots_of_keys(keys), keys, list(map(encode_request, commands)))
-        latest = [b"%d" % (self._now_ms - rng.randrange(2))] * (self._version >= gates.PREPARE_TIME_LIMITS)
+        latest = [b"%d" % (self._now_ms - rng.randrange(2))]
 
         def step(verb: bytes, *words: bytes) -> bytes:
             return self._apply(encode_request(steps.encode_step(verb, name.encode(), *words)))[0]
 
         mode, lease = steps.ALL, Branch(branch.slots[:1], keys[:1], [])
-        if not is_rival and self._version >= gates.SEQUENCER and rng.random() < 0.2:
+        if not is_rival and rng.random() < 0.2:
             is_leased = step(b"LOCK", steps.encode_branches([lease])).startswith(b"$")
             mode = steps.LOCKED if is_leased else mode
         arguments = mode, b"%d" % GROUP, *latest[: rng.random() < 0.3], steps.encode_branches([branch])
@@ -421,32 +422,31 @@ class DrawnEntries:
 
     def _write_set(self) -> None:
         """Store a value as a script does, perhaps too late, and perhaps expired already."""
-        if self._version >= gates.PREPARE_TIME_LIMITS:
-            rng, index, key = self._rng, self._group.steady.applied_index, self._rng.choice(self._keys)
-            lasting = [each for each in self._records().values() if each[1] and due_of(each[0]) is None]
-            body, members = rng.choice([(string_body(b"value"), []), *lasting])
-            record = with_deadline(body, self._now_ms + rng.choice((-1, 0, 100)))
-            names, values = [name for name, _ in members], [value for _, value in members]
-            write, latest_ms = (
-                KeyWrite(key, record, names, values, bool(members)),
-                self._now_ms - rng.randrange(2),
-            )
-            (reply,) = self._apply(encode_write_set(index, [key], [write], (), latest_ms))
-            Checker.REPLIES.require(
-                reply != OK or latest_ms == self._now_ms, "a write set is applied too late"
-            )
+        if self._version < gates.CROSS_GROUP_TRANSACTIONS:
+            return
+        rng, index, key = self._rng, self._group.steady.applied_index, self._rng.choice(self._keys)
+        lasting = [each for each in self._records().values() if each[1] and due_of(each[0]) is None]
+        body, members = rng.choice([(string_body(b"value"), []), *lasting])
+        record = with_deadline(body, self._now_ms + rng.choice((-1, 0, 100)))
+        names, values = [name for name, _ in members], [value for _, value in members]
+        write = KeyWrite(key, record, names, values, bool(members))
+        latest_ms = rng.choice((None, self._now_ms, self._now_ms - 1))
+        (reply,) = self._apply(encode_write_set(index, [key], [write], (), latest_ms))
+        is_in_time = latest_ms in {None, self._now_ms}
+        Checker.REPLIES.require(reply != OK or is_in_time, "a write set is applied too late")
 
     def _upload(self) -> None:
-        if self._version >= gates.UPLOADS or self._rng.random() < 0.2:
-            rng, name, key = self._rng, upload_name(ORIGIN, INCARNATION, next(self._numbers)), self._keys[0]
-            slot, part = key_slot(key), b"x" * 300
-            if self._version >= gates.COUNTED_UPLOADS:
-                name = counted_upload_name(ORIGIN, INCARNATION, self._numbers, slot)
-            for offset in rng.choice(((0, 300), (0, 300), (0,), (300,))):
-                self._apply(encode_request([b"REDRAFT", b"UPLOAD", b"%d" % slot, name, b"%d" % offset, part]))
-            words = [rng.choice((b"SET", b"APPEND", b"RPUSH")), key, b""] * (rng.random() < 0.9)
-            if rng.random() < 0.9:
-                self._apply(encode_request(encode_uploaded(slot, [Upload(2, name, 600)], words)))
+        rng, key = self._rng, self._keys[0]
+        slot, part = key_slot(key), b"x" * 300
+        if self._version < gates.ANY_KEY_NAMES and rng.random() < 0.7:  # Old logs have uncounted uploads.
+            name = upload_name(ORIGIN, INCARNATION, next(self._numbers))
+        else:
+            name = counted_upload_name(ORIGIN, INCARNATION, self._numbers, slot)
+        for offset in rng.choice(((0, 300), (0, 300), (0,), (300,))):
+            self._apply(encode_request([b"REDRAFT", b"UPLOAD", b"%d" % slot, name, b"%d" % offset, part]))
+        words = [rng.choice((b"SET", b"APPEND", b"RPUSH")), key, b""] * (rng.random() < 0.9)
+        if rng.random() < 0.9:
+            self._apply(encode_request(encode_uploaded(slot, [Upload(2, name, 600)], words)))
 
     # ---- reads ----
 
@@ -535,15 +535,14 @@ class DrawnEntries:
         self._group.apply(EntryKind.EXPIRE, payload)
 
     def _shift(self) -> None:
-        if self._version >= gates.RECORDED_CLOCK_STEPS:
-            offset_ms, steps_ms = self._rng.choices((0, 100), k=2)
-            payload = encode_clock_offset(self._now_ms, offset_ms, self._version, steps_ms)
-            self._group.apply(EntryKind.CLOCK_OFFSET, payload)
+        offset_ms, steps_ms = self._rng.choices((0, 100), k=2)
+        payload = encode_clock_offset(self._now_ms, offset_ms, self._version, steps_ms)
+        self._group.apply(EntryKind.CLOCK_OFFSET, payload)
 
     def _evict(self) -> None:
         rng, keyspace, records = self._rng, self._group.either().keyspace, self._records()
         policy = rng.choice(("allkeys-random", "allkeys-lru", "volatile-random", "volatile-ttl"))
-        if self._version < gates.EVICTION or not has_evictable_keys(keyspace, policy, {}):
+        if not has_evictable_keys(keyspace, policy, {}):
             return
         excess, index = rng.choice((1, 10_000)), keyspace.index
         keys = self._sampler.choose(keyspace, excess, policy, 2, lambda keys: list(map(len, keys)), spared={})

@@ -9,7 +9,6 @@ import random
 import re
 from collections import Counter, defaultdict
 
-from redraft.commands.gates import BACKUP_REQUESTS
 from redraft.simulation.checkers.atomic_commit import AtomicCommit
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
@@ -49,8 +48,6 @@ class Backups:
 
     def take_instant(self, process: Process) -> None:
         """Request a backup instant from a node, and check that it includes all committed entries."""
-        if process.node.context.semantics < BACKUP_REQUESTS:
-            return
         committed = {group: len(terms) for group, terms in self._cluster.invariants.committed.items()}
 
         def answered(replies: list[bytes] | None) -> None:

@@ -18,7 +18,6 @@ from typing import Any
 
 import hiredis
 
-from redraft.commands.semantics import NEWEST
 from redraft.simulation.checkers.change_history import ChangeHistory, Ledgers, Rule
 from redraft.simulation.workloads import change_clients
 from redraft.simulation.workloads.change_clients import (
@@ -249,8 +248,7 @@ class ChangeStreams:
             self._cluster.events.after(step * MS, partial(self._resume, client, None))
 
     def _send(self, client: Steps[object], call: Call) -> None:
-        upgraded = [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]
-        if not upgraded:
+        if not (alive := self._cluster.processes):
             self._cluster.events.after(RETRY_MS * MS, partial(self._send, client, call))
             return
 
@@ -264,7 +262,7 @@ class ChangeStreams:
         if call.database:
             commands = [[b"SELECT", b"%d" % call.database], *commands, [b"SELECT", b"0"]]
         self.unanswered += 1
-        self._rng.choice(upgraded).server.call(commands, answered)
+        self._rng.choice(alive).server.call(commands, answered)
 
 
 def _call(database: int, words: list[bytes]) -> Steps[Any]:

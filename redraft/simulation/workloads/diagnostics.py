@@ -52,7 +52,7 @@ class Diagnostics:
         if not self._commands:
             return
         self._cluster.events.after(self._rng.randrange(200 * MS), self._act)
-        if not (self._cluster.processes and self._cluster.is_upgraded()):
+        if not self._cluster.processes:
             return
         command, session = (
             self._rng.choice(self._commands),

@@ -16,7 +16,6 @@ from itertools import count
 from math import inf
 
 from redraft.accel.scan import key_slot
-from redraft.commands.gates import SEARCH_INDEXES
 from redraft.commands.reply import ZERO
 from redraft.simulation.checkers.search_history import Document, Shelf, State
 from redraft.simulation.workloads.clients import outcome_of
@@ -68,12 +67,11 @@ class Writers:
         self._think_us = 0
 
     def later(self, delay_us: int, action: Callable[[Process], None]) -> None:
-        """After a delay, call `action` with a random node that supports search, unless stopped by then."""
+        """After a delay, call `action` with a random node, unless stopped by then."""
 
         def act() -> None:
-            upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= SEARCH_INDEXES]
-            if self._think_us and upgraded:
-                action(self._rng.choice(upgraded))
+            if self._think_us and (alive := self._cluster.processes):
+                action(self._rng.choice(alive))
             elif self._think_us:
                 self.later(RETRY_MS * MS, action)
 

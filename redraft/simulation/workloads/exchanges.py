@@ -141,18 +141,13 @@ EXCHANGES = (
     Exchange("SET $k 1", greeting=b"GET / HTTP/1.1\r\n"),
     Exchange(_OTHER_PROTOCOL, greeting=PROXY_SIGNATURE),
     Exchange(_OTHER_PROTOCOL, greeting=b"SSH-2.0\r\n"),
-)
-ON_ANY_RELEASE = (
-    Exchange("DEL $k $x => :0; EXISTS $k $x => :0; UNLINK $k $u => :0|-CROSSSLOT"),
-    Exchange("EXISTS $k $u => :0|-CROSSSLOT"),
-    Exchange(r"SUNION $k $u => \*0|-CROSSSLOT"),
-    Exchange(r"SMOVE $k $x 1 => :0|-CROSSSLOT; SORT_RO $k BY none* => \*0|-"),
-    Exchange(r"SUNIONSTORE $k $x => :0|-CROSSSLOT; ZUNION 2 $k $x => \*0|-CROSSSLOT"),
-    Exchange(
-        r"HEXPIRE $k 1 FIELDS 1 f => \*1|-ERR; "
-        rf"{_MULTI}; HEXPIRE $k 1 FIELDS 1 f => {_QUEUED}|-ERR; EXEC => \*1|-EXECABORT"
-    ),
-    Exchange("EVAL 'redis.call([[RANDOMKEY]]) return 1' 0 => :1|-ERR", lists_keys=True),
+    Exchange("DEL $k $x => :0; EXISTS $k $x => :0; UNLINK $k $u => :0"),
+    Exchange("EXISTS $k $u => :0"),
+    Exchange(r"SUNION $k $u => \*0"),
+    Exchange(r"SMOVE $k $x 1 => :0; SORT_RO $k BY none* => \*0|-"),
+    Exchange(r"SUNIONSTORE $k $x => :0; ZUNION 2 $k $x => \*0"),
+    Exchange(rf"HEXPIRE $k 1 FIELDS 1 f => \*1; {_MULTI}; HEXPIRE $k 1 FIELDS 1 f => {_QUEUED}; EXEC => \*1"),
+    Exchange("EVAL 'redis.call([[RANDOMKEY]]) return 1' 0 => :1", lists_keys=True),
 )
 WITH_SCRATCH_KEYS = (
     Exchange(

@@ -16,7 +16,6 @@ from collections.abc import Callable
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.commands.gates import FIELD_EXPIRY
 from redraft.simulation.checkers.field_lifetimes import FieldLifetimes, Span
 from redraft.simulation.workloads.clients import Pipeline, outcome_of
 from redraft.simulation.workloads.single_commands import tags_of_group
@@ -76,10 +75,9 @@ class FieldClients:
             return
         rng = self._rng
         self._cluster.events.after(int(rng.expovariate(1 / self._mean_us)) + 1, self._act)
-        upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= FIELD_EXPIRY]
-        if not upgraded:
+        if not (alive := self._cluster.processes):
             return
-        process, of, draw = rng.choice(upgraded), rng.choice(self.hashes), rng.random()
+        process, of, draw = rng.choice(alive), rng.choice(self.hashes), rng.random()
         if draw < 0.3:
             self.write(process, of, rng.choice(LIVES_MS))
         elif draw < 0.45 and self._extendable[of]:
@@ -164,7 +162,7 @@ class FieldClients:
         ]
 
         def then(replies: list[bytes]) -> None:
-            if all(map(_was_executed, replies)):
+            if all(outcome_of(each) is Outcome.OK for each in replies):
                 self.counts["json_or_bloom"] += 1
 
         self._submit(process, [line.split() for line in lines], then, write=True)
@@ -177,7 +175,7 @@ class FieldClients:
         def answered(replies: list[bytes]) -> None:
             before, reply, after = replies[-3:]
             self._cluster.trace_event(process.number, f"{b' '.join(words[:7])!r}: {replies}")
-            if _was_executed(reply):
+            if outcome_of(reply) is Outcome.OK:
                 then(reply, Span(_time_in(before, -math.inf), _time_in(after, math.inf)))
 
         self._submit(process, [*start, [b"PTTL", clock], words, [b"PTTL", clock]], answered, write=write)
@@ -200,11 +198,6 @@ class FieldClients:
         process.submit(
             Pipeline(group, unchecked, write=write, on_replies=answered, submit_rest=process.submit)
         )
-
-
-def _was_executed(reply: bytes) -> bool:
-    """Return whether a command ran.  A leader that hasn't seen the upgrade yet may reject it as unknown."""
-    return not reply.startswith(b"-ERR unknown command") and outcome_of(reply) is Outcome.OK
 
 
 def _time_in(reply: bytes, unknown: float) -> float:

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 
-from redraft.commands.semantics import NEWEST
 from redraft.replica.group_clock import GAIN
 from redraft.simulation.checkers.true_time import TrueTime
 from redraft.simulation.workloads.clients import outcome_of
@@ -127,7 +126,7 @@ class ExpiryTimes:
         If they `needed` a key that is no longer protected when the replies come, these may be errors.
         """
         cluster, form = self._cluster, self._rng.choice(FORMS)
-        if not (nodes := [each for each in cluster.processes if each.node.context.semantics == NEWEST]):
+        if not (nodes := cluster.processes):
             return
         process, steps_ms = self._rng.choice(nodes), self._true_time.watch_steps()
         sent_ms, knows_time = (

@@ -4,8 +4,7 @@ A run is short, so the controller works many times as fast as in production.  Th
 so the nodes' load reports are faked: either all clients are at one node, or all are cluster clients.  Both
 kinds saturate the nodes that they use, but only cluster clients are a reason to spread the slots.
 
-The layout must never change in a way that a running node of an older release doesn't support.  Once the
-faults end, it must come to suit the latest reports and then remain stable.
+Once the faults end, the layout must come to suit the latest reports and then remain stable.
 """
 
 from __future__ import annotations
@@ -18,11 +17,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from msgspec import UNSET
-
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import CONTROLLER_KINDS
-from redraft.commands.gates import ADAPTIVE_LAYOUT, LEADERS_FOLLOW_CLIENTS
 from redraft.node.balancer.load_reports import Traffic
 from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control import controller
@@ -113,10 +109,6 @@ class Layouts:
         node.controller.take_traffic = partial(self._traffic, process.number)
         topology = node.topology.current
         if topology.epoch > self._epoch and (state := topology.gathering) != self._state:
-            needed = ADAPTIVE_LAYOUT if state.leader is UNSET else LEADERS_FOLLOW_CLIENTS
-            members = [each for each in self._cluster.processes if not topology.was_removed(each.number)]
-            is_known = all(each.semantics >= needed for each in members)
-            Checker.SEMANTICS.require(is_known, "the layout changes while a node of an older release runs")
             if state.home or state.leader:
                 is_same = state.home == self._state.home
                 self.counts["spread" if state.spreading else "follow" if is_same else "gather"] += 1
@@ -172,7 +164,7 @@ class Layouts:
         """Return whether the cluster still qualifies for adaptive layouts after the operator's changes."""
         members = {each.node_id for each in topology.nodes}
         return (
-            self._cluster.is_upgraded()
+            self._cluster.is_ready()
             and len(members) <= topology.replication_factor
             and self._node in {CLUSTER_CLIENTS, *members}
             and len(topology.groups) > 1

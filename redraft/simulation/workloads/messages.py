@@ -25,9 +25,8 @@ from typing import Any
 
 from redraft.accel.scan import key_slot
 from redraft.commands.errors import NOT_EXECUTED
-from redraft.commands.gates import KEPT_POSITIONS
 from redraft.commands.reply import NULL_ARRAY
-from redraft.node.transport.node_messages import Ordered, Published
+from redraft.node.transport.node_messages import Published
 from redraft.server.pubsub.confirmations import Confirmations
 from redraft.server.pubsub.message_order import MessageOrder
 from redraft.server.pubsub.peer_subscriptions import PeerSubscriptions
@@ -39,10 +38,6 @@ from redraft.simulation.world.machine import Process
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.server import Session, items_of, words_in
 from redraft.simulation.world.violations import Checker
-from redraft.transactions.commit.mixed_commit import MixedCommit
-from redraft.transactions.commit.protocol import Commit
-from redraft.transactions.commit.step_results import LOST, groups_with
-from redraft.transactions.requests.delegation import PendingDelegation, Results
 
 SCRIPT = b"""
 local found = {}
@@ -113,7 +108,6 @@ class Messages:
         self._keys: list[bytes] = []
         self._owners: list[int] = []
         self._lapses_us: list[int] = []
-        self._was_old = False
         self._think_us = 0
         self._everyone: list[Listener] = []
         self._has_guests = False
@@ -318,9 +312,6 @@ class Messages:
             wrapped(MessageOrder, _remember=self._remember),
             wrapped(Confirmations, _announce=self._announce),
             wrapped(Services, publish=self._publish),
-            wrapped(PendingDelegation, results=self._results),
-            wrapped(Commit, _settle=self._settle),
-            wrapped(MixedCommit, _take=self._take),
             wrapped(PeerSubscriptions, owed=self._owed),
         ):
             yield
@@ -344,37 +335,14 @@ class Messages:
         announce(own, turn, peer, *rest, **flags)
 
     def _publish(self, publish: Method, front: Services, message: Published, *client: int) -> Any:
-        """Wrong clocks can confuse the eras of a slot that moves, and older releases have no stamps."""
+        """Wrong clocks can confuse the eras of a slot that moves."""
         if self._keys and message.channel.startswith(b"ordered"):
             earlier, self._owners = (
                 self._owners,
                 [front.node.group_of_slot[key_slot(key)] for key in self._keys],
             )
-            is_stamped = isinstance(message, Ordered) and message.stamp is not None
-            may_lack_stamp = not front.node.stamps_messages
             self._lapse_if(earlier and earlier != self._owners)
-            self._lapse_if(may_lack_stamp and not is_stamped and self.sent[int(message.message)].uses)
         return publish(front, message, *client)
-
-    def _lacks_positions(self) -> bool:
-        """Return whether any node has been seen with a version that doesn't keep positions."""
-        if any(each.node.api.semantics < KEPT_POSITIONS for each in self._cluster.processes):
-            self._was_old = True
-        return self._was_old
-
-    def _results(self, results: Method, sent: PendingDelegation) -> Results:
-        """Before release 0.9, jobs that were recalled come back with the estimate from their receipt."""
-        found: Results = results(sent)
-        self._lapse_if(found.stamp and self._lacks_positions())
-        return found
-
-    def _settle(self, settle: Method, commit: Commit, votes: Any) -> None:
-        self._lapse_if(self._lacks_positions() and groups_with(votes, *LOST))
-        settle(commit, votes)
-
-    def _take(self, take: Method, commit: MixedCommit, *arguments: Any) -> None:
-        take(commit, *arguments)
-        self._lapse_if(self._lacks_positions() and commit._lost)
 
     def _owed(self, owed: Method, *arguments: Any) -> Any:
         found = owed(*arguments)

@@ -5,7 +5,7 @@ replies.  A refused operation is left out of the model, and after an unknown out
 
 Each client has only a few forms and commands, because all of them together would seldom meet.  Its connection
 has a drawn state, such as a database, a protocol, or a user whose permissions keep changing.  Some
-clients use the cluster ports, and those of an earlier release keep to its features.
+clients use the cluster ports.
 """
 
 from __future__ import annotations
@@ -18,9 +18,7 @@ from dataclasses import dataclass
 from redraft.accel.words import slots_of_keys
 from redraft.base.limits import SHARED_OUTCOME_OPERATIONS_MAX
 from redraft.commands.command import CommandKind
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
 from redraft.commands.reply import NULL_ARRAY, OK, bulk
-from redraft.commands.semantics import NEWEST
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.simulation.checkers.serial_order import Commands, Model, are_alike, is_refused_read
 from redraft.simulation.workloads.clients import is_about_delivery, outcome_of
@@ -43,7 +41,6 @@ FORMS = (
     *("loop", "loop in multi", "message", "message in multi", "aside", "aside in multi", "large edit"),
     *("malformed", "malformed in multi", "abandoned", "detour in multi"),
 )
-OLD_FORMS = ("plain", "multi", "watch and multi", "message", "message in multi", "abandoned", "script")
 CLUSTER_FORMS = tuple(each for each in FORMS if not each.startswith(("loop", "detour")))
 CLUSTER_SHARE = 0.1
 ENDINGS = {b"DISCARD": OK, b"RESET": b"+RESET", b"EXEC now": b"-EXECABORT"}
@@ -112,7 +109,6 @@ class Offer:
     may_list: bool
     """Whether all slots have owners."""
     databases: int
-    semantics: int
     counts_uses: bool
     """Whether the eviction policy is LFU."""
     is_plain: bool
@@ -142,10 +138,9 @@ class PipelineClient:
     def __init__(
         self, number: int, offer: Offer, rng: random.Random, numbers: Iterator[int], ledger: Ledger
     ) -> None:
-        self._offer, self.is_old = offer, offer.semantics < NEWEST
-        self.is_cluster_client = not self.is_old and rng.random() < CLUSTER_SHARE
-        is_limited = self.is_old or self.is_cluster_client
-        tags, may_list = offer.tags, offer.may_list and not is_limited
+        self._offer = offer
+        self.is_cluster_client = rng.random() < CLUSTER_SHARE
+        tags, may_list = offer.tags, offer.may_list and not self.is_cluster_client
         self._rng, self._numbers, self._ledger, self._may_list = rng, numbers, ledger, may_list
         self._prefix = prefix = b"%b%d." % (OWN, number)
         own_tags = rng.choices(
@@ -154,25 +149,23 @@ class PipelineClient:
         self.keys = [b"%b%d%b" % (prefix, at, rng.choice(own_tags)) for at in range(rng.choice((2, 3, 8)))]
         self._large_key = b"%blarge%b" % (prefix, rng.choice(own_tags))
         """The key of a string that a batch returns, with the rest of its pipeline, instead of editing it."""
-        forms = OLD_FORMS if self.is_old else CLUSTER_FORMS if self.is_cluster_client else FORMS
-        if offer.semantics < CROSS_GROUP_TRANSACTIONS or (self.is_cluster_client and len(set(own_tags)) > 1):
+        forms = CLUSTER_FORMS if self.is_cluster_client else FORMS
+        if self.is_cluster_client and len(set(own_tags)) > 1:
             forms = tuple(each for each in forms if "script" not in each)
         self._forms = rng.sample(forms, rng.randint(1, 4)) + ["loop"] * (may_list and rng.random() < 0.3)
         self._lengths = rng.choice((LENGTHS, LENGTHS, LENGTHS[:2]))
         has_loops = any(each.startswith("loop") for each in self._forms)
 
         (self._reads, writes), more = rng.choice(list(zip(FAMILIES, MORE, strict=True)))
-        others = (
-            self._reads + writes + ANY_TYPE + rng.choice(([], [] if self.is_old else more + MORE_OF_ANY_TYPE))
-        )
-        if not (has_loops or self.is_old) and rng.random() < 0.2:
+        others = self._reads + writes + ANY_TYPE + rng.choice(([], more + MORE_OF_ANY_TYPE))
+        if not has_loops and rng.random() < 0.2:
             others += rng.sample(rng.choice(MORE), 3)
         self._templates = [
             writes[0],
             *rng.sample(others, rng.choice((0, 2, 6))),
             *rng.choice(([], ["DEL ($k)"])),
         ]
-        self._wait = WAITS.get(writes[0].split()[0]) if rng.random() < 0.3 and not self.is_old else None
+        self._wait = WAITS.get(writes[0].split()[0]) if rng.random() < 0.3 else None
         self._scripts = Scripts(rng, 1.0 if self.is_cluster_client else rng.choice((0.0, 0.5, 1.0, 1.0)))
         row_tag = rng.choice(own_tags[:1] + [b""] * may_list)
         self._loops = Loops(prefix, row_tag, self.keys, self._reads + writes, in_hash=rng.random() < 0.5)
@@ -185,8 +178,8 @@ class PipelineClient:
         self._mark_tags = rng.choices(tags, k=rng.choice((0, 3)))
         if offer.is_plain:
             self._forms, self._templates, self.setup = ["multi", "plain"], writes[:1], []
-        if is_limited:
-            self.setup, self._counters, self._mark_tags = [[b"READONLY"]] * self.is_cluster_client, [], []
+        if self.is_cluster_client:
+            self.setup, self._counters, self._mark_tags = [[b"READONLY"]], [], []
         may_flush = (
             SHARED_DATABASES + number < min(offer.databases, RECORDED_DATABASE) and rng.random() < 0.15
         )
@@ -244,7 +237,7 @@ class PipelineClient:
         """Record the keys of an operation."""
         words = {word for each in commands for word in each}
         keys = {word for word in words if word.startswith((self._prefix, SHARED, MARK))}
-        if self.is_old or not (names_all_keys and words.isdisjoint(_ON_ALL_KEYS)):
+        if not (names_all_keys and words.isdisjoint(_ON_ALL_KEYS)):
             keys = {ANY_KEY, *self._all_keys}
         self._ledger.link(keys)
 
@@ -351,16 +344,13 @@ class PipelineClient:
         return outcome
 
     def _is_turned_away(self, reply: bytes) -> bool:
-        """Return whether a reply is a refusal that this client's port or release explains."""
-        if not (reply.startswith(b"-") and (self.is_cluster_client or self.is_old)):
+        """Return whether a reply is a refusal that this client's port explains."""
+        if not (reply.startswith(b"-") and self.is_cluster_client):
             return False
         slots = set(slots_of_keys([*self.keys, self._large_key]))
         if reply.startswith(b"-MOVED"):
-            return self.is_cluster_client and int(reply.split()[1]) in slots
-        if reply.startswith(b"-CROSSSLOT"):
-            may_span = not self.is_cluster_client and self._offer.semantics >= CROSS_GROUP_TRANSACTIONS
-            return len(slots) > 1 and not may_span
-        return False
+            return int(reply.split()[1]) in slots
+        return reply.startswith(b"-CROSSSLOT") and len(slots) > 1
 
     def _check_execution(self, operation: Operation, reply: bytes) -> None:
         form, replies, proto = operation.form, [reply], self.proto

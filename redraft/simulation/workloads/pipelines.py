@@ -19,7 +19,6 @@ from itertools import combinations, count, islice
 from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
 from redraft.commands.reply import array
-from redraft.commands.semantics import NEWEST
 from redraft.simulation.checkers.change_history import ChangeHistory
 from redraft.simulation.checkers.ordering import KeepsOrder, Ordering
 from redraft.simulation.checkers.progress import ANSWERED_MS
@@ -108,9 +107,6 @@ class Pipelines:
     def stop(self) -> None:
         self._active = False
 
-    def _upgraded(self) -> list[Process]:
-        return [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]
-
     def _change_permissions(self) -> None:
         if not self._active:
             return
@@ -118,7 +114,7 @@ class Pipelines:
         self._set_permissions()
 
     def _set_permissions(self) -> None:
-        if alive := self._upgraded():
+        if alive := self._cluster.processes:
             rules = [b"on", b"nopass", b"~*", b"&*", *self._rng.choice(PERMISSIONS).split()]
             commands = [[b"ACL", b"DELUSER", OWN]] * (self._rng.random() < DELETED_SHARE)
             commands.append([b"ACL", b"SETUSER", OWN, *rules])
@@ -126,7 +122,6 @@ class Pipelines:
 
     def _new_client(self) -> PipelineClient:
         cluster = self._cluster
-        versions = [each.node.context.semantics for each in self._upgraded() or cluster.processes]
         histories = [each for each in self._changes.running() if not each.rule.prefix]
         unused = {each.rule.database for each in histories} - {each.database for each in self._clients}
         offer = Offer(
@@ -134,7 +129,6 @@ class Pipelines:
             self._favorite_tags(),
             may_list=0 not in cluster.map.group_of_slot,
             databases=cluster.config.databases,
-            semantics=min(versions, default=NEWEST),
             counts_uses=cluster.config.maxmemory_policy.endswith("lfu"),
             is_plain=self._rng.random() < self._plain_share,
             has_recorded_database=RECORDED_DATABASE in unused,
@@ -169,8 +163,7 @@ class Pipelines:
         if not (turns and client.is_certain):
             self._disconnect(client)
             client, turns = self._new_client(), PIPELINES_PER_CLIENT
-        rng, events, alive = self._rng, self._cluster.events, self._upgraded()
-        alive = self._cluster.processes if client.is_old else alive
+        rng, events, alive = self._rng, self._cluster.events, self._cluster.processes
         if not alive:
             events.after(100 * MS, partial(self._take_turn, client, turns))
             return
@@ -180,7 +173,7 @@ class Pipelines:
             session = rng.choice(alive).server.session()
             session.send([*client.selection, wait], lambda _replies: session.close())
             events.after(rng.randrange(10 * MS), partial(send, None))
-        elif rng.random() < WATCHED_SHARE and not client.is_old:
+        elif rng.random() < WATCHED_SHARE:
             keys = rng.sample(client.keys, rng.choice((1, 1, 1, 2)))
             self._watchers.begin(rng.choice(alive), client.selection, keys, client.model, send)
         else:
@@ -219,9 +212,7 @@ class Pipelines:
             self._end_turn(client, turns, watcher)
 
         self._unanswered += 1
-        check_changes = self._watchers.expect_changes(
-            [] if client.is_old else client.keys, client.database, client.model
-        )
+        check_changes = self._watchers.expect_changes(client.keys, client.database, client.model)
         session, cut = self._connections[client][2], rng.random() if rng.random() < CUT_SHARE else 1.0
         if rng.random() < STALLED_SHARE:
             session.stall(rng.randrange(STALL_US))
@@ -261,7 +252,7 @@ class Pipelines:
     def _observe(self, client: PipelineClient, marked: list[Operation], keeps_order: KeepsOrder) -> None:
         """Keep reading some marks of a pipeline until `marked` is empty: at once, or the last one first."""
         rng, cluster = self._rng, self._cluster
-        if len(marked) < 2 or not (self._active and (alive := self._upgraded())):
+        if len(marked) < 2 or not (self._active and (alive := cluster.processes)):
             return
         way, process = rng.choice((b"INCRBY", b"MGET", b"GET")), rng.choice(alive)
         size = 2 if way == b"INCRBY" else min(len(marked), OBSERVED_MARKS_MAX)

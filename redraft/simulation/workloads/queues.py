@@ -17,7 +17,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from redraft.commands.blocking.wait_conditions import NULL_REPLIES
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, XREADGROUP_CLAIM
 from redraft.raft.messages import LAGGING
 from redraft.simulation.checkers.queue_history import SERVED_MS, Claim, check_claims, check_queues
 from redraft.simulation.workloads.clients import outcome_of
@@ -117,7 +116,7 @@ class Queues:
     def _produce(self, mean_ms: int) -> None:
         def produce(process: Process) -> None:
             self._produce(mean_ms)
-            count = 2 if self._rng.random() < 0.2 and _knows_transactions(process) else 1
+            count = 2 if self._rng.random() < 0.2 else 1
             self.push(process, self._rng.sample(self.names, count))
 
         self._later(2 * mean_ms, produce)
@@ -125,9 +124,7 @@ class Queues:
     def _work(self, process: Process) -> None:
         rng = self._rng
         names = rng.sample(self.names, rng.choice((1, 1, 2, len(self.names))))
-        if self._kind == STREAM and not _knows_transactions(process):
-            del names[1:]
-        moves = self._kind == LIST and rng.random() < 0.2 and _knows_transactions(process)
+        moves = self._kind == LIST and rng.random() < 0.2
         session = self.pop(
             process,
             names[:1] if moves else names,
@@ -151,7 +148,7 @@ class Queues:
 
     def _disturb(self, process: Process) -> None:
         rng, again = self._rng, partial(self._later, 20, self._disturb)
-        if rng.random() < 0.4 or not _knows_transactions(process):
+        if rng.random() < 0.4:
             self.take(process, rng.choice(self.names), 1, again)
         else:
             prefix = rng.choice((b"", b"neighbour", b"neighbour"))
@@ -196,7 +193,7 @@ class Queues:
             words = [b"BLMOVE", *names, destination, b"LEFT", b"RIGHT", seconds]
         elif self._kind == STREAM:
             words = [*_READ_GROUP, *self._rng.choice(([], [b"NOACK"])), b"COUNT", b"1"]
-            if self._rng.random() < CLAIM_SHARE and process.node.context.semantics >= XREADGROUP_CLAIM:
+            if self._rng.random() < CLAIM_SHARE:
                 words += [b"CLAIM", self._rng.choice(IDLE_MS)]
             words += [b"BLOCK", b"%d" % timeout_ms, b"STREAMS", *names, *[b">"] * len(names)]
         else:
@@ -349,7 +346,3 @@ class Queues:
             push.key in waited_for and push.outcome is not Outcome.FAILED and element not in popped
             for element, push in self._pushes.items()
         )
-
-
-def _knows_transactions(process: Process) -> bool:
-    return process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS

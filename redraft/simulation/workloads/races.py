@@ -16,7 +16,6 @@ from functools import partial
 from itertools import count
 
 from redraft.commands.reply import NULL_ARRAY
-from redraft.commands.semantics import NEWEST
 from redraft.simulation.checkers.serial_order import Attempt, check_order
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.scripts import LIBRARY, Scripts
@@ -105,8 +104,7 @@ class Races:
 
     def _begin(self) -> None:
         """Start a race with a few commands and forms.  All of them together would seldom meet."""
-        rng = self._rng
-        alive = [each for each in self._cluster.processes if each.node.context.semantics == NEWEST]
+        rng, alive = self._rng, self._cluster.processes
         reads, writes = rng.choice(FAMILIES)
         prefix = b"race%d:" % len(self._races)
         race = _Race(

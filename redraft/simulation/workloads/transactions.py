@@ -22,7 +22,6 @@ from itertools import islice
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS, WATCH_BY_KEY
 from redraft.commands.reply import NIL, NULL_ARRAY, OK, ONE, bulk, integer
 from redraft.simulation.checkers.ordering import Ordering
 from redraft.simulation.workloads.clients import outcome_of
@@ -118,8 +117,7 @@ class Transactions:
         if self._active and (alive := self._cluster.processes):
             process = rng.choice(alive)
             names = rng.sample(self.names, min(len(self.names), rng.choice((2, 2, 3, len(self.names)))))
-            is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
-            rng.choice(kinds if is_upgraded else (self.append, self.read))(process, names)
+            rng.choice(kinds)(process, names)
 
     def stop(self) -> None:
         self._active = False
@@ -264,13 +262,12 @@ class Transactions:
     def watch_untouched(self, process: Process, names: Sequence[bytes]) -> None:
         """WATCH unwritten keys in the lists' slots, and check that EXEC succeeds unless slots migrate."""
         keys, before = [b"untouched" + name for name in names], process.node.topology.current
-        is_exact = process.node.context.semantics >= WATCH_BY_KEY and not before.migrations
 
         def unchanged() -> None:
             now = self._cluster.topology()
             has_migrated = now is None or now.next_migration_id != before.next_migration_id
             Checker.REPLIES.require(
-                has_migrated or not is_exact, f"EXEC has failed, but nobody writes {keys}"
+                has_migrated or bool(before.migrations), f"EXEC has failed, but nobody writes {keys}"
             )
 
         def write(session: Session, _found: list[bytes]) -> None:
@@ -451,8 +448,7 @@ class Transactions:
             leader = cluster.leader(process.node.topology.group_of_slot[key_slot(own[-1])])
             others = [each for each in cluster.processes if each is not process] or [process]
             process = next((each for each in others if each.number == leader), rng.choice(others))
-            if process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS:
-                self._send_in_order(process, own, writes_share, asides_share)
+            self._send_in_order(process, own, writes_share, asides_share)
 
     def _send_in_order(
         self, process: Process, names: Sequence[bytes], writes_share: float, asides_share: float
@@ -564,8 +560,7 @@ class Transactions:
         """
         number, start = len(self.history), self._now()
         self.history.append(ObservedTransaction(appends, start))
-        is_upgraded = process.node.context.semantics >= CROSS_GROUP_TRANSACTIONS
-        is_script = is_upgraded and (scripts is not None or self._rng.random() < self.scripts_share)
+        is_script = scripts is not None or self._rng.random() < self.scripts_share
         scripts = scripts or self._scripts
         if is_script:
             commands, is_plain = [scripts.call(commands)], watching is None

@@ -10,7 +10,6 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from redraft.commands.gates import CLUSTER_USERS
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.single_commands import names_in_each_group
 from redraft.simulation.world.cluster import Cluster
@@ -53,13 +52,12 @@ class Users:
             return
         rng = self._rng
         self._cluster.events.after(int(rng.expovariate(1 / self._mean_us)) + 1, self._act)
-        upgraded = [each for each in self._cluster.processes if each.node.api.semantics >= CLUSTER_USERS]
-        if self.unanswered or not upgraded:
+        if self.unanswered or not (alive := self._cluster.processes):
             return
         if not self._acknowledged or rng.random() < CHANGE_SHARE:
-            self.change_password(rng.choice(upgraded))
+            self.change_password(rng.choice(alive))
         else:
-            self.log_in(rng.choice(upgraded), self._acknowledged - rng.choice((0, 0, 0, 1)))
+            self.log_in(rng.choice(alive), self._acknowledged - rng.choice((0, 0, 0, 1)))
 
     def change_password(self, process: Process) -> None:
         """Give the user its next password."""

@@ -25,9 +25,7 @@ from redraft.base.apply_format import PACKED_STRING_BYTES_MAX
 from redraft.base.databases import prefix_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
-from redraft.commands import semantics
 from redraft.commands.context import Context
-from redraft.commands.gates import CHANGE_FEED
 from redraft.commands.reply import array
 from redraft.replica.state.execute import execute_batch
 from redraft.simulation.workloads.clients import REFUSALS, Pipeline, outcome_of
@@ -181,11 +179,10 @@ class Values:
 
     def _add_pair(self, read: str) -> None:
         rng, cluster = self._rng, self._cluster
-        is_new = cluster.founding_semantics == semantics.NEWEST
-        uses_front_end = cluster.has_front_ends and is_new and rng.random() < 0.6
+        uses_front_end = cluster.has_front_ends and rng.random() < 0.6
         tags = rng.choices(self.names, k=2) if uses_front_end else [rng.choice(self.names)] * 2
         keys = [b"value%d.%d%b" % (len(self._pairs), at, tag) for at, tag in enumerate(tags)]
-        if is_new and not uses_front_end and rng.random() < 0.3:
+        if not uses_front_end and rng.random() < 0.3:
             keys[1] = prefix_of(1) + keys[0]
         pair = _Pair(read, keys, uses_front_end)
         self._apply(pair, [])
@@ -206,9 +203,8 @@ class Values:
             return
         # Writes that are sent together share an entry, which costs the run far less than one each.
         process = rng.choice(processes)
-        is_upgraded = process.node.context.semantics == semantics.NEWEST
         for pair in list(self._written):
-            if not pair.is_busy and (is_upgraded or not pair.uses_front_end) and rng.random() < 0.5:
+            if not pair.is_busy and rng.random() < 0.5:
                 self._write(process, pair)
         pair = rng.choice(self._pairs)
         self._read(rng.choice(processes), pair, rng.sample(pair.reads, rng.choice((1, 2, 4))))
@@ -315,7 +311,7 @@ class Values:
         group = process.node.topology.group_of_slot[key_slot(pair.keys[0])]
         unchecked = [(words, lambda _reply: None) for words in commands]
         request = Pipeline(group, unchecked, write=write, on_replies=answered, submit_rest=process.submit)
-        if write and process.node.context.semantics >= CHANGE_FEED and self._rng.random() < 0.05:
+        if write and self._rng.random() < 0.05:
             request.author = (
                 1  # Its batch is then executed one connection at a time, as with CLIENT TRACKING.
             )

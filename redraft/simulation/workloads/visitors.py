@@ -26,13 +26,7 @@ from redraft.commands.acl.permissions import User
 from redraft.server.access.logins import Endpoints, Logins
 from redraft.server.diagnostics import audit_log
 from redraft.simulation.workloads.clients import is_about_delivery
-from redraft.simulation.workloads.exchanges import (
-    DUMPS,
-    EXCHANGES,
-    ON_ANY_RELEASE,
-    WITH_SCRATCH_KEYS,
-    Exchange,
-)
+from redraft.simulation.workloads.exchanges import DUMPS, EXCHANGES, WITH_SCRATCH_KEYS, Exchange
 from redraft.simulation.workloads.single_commands import read_at_leader, tags_of_group
 from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
@@ -66,7 +60,7 @@ class Visitors:
         self._cluster, self._rng = cluster, rng
         self._mean_us = 0
         self._keys: dict[str, bytes] = {}
-        self._exchanges: tuple[Exchange, ...] = EXCHANGES + ON_ANY_RELEASE
+        self._exchanges: tuple[Exchange, ...] = EXCHANGES
         self._sets_password = False
         self._audit = BufferingHandler(maxsize)
 
@@ -108,9 +102,8 @@ class Visitors:
         self._cluster.events.after(self._rng.randrange(2 * self._mean_us), self._act)
         if not self._cluster.processes:
             return
-        is_upgraded = self._cluster.is_upgraded()
-        exchange = self._rng.choice(self._exchanges if is_upgraded else ON_ANY_RELEASE)
-        if is_upgraded and self._sets_password:
+        exchange = self._rng.choice(self._exchanges)
+        if self._sets_password:
             exchange, self._sets_password = Exchange(r"CONFIG SET requirepass $n => \+OK"), False
         if not (exchange.lists_keys and 0 in self._cluster.map.group_of_slot):
             self._visit(exchange)

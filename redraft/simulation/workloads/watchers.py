@@ -22,7 +22,6 @@ from redraft.accel.scan import key_slot
 from redraft.base.changes import KeyEvent
 from redraft.base.databases import prefix_of
 from redraft.commands.reply import NULL_ARRAY
-from redraft.commands.semantics import NEWEST
 from redraft.replica.apply import Applier
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.simulation.checkers.serial_order import Commands, Model
@@ -107,7 +106,7 @@ class Watchers:
             [[b"CLIENT", b"TRACKING", b"ON"], [b"EXISTS", *keys]] if watcher.tracks else [[b"WATCH", *keys]]
         )
         settings = self._cluster.config.entry_settings
-        if watcher.tracks and settings.event_classes and self._cluster.founding_semantics == NEWEST:
+        if watcher.tracks and settings.event_classes:
             watcher.recorder, database = model.record_events(settings), setup[-1][1] if setup else b"0"
             commands.insert(0, [b"SUBSCRIBE", *(b"__keyspace@%b__:%b" % (database, key) for key in keys)])
 

@@ -333,10 +333,17 @@ class Cluster:
         ]
         return max(led)[1] if led else 0
 
+    def is_ready(self) -> bool:
+        """Return whether all running nodes are ready, and use at least the founders' semantics version."""
+        return all(
+            each.node.ready and each.node.context.semantics >= self.founding_semantics
+            for each in self.processes
+        )
+
     def is_upgraded(self) -> bool:
         """Return whether all running nodes are ready and use the newest semantics version."""
-        return all(
-            each.node.ready and each.node.context.semantics == semantics.NEWEST for each in self.processes
+        return self.is_ready() and all(
+            each.node.context.semantics == semantics.NEWEST for each in self.processes
         )
 
     def topology(self) -> Topology | None:

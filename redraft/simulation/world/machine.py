@@ -26,9 +26,8 @@ from typing import Any, Protocol
 from redraft.base.configuration.config import Config
 from redraft.base.errors import CorruptionError, DirectoryError, RedraftError
 from redraft.base.limits import TICK_MS
-from redraft.base.timing import UNKNOWN_TIMING, Timing
+from redraft.base.timing import Timing
 from redraft.commands import semantics
-from redraft.commands.gates import ANNOUNCED_TIMING
 from redraft.node.driver import HAND_OVER_S, IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
@@ -290,7 +289,7 @@ class Process:
 
     @property
     def timing(self) -> Timing:
-        return self.node.context.config.timing if self.semantics >= ANNOUNCED_TIMING else UNKNOWN_TIMING
+        return self.node.context.config.timing
 
     def start(self) -> bool:
         """Recover from disk and run; return False if the process died meanwhile."""

@@ -23,7 +23,6 @@ from typing import Any, Protocol
 
 from redraft.accel.keepalive import BUSY_MAX_S
 from redraft.base.timing import Timing
-from redraft.commands.gates import KEEPALIVE_CONNECTIONS
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.frames import URGENT
 from redraft.node.transport.keyspace_messages import Hold, Reserved, WaitedSlots, Waiting
@@ -306,10 +305,9 @@ class Network:
             events.at(link.arrival_us, partial(self._arrive, link, messages))
 
     def send_keepalives(self, here: Endpoint, claims_version: int) -> None:
-        """Send a keepalive from a busy process to every connected peer that supports keepalives."""
+        """Send a keepalive from a busy process to every connected peer."""
         for link in self.links.values():
-            both_up = link.here is here and link.is_up and self.links[link.there.number, here.number].is_up
-            if both_up and min(here.semantics, link.there.semantics) >= KEEPALIVE_CONNECTIONS:
+            if link.here is here and link.is_up and self.links[link.there.number, here.number].is_up:
                 self._send_keepalive(link, claims_version)
 
     def _send_keepalive(self, link: Link, claims_version: int) -> None:
