@@ -1,6 +1,6 @@
 """Options and hooks of the whole test suite; docs/internals/testing.md describes how to run it.
 
-The tests ignore all `REDRAFT_*` environment variables except `REDRAFT_PURE`, which turns off the C extension.
+The tests ignore all `REDRAFT_*` environment variables.
 
 The tests are CPU-bound.  A Python built with profile-guided optimization, as distributions ship it, takes
 about a third less time than a default pyenv build.
@@ -27,7 +27,6 @@ import pytest
 from hypothesis import HealthCheck, Phase, is_hypothesis_test, settings
 from pytest_timeout import Settings as Timeout
 
-from redraft.accel.native import OUTDATED, PURE_REASON
 from redraft.storage.stores import registry
 from redraft.testing._plugin import pytest_runtest_logreport  # noqa: F401 - shows the logs of nodes
 from tests.rules import checks
@@ -79,8 +78,6 @@ def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, OPEN_FILES_MIN)), hard))
-    if PURE_REASON == OUTDATED:
-        raise pytest.UsageError(OUTDATED)
     if (rule := config.getoption("rule")) and rule not in RULES:
         raise pytest.UsageError(f"there is no rule {rule}; docs/internals/rules.md lists the names")
     if config.getoption("part") and not config.getoption("campaign"):
@@ -110,8 +107,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def _configure_environment(config: pytest.Config) -> None:
     for name in [name for name in os.environ if name.startswith(FOREIGN_VARIABLES)]:
-        if name != "REDRAFT_PURE":  # it has chosen the code that this process runs
-            del os.environ[name]
+        del os.environ[name]
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # a test that names no store can't reach any
     if config.getoption("campaign"):
         os.environ[campaign.TIMES] = str(config.getoption("times"))
@@ -158,8 +154,6 @@ def pytest_make_collect_report(
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark live tests, and keep tests that share fixtures in one worker; xdist reads the marks next."""
-    if PURE_REASON and "fast_path" in item.nodeid:
-        item.add_marker(pytest.mark.skip(reason="the fast path needs the C extension"))
     module = _module_of(item.path)
     if module.partition(".")[0] in LIVE:
         item.add_marker("live")

@@ -7,7 +7,6 @@ import random
 import pytest
 
 from redraft.accel.bloom import ABSENT, PRESENT, hash_items, hash_items_python, probe, probe_python
-from redraft.accel.native import NATIVE
 from redraft.base.apply_format import BLOOM_PIECES_MAX
 from tests.support.campaign import seeds
 
@@ -37,7 +36,6 @@ def test_probes_equal_the_twins(seed: int) -> None:
         pieces.update((name, new) for name, new, _ in found[1])
 
 
-@pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 @pytest.mark.parametrize(
     ("shape", "loaded"),
     [((0, 8, 0, 1), [None]), ((0, 8, 65, 1), [None]), ((0, 8, 64, 1), [b"short"]), ((0, 8, 64, 1), [])],

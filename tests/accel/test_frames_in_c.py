@@ -9,15 +9,12 @@ import pytest
 from hypothesis import given
 
 from redraft.accel.frames import append_frame, decode_frames
-from redraft.accel.native import NATIVE
 from redraft.base.long_reply import LongReply
 from redraft.node.transport.frames import _FREQUENT, HEADER, JOIN_BYTES_MAX, Message, decode
 from redraft.node.transport.node_messages import BatchReply, ForwardBatch
 from redraft.raft.entry import Entry
 from redraft.raft.messages import AppendEntries, Ping
 from tests.support.node.frames import GOLDEN, groups, messages, whole
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 
 FREQUENT = {message for _kind, message, _fields in _FREQUENT}
 

@@ -8,7 +8,6 @@ import struct
 import pytest
 
 from redraft.accel.loading import ExpiryRule, encode_rdb_items, encode_records
-from redraft.accel.native import NATIVE
 from redraft.accel.payload import encode_string
 from redraft.base.databases import STANDBY_KEY, prefix_of
 from redraft.commands.rdb.compact_encodings import write_listpack
@@ -24,8 +23,6 @@ from redraft.topology.slots import SLOTS
 from tests.support import campaign
 from tests.support.storage.engines import nonempty_slots
 from tests.support.transfer.loaded import empty_group, loaded
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="without C, every key is declined")
 
 INTEGERS = [b"%d" % (sign << bits) for bits in (0, 7, 12, 15, 23, 31, 62) for sign in (1, -1)]
 WORDS = [b"", b"a", b"\r\n", b"007", b"x" * 63, b"y" * 64, *INTEGERS]

@@ -9,7 +9,6 @@ from random import Random
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
 from redraft.commands.reply import bulk
@@ -18,8 +17,6 @@ from redraft.transactions.scripting.interpreter import Interpreter
 from redraft.transactions.scripting.programs import parse_script
 from tests.support.campaign import seeds
 from tests.support.requests.lua_values import CHOICES, NUMBERS, value
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="the C extension is not in use")
 
 FORMS = (
     "@V", "cjson.encode(@V)", "cjson.encode({[@V or 1] = @V, k = @V})", "cjson.encode(ARGV[1])",

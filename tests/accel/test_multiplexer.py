@@ -12,15 +12,12 @@ import pytest
 
 from redraft.accel import multiplexer
 from redraft.accel.multiplexer import ANSWERED, MEMBER, Bundled, Multiplexer, Profile, Watch
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import SLOTS, configure
 from redraft.base.databases import prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMANDS, scan_table
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES
 from tests.accel import multiplexer_model
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 
 GROUPS = array("H", [(1, 2, 0xFFFE)[slot % 3] if slot % 29 else 0 for slot in range(SLOTS)])
 ONE_GROUP = array("H", [1]) * SLOTS

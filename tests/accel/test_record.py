@@ -9,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from redraft.accel import record as crecord
-from redraft.accel.native import NATIVE
 from redraft.accel.twins import record as pyrecord
 from redraft.accel.twins.record import (
     BATCH_HEADER_BYTES,
@@ -72,7 +71,7 @@ def test_crc32c_implementations_agree(data: bytes, shift: int, split: int) -> No
     data = data[shift:]
     expected = pyrecord.crc32c(data)
     assert crecord.crc32c(data) == expected
-    assert NATIVE is None or crecord.crc32c_table(data) == expected
+    assert crecord.crc32c_table(data) == expected
     assert crecord.crc32c(data[split:], crecord.crc32c(data[:split])) == expected
 
 

@@ -49,7 +49,6 @@ def test_many_rows_are_sorted(seed: int) -> None:
         check_indexes({rng.randbytes(3): 1 + step * rng.randrange(spread) for _ in range(2000)}, 5)
 
 
-@pytest.mark.skipif(sorted_sets.NATIVE is None, reason="Only C can read beyond an object.")
 def test_malformed_names_are_not_read() -> None:
     for names, packed in (
         ([b"abcd"], [pack(1)]),

@@ -171,7 +171,7 @@ def test_config_file_with_an_unknown_key_is_refused(tmp_path: Path, text: str, s
 
 def test_unknown_variables_are_listed() -> None:
     """For a warning about typos; variables of other programs are ignored."""
-    environ = {"REDRAFT_MAXMEMROY": "1", "REDRAFT_MAXMEMORY": "1", "REDRAFT_PURE": "1", "HOME": "/"}
+    environ = {"REDRAFT_MAXMEMROY": "1", "REDRAFT_MAXMEMORY": "1", "REDRAFT_CFLAGS": "-g", "HOME": "/"}
     assert unknown_variables(environ) == ["REDRAFT_MAXMEMROY"]
 
 

@@ -14,10 +14,9 @@ import pytest
 import trio
 from rich.console import Console
 
-from redraft.cli.serve import child_process, local, local_directory, local_view
+from redraft.cli.serve import child_process, local, local_directory
 from redraft.cli.serve.local import LocalCluster
 from redraft.cli.serve.local_directory import LocalDirectory
-from redraft.cli.serve.local_view import LocalView
 from tests.support.cluster.ports import LOCALHOST, free_client_port
 
 FAKE_NODE = str(Path(__file__).with_name("fake_node.py"))
@@ -96,16 +95,6 @@ async def test_local_shows_each_node_and_stops_cleanly(directory: LocalDirectory
     assert f"redis-cli -p {directory.shape.port}" in one.text
     assert "Stopped." in one.text
     assert "\x1b" not in one.text
-
-
-def test_local_says_that_python_replaces_the_c_extension(
-    directory: LocalDirectory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The cluster works, but at a quarter of its speed."""
-    monkeypatch.setattr(local_view, "PURE_REASON", "it is not built")
-    screen = io.StringIO()
-    LocalView(Console(file=screen, width=120), directory, []).start()
-    assert "pure Python, much slower: it is not built" in screen.getvalue()
 
 
 @pytest.mark.slow

@@ -158,15 +158,6 @@ def test_main_shows_versions(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == f"redraft {__version__}\n"
 
 
-def test_main_version_says_what_runs() -> None:
-    """REDRAFT_PURE selects Python instead of the C extension, and is named as the reason."""
-    done = subprocess.run(
-        [sys.executable, "-m", "redraft", "version"],
-        capture_output=True, text=True, check=True, env={**os.environ, "REDRAFT_PURE": "1"},
-    )  # fmt: skip
-    assert "accel   pure Python, much slower (REDRAFT_PURE is set)" in done.stdout
-
-
 def test_main_finds_the_message_in_an_exception_group() -> None:
     """If every error in the group has one; otherwise there is a bug among them."""
     good = BaseExceptionGroup("", [ConfigError("Say so."), ExceptionGroup("", [ConfigError("Say more.")])])

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
+from redraft.base.apply_format import MEMBER_BYTES, REQUEST_MEMORY_BYTES_MIN
 from redraft.base.limits import MIB
 from redraft.base.resp import encode_request
 from redraft.commands import semantics, transaction
@@ -14,6 +14,7 @@ from redraft.commands.rdb.payload import SparseString, add_footer
 from redraft.commands.reply import POSTPONED
 from redraft.replica.request_batch import decode_header, encode_payload
 from redraft.replica.state import admission, rehearsal
+from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.budget import EXCEEDED
 from tests.support.campaign import seeds
@@ -288,8 +289,8 @@ def test_a_rehearsal_measures_the_same_with_and_without_c(monkeypatch, seed):
     def rehearse(ctx, requests, execute):
         sizes.append([])
         with monkeypatch.context() as patch:
-            if not ctx.keyspace.engine.in_c:
-                patch.setattr(rehearsal, "NATIVE", None)
+            if ctx.keyspace.engine.native_table is None:
+                patch.setattr(rehearsal, "NativeOverlay", lambda source: OverlayEngine(source, MEMBER_BYTES))
             rehearsal.rehearse(ctx, requests, execute)
 
     monkeypatch.setattr(rehearsal._Footprint, "end_command", measure)

@@ -17,7 +17,6 @@ from pathlib import Path
 
 from pyrage import x25519
 
-from redraft.accel.native import PURE_REASON
 from redraft.base.address import Address
 from redraft.storage.stores.registry import STORES
 from redraft.testing import Cluster
@@ -85,7 +84,6 @@ def check(port: int, name: str) -> None:
 
 
 def main() -> None:
-    assert not PURE_REASON, PURE_REASON
     if sys.argv[1:]:
         check(int(sys.argv[1]), "The node")
         return

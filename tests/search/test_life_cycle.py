@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.base.checks import Check
 from redraft.node.control import index_health, migration_driver
 from redraft.node.memory.memory_budget import MemoryBudget
@@ -306,9 +305,8 @@ def test_full_index_of_all_keys_refuses_only_what_could_enter_it(monkeypatch, gr
                 client.call(*queued)
             replies.append(client.call("EXEC"))
             assert ["OOM" in str(each) for each in replies] == [line in refused] * 3, line
-        if NATIVE is not None:
-            monkeypatch.setattr(Keyspace, "put", lambda *_: pytest.fail("INCR ran in Python"))
-            assert client.call("INCR", "n") == 4
+        monkeypatch.setattr(Keyspace, "put", lambda *_: pytest.fail("INCR ran in Python"))
+        assert client.call("INCR", "n") == 4
 
 
 def test_full_index_refuses_a_write_of_several_documents_for_any_of_them(monkeypatch):

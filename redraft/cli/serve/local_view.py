@@ -18,7 +18,6 @@ from rich.table import Table
 from rich.text import Text
 
 from redraft import __version__
-from redraft.accel.native import PURE_REASON
 from redraft.base.plurals import counted, format_numbers, plural
 from redraft.cli.client.program import program, runnable
 from redraft.cli.serve.local_directory import LocalDirectory
@@ -51,8 +50,6 @@ class LocalView:
                 f"engine {shape.engine}",
             )
         )
-        if PURE_REASON:
-            self._line(Text(f"The nodes run in pure Python, much slower: {PURE_REASON}", "yellow"))
         if self._console.is_terminal:
             self._live = Live(self._table(), console=self._console, auto_refresh=False, transient=True)
             self._live.start()

@@ -20,7 +20,6 @@ import click
 import trio
 
 from redraft import __version__
-from redraft.accel.native import PURE_REASON
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.config_loader import load_config, read_settings, unknown_variables
 from redraft.base.configuration.settings import SETTING_BY_NAME
@@ -242,8 +241,6 @@ def _log_start(config: Config) -> None:
             config.dir,
             owner,
         )
-    if PURE_REASON:
-        log.warning("running in pure Python, much slower: %s", PURE_REASON)
     if not config.cluster_secret and config.listen.is_loopback:
         log.warning("no cluster secret is set: the node can be reached from this machine only")
 

@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from redraft.accel.native import NATIVE
 from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
 from redraft.base.limits import KIB
 from redraft.base.long_reply import all_whole
@@ -28,7 +27,6 @@ from redraft.replica.state.execute import execute_served
 from redraft.replica.state.group_transactions import runs_of
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
 from redraft.storage.engine.native_overlay import NativeOverlay
-from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.keyspace.budget import RequestBudget
 from redraft.storage.keyspace.group_votes import Branch, Vote, locks_of
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -53,7 +51,7 @@ def predict(keyspace: Keyspace, vote: Vote, left_out: Collection[int]) -> list[b
     """Return the replies that COMMIT will give, or None if they are uncertain.  May raise NotCachedError."""
     if vote.terms is None or vote.tally is not None:
         return None
-    overlay = (OverlayEngine if NATIVE is None else NativeOverlay)(StoredKeys(keyspace.engine))
+    overlay = NativeOverlay(StoredKeys(keyspace.engine))
     stage, replies = overlay_context(keyspace, overlay), []
     stage.begin(now_ms=vote.clock_ms, write=True, reply_bytes_max=PREDICTED_BYTES_MAX)
     stage.semantics, stage.clock_offset_ms, stage.keyspace.settings = vote.terms

@@ -13,7 +13,6 @@ from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.by_slot import SlotNumbers
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot, scan_args
 from redraft.accel.table import Table
 from redraft.accel.words import split_request
@@ -126,9 +125,7 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> int:
     real, source = ctx.keyspace.budget, StoredKeys(ctx.keyspace.engine)
     # Release 0.4 measured an overlay in Python, and its entries must keep their results.
     is_release_0_4 = ctx.semantics < REVISED_COSTS
-    overlay = (
-        OverlayEngine(source, MEMBER_BYTES) if is_release_0_4 or NATIVE is None else NativeOverlay(source)
-    )
+    overlay = OverlayEngine(source, MEMBER_BYTES) if is_release_0_4 else NativeOverlay(source)
     stage = _stage(ctx, overlay)
     budget, footprint = stage.keyspace.budget, _Footprint(stage.keyspace)
     databases, reply_bytes = _Databases(), 0

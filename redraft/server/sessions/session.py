@@ -9,7 +9,6 @@ from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
-from redraft.accel.native import NATIVE
 from redraft.base.configuration.config import Config
 from redraft.base.configuration.settings import SETTING_BY_NAME
 from redraft.base.limits import CLIENT_READ_BYTES, REQUEST_BYTES_MAX
@@ -378,8 +377,7 @@ class Session(Connection):
         data, offset = self.reader.unscanned
         has_output = self.output.waiting or self.pushed.ready or self.pushed.withheld
         if (
-            NATIVE is not None  # Without the C extension, the fast path would drop the commands.
-            and self._suits_fast_path()
+            self._suits_fast_path()
             and len(data) <= CLIENT_READ_BYTES
             and not (has_output or self.clients.paused)
         ):

@@ -19,7 +19,6 @@ from typing import Final, NamedTuple, cast
 from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.glob import matching_texts
 from redraft.accel.multiplexer import Permit
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import SEVERAL, key_slot
 from redraft.accel.table import Overlay
 from redraft.accel.usage import COUNTER_NEW, count_use, uses_of
@@ -199,8 +198,8 @@ class Workspace:
 
         settings = node.config.entry_settings
         # On a workspace, the commands in C don't produce keyspace events.
-        in_c = NATIVE is not None and not settings.event_classes
-        self.engine = engine = (NativeOverlay if in_c else OverlayEngine)(reads, member_bytes)
+        kind = OverlayEngine if settings.event_classes else NativeOverlay
+        self.engine = engine = kind(reads, member_bytes)
         self.authors: Authors | None = None
         if node.change_feed.is_listening:
             self.authors = Authors(lambda key: engine.is_written(key_slot(key), key))

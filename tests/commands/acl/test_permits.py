@@ -10,15 +10,12 @@ from select import EPOLLIN
 import pytest
 
 from redraft.accel.multiplexer import Multiplexer, Profile, Role
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import SLOTS, configure
 from redraft.base.resp import encode_request
 from redraft.commands.acl.permissions import User
 from redraft.commands.table.all_commands import COMMANDS, scan_table
 from redraft.server.execution.fast_path_rules import ROLES
 from tests.support.server.harness import Site
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 
 NAMES = [b"a", b"b", b"app:1", b"get", b""]
 RULES = [

@@ -9,7 +9,6 @@ from unittest.mock import patch
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.commands.semantics import NEWEST
 from redraft.node.control.divisions import Divisions
@@ -356,7 +355,6 @@ def test_child_stores_a_lazy_copy_whose_id_its_parent_has_used_too(
     assert reply.count(b":1") == len(MEMBERS)
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the engine with the cache in C writes heads")
 def test_child_keeps_the_heads_of_its_records(made: Make) -> None:
     cluster = filled(made, "rocksdb", size=1)
     cluster.call(1, *[[b"SET", b"long" + tag, bytes(HEADED_BYTES_MIN)] for tag in (LOW, HIGH)], write=True)

@@ -7,7 +7,6 @@ from itertools import count
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.limits import KIB, MIB
 from redraft.base.system_memory import SystemMemory
@@ -35,7 +34,6 @@ from tests.support.node.fake_heap import FakeHeap
 
 BUDGET = 16 * MIB
 VALUE = b"v" * (64 * KIB)
-needs_c = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 
 
 @dataclass
@@ -136,7 +134,6 @@ def test_largest_memtable_is_written_first_and_as_late_as_possible() -> None:
     assert not cluster.engine(2).durable_index
 
 
-@needs_c
 @pytest.mark.parametrize(("tree_bytes", "memtable_bytes"), [(BUDGET // 4, 3.5 * MIB), (BUDGET, 2 * MIB)])
 def test_memtables_stay_small_if_their_pages_would_not_fit(monkeypatch, tree_bytes, memtable_bytes) -> None:
     monkeypatch.setattr(MemoryStore, "usage", lambda *_: Usage(0, copied_bytes=tree_bytes))
@@ -179,7 +176,6 @@ def test_idle_group_gives_its_cache_to_a_busy_one() -> None:
     assert cluster.engine(1).cached_bytes()[Cached.KEYS] < BUDGET // 8
 
 
-@needs_c
 def test_written_collections_are_evicted_by_way_of_a_checkpoint() -> None:
     """A single write keeps a whole collection in the cache until then."""
     cluster = Budgeted(settings={"memory_budget": 8 * BUDGET, "snapshot_log_bytes": MIB})

@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.base.limits import GIB, MIB
 from redraft.base.system_memory import SystemMemory
 from redraft.node.memory.heap_feedback import INTERPRETER_BYTES, PURGE_PARTS
@@ -17,9 +16,7 @@ from redraft.storage.engine.hash_engine import HashEngine
 from tests.support.node.fake_heap import FakeHeap
 from tests.support.server.served_cluster import ServedCluster
 
-real_allocators = pytest.mark.skipif(
-    NATIVE is None or "LD_PRELOAD" in os.environ, reason="needs the table in C, and glibc's malloc"
-)
+real_allocators = pytest.mark.skipif("LD_PRELOAD" in os.environ, reason="needs glibc's malloc")
 
 
 @pytest.fixture

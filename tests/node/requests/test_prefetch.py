@@ -12,7 +12,6 @@ from unittest.mock import patch
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.base.apply_format import FLAT_BYTES_MAX
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, LONG_READ_KEYS, SLICE_KEYS
 from redraft.node.requests.prefetcher import KEPT_MS, Prefetcher
@@ -37,7 +36,6 @@ def site() -> Iterator[Site]:
 
 
 @checks(raft_rules.DISK_WAIT_BLOCKS_NO_OTHERS)
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> None:
     """Also in the same group and the same bundle; each connection keeps its order."""
     cold, pipelined, warm = site.client(), site.client(), site.client()
@@ -59,7 +57,6 @@ def test_cached_keys_are_served_while_others_wait_for_the_disk(site: Site) -> No
     assert (SlowStore.waits, site.node.prefetcher.bytes) == (0, 0)
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_waiting_reads_have_a_limited_number_of_tasks(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The others stand in line, and cached keys are still served."""
     monkeypatch.setattr("redraft.node.requests.read_executor.TASKS_MAX", 2)
@@ -77,7 +74,6 @@ def test_waiting_reads_have_a_limited_number_of_tasks(site: Site, monkeypatch: p
     assert site.node.requests.drained
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_reads_in_line_do_not_wait_for_the_tasks_of_others(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -250,7 +246,6 @@ def test_many_keys_expire_in_small_entries_without_waits() -> None:
         assert client.call("DBSIZE") == 300
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_followers_load_expiring_keys_before_their_entries_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the entries after each expiry, and the reads that need them, would wait for the disk."""
     with Site(3) as site:
@@ -286,7 +281,6 @@ def test_eviction_does_not_wait_for_the_disk(policy: str, expiring: int) -> None
         assert not SlowStore.waits
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_pipeline_of_cold_writes_does_not_hold_up_its_group(site: Site) -> None:
     """It enters the log when its keys are cached."""
     cold, warm = site.client(), site.client()
@@ -302,7 +296,6 @@ def test_pipeline_of_cold_writes_does_not_hold_up_its_group(site: Site) -> None:
     assert not SlowStore.waits
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_small_cold_reads_share_a_task_and_leave_cached_ones_out(site: Site) -> None:
     warm, *cold = clients = [site.client() for _ in range(8)]
     keys = fill(warm, len(clients))
@@ -318,7 +311,6 @@ def test_small_cold_reads_share_a_task_and_leave_cached_ones_out(site: Site) -> 
     assert (SlowStore.waits, site.node.prefetcher.bytes) == (0, 0)
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_only_the_long_cold_pipeline_of_a_bundle_waits_outside_the_log(site: Site) -> None:
     cold, *warm = clients = [site.client() for _ in range(3)]
     keys = fill(cold, 100)
@@ -506,7 +498,6 @@ def test_read_of_many_keys_starts_again_if_its_moment_is_gone(site: Site, change
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 def test_read_of_many_keys_shows_no_expired_one(is_removed: bool) -> None:
     """Also if another command removes it meanwhile; and the node never waits for its disk."""
     with Site(active_expire=False) as site:

@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from redraft.accel.multiplexer import NoMultiplexer
 from redraft.base.limits import GIVEN_UP_CLIENTS_MAX, GIVEN_UP_MS, OVERLOAD_ACCEPTS_PER_TURN, TICK_MS
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.server.clients.admission import CALM_MS, REFUSAL
@@ -59,16 +58,6 @@ def test_new_connections_wait_and_those_that_give_up_cost_nothing(site):
     assert old.call("GET", "b") == str(GIVEN_UP_CLIENTS_MAX + 1)
     site.run(int(CALM_MS))
     assert not site.client(3).connection.needs_admission
-
-
-def test_admitted_client_is_answered_without_the_c_extension(monkeypatch):
-    monkeypatch.setattr("redraft.server.sessions.session.NATIVE", None)
-    monkeypatch.setattr("redraft.server.execution.fast_path.Multiplexer", NoMultiplexer)
-    with ServedCluster() as site:
-        pile_up(site)
-        assert is_held(site)
-        site.cluster.disconnect(1, 3)
-        assert site.clients[-1].next() is None
 
 
 @pytest.mark.parametrize("case", [{"count": GIVEN_UP_CLIENTS_MAX}, {"patience_ms": 0}])

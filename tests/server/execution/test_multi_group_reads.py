@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from redraft.accel.native import PURE_REASON
 from redraft.base.resp import error
 from redraft.commands import context
 from redraft.commands.errors import (
@@ -241,7 +240,7 @@ def test_counts_of_a_pipeline_are_executed_together(site: Site, keys: tuple[str,
     site.node.submitted = []
     client.send(request("EXISTS", *keys) * 30 + request("TOUCH", *keys, "none") + request("GET", "none"))
     client.expect(b":2\r\n" * 31 + b"$-1\r\n")
-    assert len(site.node.submitted) == (3 if PURE_REASON else 2)
+    assert len(site.node.submitted) == 2
 
 
 def test_counts_of_a_pipeline_fail_for_themselves(site: Site) -> None:

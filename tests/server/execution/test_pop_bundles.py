@@ -6,7 +6,6 @@ import socket
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.commands import semantics
 from redraft.server.clients.blocked_clients import BlockedClient
 from redraft.server.execution.pop_bundles import PopBundle
@@ -14,8 +13,6 @@ from redraft.simulation.world.thresholds import scaled_down
 from tests.rules import checks, request_rules
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="needs the C extension")
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from random import Random
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.accel.table import use_malloc
 from redraft.base.resp import encode_request
@@ -32,8 +31,6 @@ from tests.support.commands.oracle import requests_of
 from tests.support.storage import twins
 from tests.support.storage.engines import ask, continue_checkpoint, write_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 
 MEMORY_BYTES = 100_000
 

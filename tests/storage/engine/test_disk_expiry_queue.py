@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
@@ -115,7 +114,6 @@ def test_keys_expire_in_the_same_order_whatever_is_read_ahead(
     assert not [row for slot in TAG_SLOTS for row in engine.iterate(slot, DEADLINES)]
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 @pytest.mark.parametrize("value", [b"v", LONG], ids=["short", "long"])
 def test_expiry_seeks_once_for_many_keys_and_reads_no_long_value(
     value: bytes, monkeypatch: pytest.MonkeyPatch
@@ -164,7 +162,6 @@ def test_expiry_times_in_memory_are_counted_and_limited() -> None:
     assert queue.bytes_max < engine.cached_bytes()[Cached.MEMBERS] == queue.bytes < queue.bytes_max + 50 * 70
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the table in C caches collections")
 @pytest.mark.parametrize("size", [2, 150, 1000])
 def test_dropped_collection_leaves_the_size_of_its_neighbors_in_the_cache(size: int) -> None:
     """Whether it is shorter or longer than the other collections of its slot."""

@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.base.resp import encode_request
 from redraft.commands import semantics
 from redraft.commands.context import Context
@@ -27,8 +26,6 @@ from tests.support.commands.oracle import requests_of
 from tests.support.storage import twins
 from tests.support.storage.engines import ask, continue_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine, PythonHashEngine
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="commands run in C")
 
 FIELD_FORMS = (
     "HSETEX K PX 900/30 FIELDS 1_M_V/2_M_V_M_V", "HPEXPIRE K 40/700 FIELDS 1_M/3_M_M_M",

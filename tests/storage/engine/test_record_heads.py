@@ -9,7 +9,6 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.resp import encode_request
 from redraft.commands.context import Context
@@ -28,8 +27,6 @@ from tests.rules import checks, storage_rules
 from tests.support.campaign import seeds
 from tests.support.storage.engines import write_checkpoint
 from tests.support.storage.python_engines import PythonDiskEngine
-
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the cache in C uses heads")
 
 KEYS = [b"{%d}%d" % (tag, number) for tag in range(3) for number in range(5)]
 LONG = b"v" * 2000

@@ -7,14 +7,12 @@ import tracemalloc
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.table import Table, use_malloc
 from redraft.storage.engine.interface import KEYS, UNLIMITED
 from redraft.storage.engine.python_table import PythonTable
 from redraft.storage.engine.value_record import string_body, with_deadline
 from tests.support.campaign import seeds
 
-pytestmark = pytest.mark.skipif(NATIVE is None, reason="only the table in C has blocks")
 SLOTS, NUMBERS, START = (0, 700, 16383), (KEYS, 1, 2), (0, 0, 0)
 
 

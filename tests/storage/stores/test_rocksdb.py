@@ -13,7 +13,6 @@ from threading import Thread
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.storage.stores import rocksdb
 from redraft.storage.stores.rocksdb import CACHE_BYTES, RocksDBStore
 from tests.support.storage.syscall_recorder import TREE, compiled
@@ -86,7 +85,6 @@ for number in range(2):
 """
 
 
-@pytest.mark.skipif(NATIVE is None, reason="only the C extension can release the lock")
 def test_rocksdb_is_read_during_each_sync_of_a_write(tmp_path: Path) -> None:
     """Each sync waits for another thread's reads: it holds neither the interpreter's lock nor a mutex."""
     library = compiled(tmp_path, Path(__file__).with_name("held_syncs.c"))

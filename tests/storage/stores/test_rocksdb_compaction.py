@@ -14,7 +14,6 @@ import pytest
 from rocksdict import Options, Rdict
 
 from redraft.accel.library_syncs import hurry_compactions, pace_compactions
-from redraft.accel.native import NATIVE
 from redraft.storage.stores import rocksdb_compaction
 from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.storage.stores.rocksdb_compaction import LEVEL_0_FILES_MAX, PAUSED_WRITES_MAX, Compactions, Space
@@ -355,7 +354,6 @@ def test_store_of_an_earlier_release_gets_blob_files(tmp_path: Path, queued: lis
         assert dict(old.items()) == items
 
 
-@pytest.mark.skipif(NATIVE is None, reason="Only the C extension paces compactions.")
 @pytest.mark.parametrize("way_out", ["close", "debt"])
 def test_paced_compaction_holds_up_no_write_and_no_close(store: RocksDBStore, way_out: str) -> None:
     """At a rate of 0 the compaction would never end."""

@@ -14,7 +14,6 @@ from threading import Semaphore
 import pytest
 
 from redraft.accel.library_reads import tells_waits
-from redraft.accel.native import NATIVE
 from redraft.storage.stores import registry
 from redraft.storage.stores.disk_store import DiskStore, PageRequest, damage_note
 
@@ -59,10 +58,10 @@ def on_disk() -> Iterator[Path]:
 def test_store_refuses_reads_that_would_wait(on_disk: Path) -> None:
     """The refusal is no damage, and ends when another read has waited.
 
-    Without the C extension, or on a file system that can't refuse, every read waits.
+    On a file system that can't refuse, every read waits.
     """
     with closing(filled("rocksdb", on_disk)) as store:
-        assert store.tells_waits == (NATIVE is not None and tells_waits(on_disk / "CURRENT"))
+        assert store.tells_waits == tells_waits(on_disk / "CURRENT")
         refusals = 0
         for key in list(ITEMS)[::10]:  # a fast disk may have answered before the kernel looks again
             drop_page_cache(on_disk)

@@ -12,7 +12,6 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.storage.stores import btree
 from tests.support.cluster.small_disk import BLOCKS, small_disk
 from tests.support.storage.syscall_recorder import TREE, compiled
@@ -42,16 +41,21 @@ def fail_a_compaction(number):
     store._db.compact_range(None, None)
     fail(b"", 0, 0)
 """
-needs_c = pytest.mark.skipif(NATIVE is None, reason="only the C extension can change RocksDB's errors")
+UNPATCHED = """
+from redraft.accel import library_syncs
+library_syncs.redirect_syncs = lambda _module: None
+"""
+"""Makes rocksdict behave like a build whose system calls the C extension can't intercept."""
 
 
 @pytest.fixture
 def run(tmp_path):
-    def run(*lines, **variables):
+    def run(*lines, is_patched=True):
+        beginning = BEGINNING if is_patched else UNPATCHED + BEGINNING
         library = compiled(tmp_path, Path(__file__).with_name("failing_calls.c"))
         return subprocess.check_output(
-            [sys.executable, "-c", "\n".join((BEGINNING, *lines, "store.close()")), tmp_path],
-            env=os.environ | {"LD_PRELOAD": str(library), "PYTHONPATH": str(TREE)} | variables,
+            [sys.executable, "-c", "\n".join((beginning, *lines, "store.close()")), tmp_path],
+            env=os.environ | {"LD_PRELOAD": str(library), "PYTHONPATH": str(TREE)},
             text=True,
             timeout=60,
         )
@@ -66,7 +70,6 @@ def test_rocksdb_stops_after_an_error_from_which_it_does_not_resume(run, number)
     assert os.strerror(number) in outcome
 
 
-@needs_c
 def test_rocksdb_resumes_after_a_full_quota(run):
     run(
         "rocksdb.FULL_REFUSALS = 1 << 30",
@@ -80,19 +83,18 @@ def test_rocksdb_that_needs_a_restart_waits_for_space(run):
         "fail_a_compaction(errno.EDQUOT)",
         "for rocksdb.COMPACTION_BYTES_MAX in 1 << 60, 1:",
         "    print(*sorted({write().split()[0] for _ in range(rocksdb.FULL_REFUSALS)}))",
-        REDRAFT_PURE="1",
+        is_patched=False,
     )
     assert outcomes.splitlines() == ["EDQUOT", "EDQUOT stopped"]
 
 
-@needs_c
 def test_rocksdb_works_without_hard_links(run):
     copy = "store.copy_to(path / 'copy'); store.close(); store = rocksdb.RocksDBStore(path / 'copy')"
     assert run("fail(b'', 0, errno.EPERM)", "write()", copy, "print(store.get(b'k'))") == "b'v'\n"
 
 
-def test_rocksdb_without_the_c_extension_names_hard_links(run):
-    assert run("fail(b'', 0, errno.EPERM)", "print(write())", REDRAFT_PURE="1").startswith("EIO a hard link")
+def test_rocksdb_that_cannot_be_patched_names_hard_links(run):
+    assert run("fail(b'', 0, errno.EPERM)", "print(write())", is_patched=False).startswith("EIO a hard link")
 
 
 @pytest.mark.parametrize(

@@ -66,10 +66,9 @@ def server_environment(settings: Mapping[str, str] | None = None) -> dict[str, s
 
     The controller is off unless `settings` say otherwise: tests put replicas where they want them.
     """
-    pure = {name: value for name, value in os.environ.items() if name == "REDRAFT_PURE"}
     environment = node_environment({"controller": "no"})
     paths = dict.fromkeys([str(ROOT), *filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))])
-    return {**environment, "PYTHONPATH": os.pathsep.join(paths), **pure, **(settings or {})}
+    return {**environment, "PYTHONPATH": os.pathsep.join(paths), **(settings or {})}
 
 
 def connect(

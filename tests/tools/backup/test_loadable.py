@@ -7,7 +7,6 @@ import struct
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.accel.scan import key_slot
 from redraft.base.databases import STANDBY_KEY
 from redraft.commands.generic.dialects import Dialect, in_dialect
@@ -82,7 +81,7 @@ def test_only_keys_that_the_log_uses_are_unpacked(site, monkeypatch, seed, names
     monkeypatch.setattr(loading, "load_keys", lambda *of: (unpacked.extend(of[2]), load(*of)))
     with open_backup(site.backup_dir) as opened:
         assert loaded(opened.loadable()) == expected
-        assert seed % 2 or NATIVE is None or 20 < len(unpacked) < KEYS // 2
+        assert seed % 2 or 20 < len(unpacked) < KEYS // 2
         assert founded(opened) == expected
 
 

@@ -6,7 +6,6 @@ import re
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.base.limits import MIB
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.scripting.interpreter import Interpreter
@@ -152,7 +151,6 @@ def test_joining_numbers_beyond_the_end_of_a_list_is_killed(in_c: bool) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(NATIVE is None, reason="only the C extension has a timer")
 @pytest.mark.parametrize(
     "form", ["%s", "coroutine.wrap(function() %s end)()", "coroutine.wrap(function() end)() %s"]
 )

@@ -18,6 +18,8 @@ from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.storage.engine import native_overlay
 from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.engine.native_overlay import NativeOverlay
+from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -109,6 +111,13 @@ def test_workspace_agrees_with_direct_execution(engine: str, seed: int, tmp_path
 
 
 @pytest.mark.slow
+class WithHandlers:
+    """Replaces `NativeOverlay`, so that a workspace gets the engine on which no command runs in C."""
+
+    def __new__(cls, *arguments):
+        return OverlayEngine(*arguments)
+
+
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_script_does_the_same_in_c_as_with_handlers(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """In any database, with declared keys or not, and for a user who may not use all keys and commands."""
@@ -119,8 +128,8 @@ def test_script_does_the_same_in_c_as_with_handlers(seed: int, monkeypatch: pyte
     )
     rules = ("+@all;~*", "+@all;-hget;~a;~{a}*;%R~b", "+@all;~c;~a;(+@write ~[ab])")[seed % 3].split(";")
     with Site() as in_c, Site() as other:
-        sides = [(in_c, in_c.client(), workspace.NATIVE), (other, other.client(), None)]
-        for _site, client, _native in sides:
+        sides = [(in_c, in_c.client(), NativeOverlay), (other, other.client(), WithHandlers)]
+        for _site, client, _overlay in sides:
             assert client.ask("ACL", "SETUSER", "app", "on", "nopass", "&*", *rules) == b"+OK\r\n"
             assert client.ask("AUTH", "app", "any") == b"+OK\r\n"
         for forms in [*FORMS, frequent, frequent] * 8:
@@ -128,8 +137,8 @@ def test_script_does_the_same_in_c_as_with_handlers(seed: int, monkeypatch: pyte
             commands.append([rng.choice((b"incr", b"del")), rng.choice(keys)])
             words = [word for each in commands for word in (str(len(each)), *each)]
             declared, database, results = keys[: rng.randrange(3)], rng.choice("001"), []
-            for site, client, native in sides:
-                monkeypatch.setattr(workspace, "NATIVE", native)
+            for site, client, overlay in sides:
+                monkeypatch.setattr(workspace, "NativeOverlay", overlay)
                 site.node.unix_ms += 3
                 client.ask("SELECT", database)
                 reply = client.ask("EVAL", EXECUTE_EACH, str(len(declared)), *declared, *words)
@@ -158,7 +167,7 @@ def test_watch_sees_a_script_as_it_sees_its_commands(seed: int, monkeypatch: pyt
     """Also if they cancel each other out."""
     rng, keys = Random(seed), sorted(set(KEYS))
     undoing = "del K; del K K; rename K K; move K 1; flushall; flushdb; swapdb 0 1; pexpire K N; set K M px N"
-    monkeypatch.setattr(workspace, "NATIVE", workspace.NATIVE if seed % 2 else None)
+    monkeypatch.setattr(workspace, "NativeOverlay", NativeOverlay if seed % 2 else WithHandlers)
     with Site() as together, Site() as apart:
         sides = [(site.client(), [site.client() for _ in keys]) for site in (together, apart)]
         for forms in FORMS * 20:
