@@ -9,9 +9,9 @@ sends these internal requests to the group:
 A *segment* is `count` consecutive raw requests.  Segments are separated by the queued commands that the node
 executes itself.  With one segment, the reply is the same as for Redis's EXEC.  With several, it is an array
 with one bulk string of replies per segment.  `index` is what WATCH returned for `key`.  A leading zero in
-`protocol` marks internal or repeated reads, which do not count as keyspace hits or misses.  Release 0.2
-ignores the zero and counts them.  Since release 0.8, a plus sign before the first `protocol` asks for the
-transaction's `Position`, which becomes one more element of the reply.
+`protocol` marks internal or repeated reads, which do not count as keyspace hits or misses.  A plus sign
+before the first `protocol` asks for the transaction's `Position`, which becomes one more element of the
+reply.
 
 A transaction is a single log entry or a single read of the applied state, so no other command can interleave
 with it.  If a command fails, only that command is undone.  EXEC never misses a change to a watched key, and

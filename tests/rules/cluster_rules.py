@@ -292,11 +292,6 @@ CLUSTER_ID_COVERS_LAYOUT = Rule(
     "The cluster ID depends on whether the slots begin gathered.",
     without_it="Founders start with different topologies, and two groups own the same slot.",
 )
-GATHERING_WAITS_FOR_UPGRADE = Rule(
-    "Nothing is gathered, and load reports keep their old format, until the cluster has completed its "
-    "upgrade to 0.3. A shared leader needs 0.4.",
-    without_it="An older node cannot apply the command, and its topology differs.",
-)
 
 
 MOVING_REPLICAS = Section("Moving replicas")

@@ -144,7 +144,7 @@ LEASE_STARTS_AT_SEND = Rule(
 )
 LEASE_RESTS_ON_STATED_PROMISES = Rule(
     "A lease relies on a follower only for as long as that follower has promised in its handshake. A node "
-    "without leases, or of an earlier release, promises nothing.",
+    "without leases promises nothing.",
     without_it="During a rolling change of `election_timeout_ms` or `read_mode`, the followers elect a new "
     "leader while the old one still serves reads.",
     mutations=("lease-from-own-settings",),

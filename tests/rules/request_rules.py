@@ -76,10 +76,10 @@ NOT_EXECUTED_IS_CERTAIN = Rule(
     mutations=("unknown-outcome-reported-as-refused", "timed-out-request-unanswered"),
 )
 PARTIAL_WRITE_NOT_DENIED = Rule(
-    "A write that is split over groups without a transaction, as during an upgrade, returns *not executed* "
+    "A write that is split over groups without a transaction, as on a primary port, returns *not executed* "
     "only if no group has executed its part.",
-    without_it="`DEL a b` deletes `a`, but the group of `b` has no leader. The client is told that nothing "
-    "was executed.",
+    without_it="`FLUSHALL` empties one group, but another has no leader. The client is told that nothing was "
+    "executed.",
 )
 REFUSED_SCRIPT_HAS_NO_EFFECT = Rule(
     "A script that has begun to write on short disks either finishes, or is aborted as a whole.",

@@ -7,7 +7,6 @@ import struct
 import pytest
 
 from redraft.base.resp import encode_request
-from redraft.commands.semantics import RELEASE_0_4
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import Event
 from redraft.search.aggregate import key_cursors
@@ -88,14 +87,6 @@ def test_page_that_shifts_before_every_round_is_exact(shared_site, client, monke
     monkeypatch.setattr(groups.Groups, "_ask", ask)
     reply = call(client, "FT.SEARCH i * RETURN 1 n SORTBY n LIMIT 40 2")
     assert (len(rounds), reply[0], numbers(reply)) == (3, 57, [43, 44])
-
-
-def test_nodes_of_release_0_4_get_no_windows_and_no_cursors_of_keys(client, loaded, monkeypatch):
-    fill(client)
-    monkeypatch.setattr(NodeApi, "semantics", RELEASE_0_4)
-    assert numbers(call(client, "FT.SEARCH i * RETURN 1 n LIMIT 50 1")) == [50]
-    assert len(set(loaded)) == 60
-    assert str(call(client, CURSOR)).startswith("OOM")
 
 
 def test_large_cursor_shows_the_current_values_of_its_first_keys(shared_site, client):

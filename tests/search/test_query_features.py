@@ -8,8 +8,6 @@ import struct
 import pytest
 
 from redraft.accel.geohash import distance
-from redraft.commands.semantics import RELEASE_0_4
-from redraft.node.node_api import NodeApi
 from redraft.search.cluster import pause
 from redraft.search.index.documents import Document
 from redraft.search.index.evaluation import Evaluation
@@ -145,16 +143,6 @@ def test_filters_and_positions_survive_transfers(client):
     definition = parse_create(b"FT.CREATE i FILTER @n>1 SCHEMA g GEO INDEXMISSING SORTABLE".split())
     client.call(*create_words(definition))
     assert definition_of(create_command(as_bytes(call(client, "FT.INFO i")))) == definition
-
-
-def test_new_formats_wait_for_the_upgrade(client, monkeypatch):
-    call(client, "FT.CREATE i ON JSON SCHEMA $.n NUMERIC")
-    monkeypatch.setattr(NodeApi, "semantics", RELEASE_0_4)
-    for line in (
-        "CREATE j FILTER 1 SCHEMA n TAG", "ALTER i SCHEMA ADD $.g GEO", "SEARCH i * DIALECT 3",
-        "AGGREGATE i * DIALECT 3", "CONFIG SET TIMEOUT 5",
-    ):  # fmt: skip
-        assert "once the upgrade" in call(client, f"FT.{line}"), line
 
 
 def test_hybrid_search_fuses_the_rankings_of_all_groups(client, monkeypatch):

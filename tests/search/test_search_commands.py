@@ -9,9 +9,6 @@ import pytest
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.acl.permissions import User
 from redraft.commands.acl.rules import apply_rules, new_user
-from redraft.commands.semantics import RELEASE_0_3
-from redraft.commands.table import version_gate
-from redraft.commands.table.search import SEARCH
 from redraft.node.runtime.scheduler import Event
 from redraft.search import commands
 from redraft.search.catalog import IndexCatalog
@@ -350,9 +347,3 @@ def test_queries_appear_in_diagnostics(filled, shared_site):
     assert call(filled, "SLOWLOG GET 1")[0][3] == ["FT.SEARCH", "i", "dog"]
     assert filled.info("cmdstat_ft.search").startswith("calls=1,")
     assert filled.info("search_number_of_indexes") == "1"
-
-
-def test_no_command_runs_beside_nodes_of_release_0_3():
-    for row in SEARCH:
-        assert version_gate.screen(RELEASE_0_3)(encode_request([row.name]))
-        assert version_gate.refusal(row, [row.name], RELEASE_0_3)

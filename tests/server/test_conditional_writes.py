@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_2
 from tests.support.server.harness import Site
 from tests.support.server.key_events import EVENT
 from tests.support.server.served_cluster import ServedCluster
@@ -98,24 +97,3 @@ def test_msetex_needs_permission_for_its_keys_but_not_its_values(site: Site) -> 
     client.ask("AUTH", "app", "any")
     assert client.ask("MSETEX", "2", "app:a", "x", "app:b", "y", "EX", "9") == b":1\r\n"
     assert client.ask("MSETEX", "2", "app:a", "x", "other", "y").startswith(b"-NOPERM")
-
-
-@pytest.mark.parametrize(
-    ("newer", "older"),
-    [
-        ("SET a 1 EX 9 ifeq 1", "SET ifeq ifne EX 9"),
-        ("BITOP ONE d a", "BITOP OR one diff"),
-        ("HSCAN h 0 COUNT 1 NOVALUES", "HSCAN novalues 0 MATCH novalues"),
-        ("ZSCAN z 0 NOSCORES", "ZSCAN z 0 MATCH noscores"),
-        ("ZUNION 1 z AGGREGATE COUNT", "ZUNION 2 aggregate count"),
-        ("ZINTERSTORE d 1 z AGGREGATE COUNT", "ZINTERSTORE count 1 count"),
-        ("GEOSEARCH g BYPOLYGON 3 0 0 1 0 0 1", "GEOSEARCH bypolygon FROMMEMBER bypolygon BYRADIUS 1 m"),
-        ("MSETEX 2 a 1 b 1", "SET msetex 1"),
-    ],
-)
-def test_newer_options_wait_for_the_upgrade(site: Site, newer: str, older: str) -> None:
-    """A key or an argument with the same name does not."""
-    site.node.semantics = RELEASE_0_2
-    client = site.client()
-    assert b"works once the upgrade of the cluster is complete" in client.ask(*newer.split())
-    assert not client.ask(*older.split()).startswith(b"-")

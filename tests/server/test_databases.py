@@ -13,7 +13,6 @@ from redraft.base.databases import MARK, database_of, name_of, prefix_of
 from redraft.base.resp import error
 from redraft.commands.errors import exec_aborted
 from redraft.commands.generic import database_commands
-from redraft.commands.semantics import OLDEST
 from redraft.server.clients.connection import FAST_PATH
 from redraft.server.protocol.selected_database import RESERVED_NAME
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
@@ -104,13 +103,10 @@ def test_rules_on_keys_hold_in_every_database(site):
     assert client.ask("GET", "b").startswith(b"-NOPERM")
 
 
-def test_cluster_ports_and_older_clusters_have_database_0_only(site):
+def test_cluster_ports_have_database_0_only(site):
     client = site.client(site.front.primary_port)
     for words in (["SELECT", "1"], ["MOVE", "a", "1"], ["SWAPDB", "0", "1"]):
         assert b"not allowed in cluster mode" in client.ask(*words)
-    site.node.semantics = OLDEST
-    for words in (["SELECT", "1"], ["MOVE", "a", "1"], ["SWAPDB", "0", "1"]):
-        assert b"upgrade" in site.client().ask(*words)
 
 
 @pytest.mark.parametrize("groups", [1, 3])

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from redraft.base.limits import TICK_MS
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
-from redraft.node.balancer.load_reports import NodeReport, Traffic, decode_report, encode_report
+from redraft.commands.semantics import RELEASE_0_3
+from redraft.node.balancer.load_reports import Traffic, decode_report, encode_report
 from redraft.node.control import controller
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.reactor import Reactor
@@ -224,17 +224,11 @@ def test_traffic_counts_commands_on_keys_by_port():
         assert take() == Traffic(10, 0, 1, sampled=10)
 
 
-@checks(cluster_rules.GATHERING_WAITS_FOR_UPGRADE)
-def test_load_report_is_that_of_older_releases_until_the_switch():
+def test_load_report_includes_the_traffic():
     with ServedCluster() as site:
         node = site.cluster.nodes[1]
         new = node.controller._load.measure(site.cluster.now + 1000, Traffic(5))
         assert decode_report(encode_report(new)).traffic.commands > 0
-        node.context.semantics = RELEASE_0_2
-        old = encode_report(node.controller._load.measure(site.cluster.now + 2000, Traffic(5)))
-        assert len(msgspec.msgpack.decode(old)) == 3
-        assert decode_report(old) == NodeReport(new.cpu, new.full, new.groups)
-        assert not node.controller.adapts
 
 
 @pytest.fixture
@@ -284,11 +278,7 @@ def test_command_that_is_wrong_in_both_layouts_spreads_nothing(gathered):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("command", "expected"),
-    [("DROP-GROUP 4", [GATHERED, 1, 1, 0]), ("MOVE-SLOTS 16284-16383 1", [5561, 5461, 5362, 0])],
-)
-def test_new_node_explains_the_layout_and_its_group_is_not_in_the_way(gathered, caplog, command, expected):
+def test_new_node_explains_the_layout_and_its_group_is_not_in_the_way(gathered, caplog):
     with caplog.at_level(logging.INFO, "redraft.node"):
         gathered.cluster.join(1)
         gathered.cluster.run(4000)
@@ -298,9 +288,9 @@ def test_new_node_explains_the_layout_and_its_group_is_not_in_the_way(gathered, 
     assert caplog.messages.count(sentence) == 1
     gathered.reactors[4] = Reactor()
     gathered.fronts[4] = bare_front_end(gathered.cluster.nodes[4].api, gathered.reactors[4])
-    assert gathered.client(1).call("REDRAFT", *command.split()) > 0
+    assert gathered.client(1).call("REDRAFT", "MOVE-SLOTS", "16284-16383", 1) > 0
     finish_migrations(gathered)
-    assert slots(gathered) == expected
+    assert slots(gathered) == [5561, 5461, 5362, 0]
 
 
 @pytest.mark.slow
@@ -314,13 +304,6 @@ def test_spreading_outlasts_its_controller_and_plain_clients_until_it_is_handed_
     assert not use(site, clients, 12, lambda: (slots(site), leaders(site)) != (EVEN, [1, 2, 3]))
     site.client(2).call("CONFIG", "SET", "controller-layout", "adaptive")
     assert use(site, clients, 30, lambda: slots(site) == [GATHERED, 1, 1])
-
-
-def test_spread_layout_is_refused_while_older_nodes_could_not_read_it():
-    with ServedCluster() as site:
-        client = site.client(1)
-        site.cluster.nodes[1].context.semantics = RELEASE_0_4
-        assert "upgrade" in str(client.call("CONFIG", "SET", "controller-layout", "spread"))
 
 
 @pytest.mark.slow

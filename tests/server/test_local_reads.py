@@ -8,7 +8,6 @@ from __future__ import annotations
 import pytest
 
 from redraft.commands.command import CommandKind
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.requests import leased_reads
 from redraft.node.requests.leased_reads import READERS_STAY_MS
@@ -286,14 +285,6 @@ def test_leader_in_another_mode_grants_nothing(site, mode):
     assert site.cluster.run(20_000, until=lambda: site.cluster.leader(1) == 1)
     site.get_leases()
     assert site.read("GET", "b") == ("2", False)
-
-
-def test_leader_of_an_earlier_release_is_not_asked(site):
-    site.run(int(READERS_STAY_MS) + 200)
-    site.cluster.links[2, 1].semantics = RELEASE_0_5
-    site.sent.clear()
-    assert site.reader.call("GET", "b") == "2"
-    assert LeaseRequest not in site.sent
 
 
 @pytest.mark.parametrize(("zone", "asked"), [("region=eu,zone=b,rack=2", 2), ("region=us,zone=b,rack=1", 1)])

@@ -7,9 +7,7 @@ from itertools import cycle
 
 import pytest
 
-from redraft.commands.semantics import NEWEST, RELEASE_0_5
 from tests.rules import checks, storage_rules
-from tests.support.server.harness import Site
 from tests.support.server.served_cluster import ServedCluster
 
 KEYS = [f"key:{number}" for number in range(300)] + [f"{{tag}}{number}" for number in range(100)]
@@ -47,23 +45,6 @@ def test_scan_with_cursors_in_doubles_returns_each_key_once(groups, database):
             if not cursor:
                 break
     assert sorted(found) == sorted(KEYS)
-
-
-@checks(storage_rules.SCAN_CURSOR_PORTABLE)
-def test_scan_continues_across_the_switch_of_an_upgrade():
-    """Before the switch, a cursor has the form that nodes of the earlier release understand."""
-    with Site() as site:
-        client = site.client()
-        for key in KEYS:
-            client.ask("SET", key, "1")
-        cursor, found = b"0", []
-        for site.node.semantics in cycle([RELEASE_0_5, NEWEST]):
-            reply = client.ask("SCAN", cursor, "COUNT", "7").split(b"\r\n")
-            cursor, found = reply[2], found + reply[5::2]
-            if cursor == b"0":
-                break
-            assert (int(cursor) >= 2**48) == (site.node.semantics == RELEASE_0_5)
-    assert sorted(found) == sorted(map(str.encode, KEYS))
 
 
 def test_reports_have_only_numbers_that_fit(served):

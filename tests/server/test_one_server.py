@@ -8,7 +8,6 @@ import re
 import pytest
 
 from redraft.base.limits import ANSWER_MS_MAX, TICK_MS
-from redraft.commands import semantics
 from redraft.commands.generic.keyspace_commands import SHOWN_POSITION_BITS
 from redraft.node.peers.peer_questions import SILENT_MS_MAX
 from redraft.server.node_commands.keyspace import SCAN_REQUESTS_MAX
@@ -162,15 +161,6 @@ def test_a_node_that_has_missed_a_few_heartbeats_is_not_left_out(served):
     served.run(400)
     served.cluster.paused.clear()
     assert len(ids(client.next())) == 2
-
-
-def test_peers_are_not_asked_during_an_upgrade(served):
-    served.client(2)
-    client = served.client(1)
-    served.cluster.nodes[1].context.semantics = semantics.RELEASE_0_2
-    served.cluster.paused.update((2, 3))
-    client.post("CLIENT", "LIST")
-    assert client.read().count(b"addr=") == 2  # and laddr=
 
 
 def test_a_long_status_lets_other_clients_go_in_between(served, monkeypatch):

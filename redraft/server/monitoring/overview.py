@@ -87,7 +87,6 @@ def overview_of(
     decisions = [
         replace(each, age_s=each.age_s + age_s) for age_s, one in aged.values() for each in one.decisions
     ]
-    spans = [each.cross_slot for each in vitals if each.cross_slot]
     return Overview(
         cluster_id=node.topology.cluster.cluster_id,
         node=node.context.node_id,
@@ -109,7 +108,7 @@ def overview_of(
         why_together=node.controller.why_together(),
         is_standby=node.context.role.is_standby,
         upgrade=_upgrade(node, current),
-        cross_slot=combined(spans) if len(spans) == len(vitals) else None,
+        cross_slot=combined([each.cross_slot for each in vitals]),
     )
 
 

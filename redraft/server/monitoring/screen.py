@@ -272,7 +272,7 @@ def _nodes(view: Overview) -> Section:
     # The nodes of a dead machine rank last, because the machine's row already reports them.
     dead = {nodes[0].machine for nodes in _by_machine(view) if all(each.state == "down" for each in nodes)}
     shown, note = _most_telling(view.nodes, lambda each: (1, 0) if each.machine in dead else _rank([each]))
-    notes = [note, f"no data from {who}: busy or running an older release" if mute else ""]
+    notes = [note, f"no data from {who}: busy" if mute else ""]
     has_releases = view.upgrade or len({each.release for each in view.nodes} - {""}) > 1
     rows = (
         _node_row(each) | ({"release": each.release or UNKNOWN} if has_releases else {}) for each in shown

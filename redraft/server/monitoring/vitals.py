@@ -117,13 +117,13 @@ class Vitals(Struct):
     migrations: list[MigrationView]
     controller: ControllerView | None
     decisions: list[DecisionView]
-    operations: list[Operation] = []
-    upgrade: str = ""
-    cross_slot: CrossSlot | None = None
+    operations: list[Operation]
+    upgrade: str
+    cross_slot: CrossSlot
 
 
 class NodeView(Struct):
-    """A node in the overview.  `figures` is None if the node doesn't answer or runs an older release."""
+    """A node in the overview.  `figures` is None if the node doesn't answer."""
 
     id: int
     address: str
@@ -188,4 +188,4 @@ class Overview(Struct):
     is_standby: bool = False
     upgrade: str = ""
     cross_slot: CrossSlot | None = None
-    """The commands that span slots, or None while a node runs a release that doesn't count them."""
+    """The commands that span slots."""

@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from redraft.commands import semantics
 from redraft.server.clients.probes import Probe
 from redraft.transactions.commit.protocol import Commit
 from tests.rules import checks, request_rules
@@ -54,13 +53,6 @@ def test_idle_consumers_of_several_groups_are_seen_without_a_transaction(site, m
     for key in "abc":
         idle_times = [each[5] for each in workers[0].call("XINFO", "CONSUMERS", key, "g")]
         assert [idle_ms < 500 for idle_ms in idle_times] == [True] * len(workers)
-
-
-def test_nothing_is_probed_while_a_node_is_older(site, monkeypatch):
-    monkeypatch.setattr("redraft.server.clients.blocked_clients.EMPTINESS_PROBES", semantics.NEWEST + 1)
-    monkeypatch.setattr(Probe, "__init__", None)
-    for text in ("BLPOP b 0.1", "BLPOP a b 0.1"):
-        time_out([site.client(1)], text)
 
 
 def test_a_lost_group_fails_only_the_workers_that_need_it(site):

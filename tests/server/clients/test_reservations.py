@@ -9,7 +9,6 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import LONG_REQUEST_BYTES
-from redraft.commands import semantics
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX
 from redraft.commands.reply import REFUSED
 from redraft.node.blocking.reservations import RESTATE_MS
@@ -66,13 +65,6 @@ def test_slots_are_forgotten_once_nobody_waits(site):
     assert waiter.next() == ["b", "job"]
     site.run(int(5 * RESTATE_MS))
     assert not reservations.waited_slots
-
-
-def test_nothing_is_announced_while_a_node_is_older(site, monkeypatch):
-    """It would not know the message."""
-    monkeypatch.setattr("redraft.node.blocking.reservations.KEY_RESERVATIONS", semantics.NEWEST + 1)
-    assert site.client(1).call("BLPOP", "nothing", 0.1) is None
-    assert not site.cluster.nodes[3].api.reservations.waited_slots
 
 
 @pytest.mark.parametrize("last", ["SET {a}n 1", "PUBLISH c m|SET {a}n 1"], ids=["plain", "dispatcher"])
@@ -284,10 +276,7 @@ def test_a_push_to_the_destination_waits_for_a_woken_move(site, clients, monkeyp
     assert pusher.next() == 1
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
-def test_a_worker_at_a_follower_is_woken_before_the_push_is_committed(
-    site, clients, monkeypatch, is_upgraded
-):
+def test_a_worker_at_a_follower_is_woken_before_the_push_is_committed(site, clients, monkeypatch):
     leader = site.cluster.leader(1)
     waiter, pusher, node = site.client(leader % 3 + 1), site.client(leader), site.cluster.nodes[leader]
     post(waiter, "BLPOP b 0")
@@ -301,10 +290,8 @@ def test_a_worker_at_a_follower_is_woken_before_the_push_is_committed(
         send(link, group, message)
 
     monkeypatch.setattr(Link, "send", note)
-    if not is_upgraded:
-        monkeypatch.setattr("redraft.replica.replica.REMOTE_WAKING_AHEAD", semantics.NEWEST + 1)
     assert (pusher.call("RPUSH", "b", "job"), waiter.next()) == (1, ["b", "job"])
-    assert uncommitted == [is_upgraded]
+    assert uncommitted == [True]
 
 
 def test_the_oldest_worker_is_first_although_a_younger_one_is_at_the_leader(site, clients):

@@ -6,8 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_2
-from tests.support.server.harness import Site
 from tests.support.server.served_cluster import ServedCluster
 
 ENTRY = ["1-0", ["f", "v"]]
@@ -114,22 +112,6 @@ def test_newer_commands_have_the_events_of_redis_8(served, form):
         assert [channel.partition(":")[2] for _, _, channel, _ in listener.messages()] == expected.split(), (
             line
         )
-
-
-def test_newer_options_wait_for_the_upgrade(site: Site) -> None:
-    """Fields, values, keys and consumers of the same names don't."""
-    site.node.semantics = RELEASE_0_2
-    client = site.client()
-    for line in (
-        "XADD a MAXLEN ~ 5 LIMIT 1 acked * f v", "XADD a IDMPAUTO p * f v", "XTRIM a MINID 1 DELREF",
-        "XREAD BLOCK 0 STREAMS a b 0 +", "XREADGROUP GROUP g x NOACK BLOCK 0 CLAIM 5 STREAMS a >",
-    ):  # fmt: skip
-        assert b"once the upgrade" in client.ask(*line.split()), line
-    for line in (
-        "XADD acked MAXLEN 5 * idmp delref", "XREAD STREAMS + 0", "XGROUP CREATE claim claim 0 MKSTREAM",
-        "XREADGROUP GROUP claim claim STREAMS claim >",
-    ):  # fmt: skip
-        assert not client.ask(*line.split()).startswith(b"-"), line
 
 
 def test_info_counts_the_keys_whose_deletion_would_unblock_a_client(served):

@@ -11,7 +11,6 @@ from rich.console import Console
 
 from redraft.base.address import Address, Audience
 from redraft.cli.client.status_view import print_report
-from redraft.commands.semantics import RELEASE_0_4, RELEASE_0_7, RELEASE_0_8
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.leader_balance import LeaderBalance
 from redraft.node.peers.peer_links import Links
@@ -148,14 +147,12 @@ def test_node_that_dies_and_connects_again_is_no_broken_link(site, sent):
     assert sent & {ProbeRequest, ProbeReply, BrokenLinks} == {ProbeRequest}
 
 
-@pytest.mark.parametrize(("semantics", "expected"), [(RELEASE_0_8, [(3, {2: Link.ip})]), (RELEASE_0_7, [])])
-def test_third_node_tells_where_it_reaches_a_peer(site, semantics, expected):
+def test_third_node_tells_where_it_reaches_a_peer(site):
     suggested = []
     site.cluster.nodes[1].reachability.suggest_ips = lambda *arguments: suggested.append(arguments)
-    site.cluster.links[3, 1].semantics = semantics
     site.cluster.partition(1, 2)
     site.cluster.run(1100)
-    assert suggested[:1] == expected
+    assert suggested[:1] == [(3, {2: Link.ip})]
 
 
 def test_client_tells_where_peers_are(site):
@@ -165,17 +162,6 @@ def test_client_tells_where_peers_are(site):
         assert isinstance(client.call("REDRAFT", "SUGGEST-IP", *words), Exception)
     client.call("REDRAFT", "SUGGEST-IP", 2, "10.0.0.2", 3, "fd00::3")
     assert suggested == [(1, {2: "10.0.0.2", 3: "fd00::3"})]
-
-
-def test_nothing_is_probed_before_the_upgrade(site, sent):
-    node = site.cluster.nodes[1]
-    site.cluster.crash(2)
-    site.cluster.run(1000)
-    sent.remove(ProbeRequest)
-    node.context.semantics = RELEASE_0_4
-    for _ in range(10):
-        node.reachability.beat(node.api.members)
-    assert ProbeRequest not in sent
 
 
 def test_leader_that_cannot_lead_hands_over_to_an_end_of_the_link(site, monkeypatch):

@@ -12,13 +12,12 @@ from redraft.base.resp import error
 from redraft.commands import context
 from redraft.commands.errors import (
     INTERNAL_ERROR,
-    KEYS_KEPT_CHANGING,
     KEYS_TOO_LARGE,
     REPLY_TOO_LARGE,
     SLOT_UNSERVED,
     TRANSACTION_REPLIES_TOO_LARGE,
 )
-from redraft.commands.semantics import NEWEST, OLDEST
+from redraft.commands.semantics import OLDEST
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
@@ -116,12 +115,8 @@ def test_reads_are_of_one_instant(site: Site, keys: tuple[str, str], seed: int, 
     assert len(counts) > 5
 
 
-@pytest.mark.parametrize(("version", "name"), [(OLDEST, "MGET"), (NEWEST, "MGET"), (NEWEST, "EXISTS")])
-def test_keys_that_keep_changing_are_locked(
-    site: Site, keys: tuple[str, str], version: int, name: str
-) -> None:
-    """Before all nodes know transactions, it is an error after `leader_wait_ms`; the connection goes on."""
-    site.node.semantics = version
+@pytest.mark.parametrize("name", ["MGET", "EXISTS"])
+def test_keys_that_keep_changing_are_locked(site: Site, keys: tuple[str, str], name: str) -> None:
     site.node.held = True
     client, writer = site.client(), site.client()
     site.node.submitted = []
@@ -133,33 +128,13 @@ def test_keys_that_keep_changing_are_locked(
         site.node.release()
         site.tick(100)
         rounds += 1
-    if version == NEWEST:
-        assert client.reply().startswith(b"*2\r\n$" if name == "MGET" else b":1")
-        assert any(b"LOCK" in data for _, data, _, _ in site.node.submitted)
-        assert rounds < 20
-    else:
-        client.expect(error(KEYS_KEPT_CHANGING))
+    assert client.reply().startswith(b"*2\r\n$" if name == "MGET" else b":1")
+    assert any(b"LOCK" in data for _, data, _, _ in site.node.submitted)
+    assert rounds < 20
     site.node.held = False
     site.node.release()
     assert client.ask("EXISTS", *keys) == b":1\r\n"
     assert not any(context.keyspace.transactions.locked for context in site.node.contexts.values())
-
-
-@pytest.mark.parametrize("replicas", [True, False], ids=["all replicas here", "none here"])
-def test_keys_that_keep_changing_are_counted(site: Site, keys: tuple[str, str], replicas: bool) -> None:
-    """By each group at its own instant, until all nodes know how to lock them."""
-    site.node.semantics = OLDEST
-    if not replicas:
-        site.node.replicas.clear()
-    site.node.held = True
-    client, writer = site.client(), site.client()
-    client.send(request("EXISTS", *keys))
-    for _ in range(20):
-        writer.send(request("INCR", keys[0]))
-        site.node.release(last_first=True, count=1)
-        site.node.release()
-        site.cycle()
-    client.expect(b":1\r\n")
 
 
 def test_large_keys_are_not_combined(

@@ -6,8 +6,7 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.resp import error
-from redraft.commands.errors import CROSSSLOT, OVER_MEMORY, TRANSACTION_TOO_LARGE, exec_aborted
-from redraft.commands.semantics import OLDEST
+from redraft.commands.errors import OVER_MEMORY, TRANSACTION_TOO_LARGE, exec_aborted
 from redraft.replica.request import Request
 from redraft.server.clients.blocked_clients import RETRY_MS_MAX
 from redraft.transactions import coordinator
@@ -294,16 +293,6 @@ def test_deletions_of_a_pipeline_need_no_memory(site: Site) -> None:
         + request("DEL", "a", "b", "c")
     )
     client.expect(b":2\r\n" + refusal + b":1\r\n")
-
-
-def test_old_nodes_keep_crossslot(site: Site) -> None:
-    """Until all nodes know transactions over several groups, such writes are refused."""
-    site.node.semantics = OLDEST
-    client = site.client()
-    assert client.ask("MSET", "a", "1", "b", "2", "c", "3") == error(CROSSSLOT)
-    assert client.ask("SUNION", "a", "b", "c") == error(CROSSSLOT)
-    assert client.ask("DEL", "a", "b", "c") == b":0\r\n"
-    assert client.ask("EXISTS", "a", "b", "c") == b":0\r\n"
 
 
 @checks(transaction_rules.LOCKED_KEYS_NOT_SERVED)

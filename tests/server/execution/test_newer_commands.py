@@ -12,7 +12,7 @@ import pytest
 from redraft.base.limits import CLIENT_READ_BYTES
 from redraft.commands.command import CommandKind
 from redraft.commands.newer_options import NewerOptions, options_from
-from redraft.commands.semantics import NEWEST, RELEASE_0_2
+from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.commands.table import version_gate
 from redraft.commands.table.all_commands import COMMANDS, ROWS, scan_table
 from redraft.replica.state.execute import execute_batch
@@ -28,7 +28,7 @@ from tests.support.server.served_cluster import ServedCluster
 CHANGES = (
     (b"setrange", "semantics", NEWEST),
     (b"xinfo|groups", "semantics", NEWEST),
-    (b"bitfield", "newer_options", NewerOptions(b"overflow", options_from(2, b"get"))),
+    (b"bitfield", "newer_options", NewerOptions(b"overflow", options_from(2, b"get"), NEWEST)),
 )
 REFUSED = {
     "SETRANGE a 0 2": b"SETRANGE",
@@ -59,7 +59,7 @@ def refusal(name: bytes) -> bytes:
 @pytest.mark.parametrize("line", REFUSED)
 def test_newer_request_is_refused_until_all_nodes_know_it(site: Site, line: str) -> None:
     """Alone, in a pipeline, in a transaction and in a script; afterwards it works like any other."""
-    site.node.semantics = RELEASE_0_2
+    site.node.semantics = FLOOR
     client, words = site.client(), line.split()
     client.ask("SET", "a", "1")
     client.ask("XADD", "x", "1", "f", "v")
@@ -87,7 +87,7 @@ def test_newer_request_is_refused_until_all_nodes_know_it(site: Site, line: str)
 @pytest.mark.parametrize("size", [1, 10 * CLIENT_READ_BYTES], ids=["short", "long"])
 def test_key_or_value_with_a_newer_name_is_no_option(site: Site, size: int) -> None:
     """Also among the long requests, which have a way of their own."""
-    site.node.semantics = RELEASE_0_2
+    site.node.semantics = FLOOR
     client, value = site.client(), "x" * size
     assert client.ask("SET", "setrange", value) == b"+OK\r\n"
     assert client.ask("BITFIELD", "overflow", "GET", "overflow", "0").startswith(
@@ -100,7 +100,7 @@ def test_key_or_value_with_a_newer_name_is_no_option(site: Site, size: int) -> N
 
 def test_only_suspects_leave_the_fast_path(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Older commands keep it during the upgrade, and newer ones have it afterwards."""
-    site.node.semantics = RELEASE_0_2
+    site.node.semantics = FLOOR
     client = site.client()
     client.ask("SETRANGE", "a", "0", "1")
     detached = []
@@ -124,7 +124,7 @@ def test_newer_command_in_an_older_entry_has_the_reply_of_older_releases() -> No
     """A leader that lags behind may have stamped it so: all replicas must stay equal."""
     context = new_context()
     for version, reply in (
-        (RELEASE_0_2, b"-ERR unknown command 'SETRANGE', with args beginning with: 'a' '0' '2' \r\n"),
+        (FLOOR, b"-ERR unknown command 'SETRANGE', with args beginning with: 'a' '0' '2' \r\n"),
         (NEWEST, b":1\r\n"),
     ):
         context.begin(now_ms=1, write=True, version=version)
@@ -138,7 +138,7 @@ def test_newer_read_works_in_a_group_without_a_write_since_the_upgrade(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its last entry has the older version."""
-    monkeypatch.setattr(Link, "semantics", RELEASE_0_2)
+    monkeypatch.setattr(Link, "semantics", FLOOR)
     with ServedCluster(upgrade_delay_ms=0) as served:
         clients = [served.client(node) for node in served.fronts]
         clients[0].call("XADD", "a", "1", "f", "v")
@@ -146,4 +146,4 @@ def test_newer_read_works_in_a_group_without_a_write_since_the_upgrade(
         monkeypatch.setattr(Link, "semantics", NEWEST)
         served.run(1000)
         assert [client.call("XINFO", "GROUPS", "a") for client in clients] == [[], [], []]
-        assert served.cluster.nodes[1].replicas[3].applier.semantics == RELEASE_0_2
+        assert served.cluster.nodes[1].replicas[3].applier.semantics == FLOOR

@@ -6,7 +6,6 @@ import socket
 
 import pytest
 
-from redraft.commands import semantics
 from redraft.server.clients.blocked_clients import BlockedClient
 from redraft.server.execution.pop_bundles import PopBundle
 from redraft.simulation.world.thresholds import scaled_down
@@ -145,13 +144,6 @@ def test_clients_that_unblock_each_other_do_not_wait_for_each_other(site):
     send(one, f"CLIENT UNBLOCK {numbers[1]}")
     assert [one.next(), other.next(), other.next()] == [0, "OK", 0]
     assert site.cluster.now - began_ms < 500
-
-
-def test_pops_stay_off_the_fast_path_while_a_node_is_older(site, monkeypatch):
-    monkeypatch.setattr("redraft.server.clients.blocked_clients.POP_RUNS", semantics.NEWEST + 1)
-    monkeypatch.setattr(PopBundle, "__init__", None)
-    send(worker := site.client(1), "RPUSH q 1|BLPOP q 0")
-    assert [worker.next(), worker.next()] == [1, ["q", "1"]]
 
 
 def test_a_neighbors_empty_pop_does_not_drop_the_pipeline_of_a_half_closed_client(site):

@@ -10,9 +10,7 @@ import pytest
 
 from redraft.base.limits import MIB, REDIRECT_RETRY_MS
 from redraft.base.resp import error
-from redraft.commands import semantics
-from redraft.commands.errors import CROSSSLOT, PARTLY_EXECUTED
-from redraft.commands.gates import CROSS_GROUP_TRANSACTIONS
+from redraft.commands.errors import CROSSSLOT
 from redraft.replica.request import TRYAGAIN
 from tests.rules import checks, cluster_rules
 from tests.support.server.harness import Client, request
@@ -233,21 +231,8 @@ def test_command_is_split_when_its_keys_migrate_to_several_groups(migrating: Mig
     client.expect(b":2\r\n+OK\r\n$1\r\n1\r\n")
 
 
-@checks(cluster_rules.REDIRECT_OR_TRYAGAIN)
-def test_late_part_says_not_executed_only_if_no_group_executed_its_part(migrating: MigratingSite) -> None:
-    """DEL is partly executed when one group has executed its part, and the other's slot stays frozen."""
-    migrating.node.semantics = semantics.OLDEST
-    client = migrating.client()
-    one, two = migrating.key(1), migrating.key(2)
-    migrating.node.frozen.add(slot_of(two))
-    client.send(request("DEL", one, two))
-    for _ in range(100):
-        migrating.tick(100)
-    client.expect(error(PARTLY_EXECUTED))
-
-
 def test_commands_with_movable_keys_are_redirected(migrating: MigratingSite) -> None:
-    """LMPOP goes to the group of its keys; when they are in several, a retry may succeed after an upgrade."""
+    """LMPOP follows its keys to another group, and when they migrate apart."""
     client = migrating.client()
     one, two = migrating.key(1), migrating.key(1, 1)
     assert client.ask("RPUSH", two, "1", "2") == b":2\r\n"
@@ -258,10 +243,9 @@ def test_commands_with_movable_keys_are_redirected(migrating: MigratingSite) -> 
         migrating.tick()
     client.expect(b"*2\r\n$%d\r\n%b\r\n*1\r\n$1\r\n1\r\n" % (len(two), two.encode()))
     migrating.node.hand_over([slot_of(one)], 1)
-    migrating.node.semantics = semantics.OLDEST
     client.send(request("LMPOP", "2", one, two, "LEFT"))
     migrating.node.show()
-    client.expect(TRYAGAIN)
+    client.expect(b"*2\r\n$%d\r\n%b\r\n*1\r\n$1\r\n2\r\n" % (len(two), two.encode()))
 
 
 @pytest.mark.parametrize("name", ["MSET", "DEL", "RENAME"])
@@ -295,7 +279,6 @@ def test_transaction_whose_keys_migrate_between_two_tries(migrating: MigratingSi
 @checks(cluster_rules.SLOT_COMMANDS_AT_ONE_GROUP)
 def test_commands_of_one_slot_go_to_one_group_in_a_pipeline(migrating: MigratingSite) -> None:
     """The map changes between two pipelines of one scan, so the rest is scanned again."""
-    migrating.node.semantics = semantics.OLDEST
     client, key = migrating.client(), migrating.key(1)
     migrating.node.held = True
     client.send(
@@ -490,16 +473,6 @@ def test_watch_whose_keys_migrate_apart_on_its_way_fails_the_transaction(migrati
     assert client.ask("EXEC") == GONE
 
 
-def test_write_whose_keys_migrate_apart_is_refused_during_an_upgrade(migrating: MigratingSite) -> None:
-    """The oldest nodes have no transactions over several groups."""
-    client, one, two = migrating.client(), migrating.key(1), migrating.key(1, 1)
-    migrating.node.semantics = CROSS_GROUP_TRANSACTIONS - 1
-    migrating.node.hand_over([slot_of(two)], 2)
-    client.send(request("RENAME", one, two))
-    migrating.node.show()
-    client.expect(TRYAGAIN)
-
-
 def test_waiting_command_is_not_dropped_after_its_limit_is_lowered(migrating: MigratingSite) -> None:
     """A new slot map has it scanned again.  Without an error, the next reply would pass for its own."""
     client, operator = migrating.client(), migrating.client()
@@ -549,19 +522,16 @@ def test_whole_keyspace_command_counts_each_slot_once(migrating: MigratingSite, 
 
 
 @checks(cluster_rules.EACH_SLOT_COUNTED_ONCE)
-@pytest.mark.parametrize("version", [semantics.OLDEST, semantics.NEWEST])
-def test_flush_that_misses_a_slot(migrating: MigratingSite, version: int) -> None:
-    """A slot stays frozen: no group deletes anything, or all but one before transactions over groups."""
+def test_flush_that_misses_a_slot(migrating: MigratingSite) -> None:
+    """A slot stays frozen, so no group deletes anything."""
     client, key = migrating.client(), migrating.key(1)
     client.ask("SET", key, "v")
-    migrating.node.semantics = version
     migrating.node.frozen.add(slot_of(migrating.key(2)))
     client.send(request("FLUSHALL"))
     for _ in range(100):
         migrating.tick(100)
-    is_atomic = version >= semantics.RELEASE_0_2
-    client.expect(TRYAGAIN if is_atomic else error(PARTLY_EXECUTED))
-    assert client.ask("EXISTS", key) == (b":1\r\n" if is_atomic else b":0\r\n")
+    client.expect(TRYAGAIN)
+    assert client.ask("EXISTS", key) == b":1\r\n"
 
 
 def test_group_without_slots_is_not_asked(migrating: MigratingSite) -> None:

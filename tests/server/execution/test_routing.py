@@ -10,7 +10,6 @@ from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.resp import error
 from redraft.commands.errors import PARTLY_EXECUTED
-from redraft.commands.semantics import OLDEST
 from redraft.commands.strings.uploads import upload_name
 from redraft.node.runtime.questions import Question
 from tests.rules import checks, request_rules, storage_rules
@@ -31,17 +30,6 @@ def shared(site: Site) -> Site:
     return site
 
 
-def test_keys_of_several_groups_are_refused(site: Site) -> None:
-    """As long as a node does not know transactions over several groups; within one any slots will do."""
-    site.node.semantics = OLDEST
-    client = site.client()
-    a, b, c = key_of(site, 1), key_of(site, 2), key_of(site, 1, 1)
-    assert client.ask("MSET", a, "1", b, "2") == b"-CROSSSLOT Keys in request don't hash to the same slot\r\n"
-    assert client.ask("EXISTS", a, b) == b":0\r\n"
-    assert client.ask("MSET", a, "1", c, "2") == b"+OK\r\n"
-    assert client.ask("RENAME", a, b).startswith(b"-CROSSSLOT")
-
-
 def test_del_and_the_like_are_split_over_groups(site: Site) -> None:
     """DEL, UNLINK, EXISTS and TOUCH add up the groups' counts, and keep their place in a pipeline."""
     client = site.client()
@@ -55,15 +43,14 @@ def test_del_and_the_like_are_split_over_groups(site: Site) -> None:
 
 
 def test_movable_keys_are_found_and_routed(shared: Site) -> None:
-    """LMPOP and XREAD go to their keys' group; keys of several groups are refused, and so is wrong syntax."""
-    shared.node.semantics = OLDEST
+    """LMPOP and XREAD go to their keys' groups, and wrong syntax is refused."""
     client = shared.client()
     a, b, c = key_of(shared, 2), key_of(shared, 2, 1), key_of(shared, 3)
     assert client.ask("RPUSH", b, "1", "2") == b":2\r\n"
     assert client.ask("LMPOP", "2", a, b, "LEFT") == b"*2\r\n$%d\r\n%b\r\n*1\r\n$1\r\n1\r\n" % (
         len(b), b.encode(),
     )  # fmt: skip
-    assert client.ask("LMPOP", "2", a, c, "LEFT").startswith(b"-CROSSSLOT")
+    assert client.ask("LMPOP", "2", a, c, "LEFT") == b"*-1\r\n"
     assert client.ask("LMPOP", "x", a, "LEFT") == b"-ERR numkeys should be greater than 0\r\n"
     assert client.ask("LMPOP", "9", a, "LEFT") == b"-ERR syntax error\r\n"
     assert client.ask("LMPOP", "1").startswith(b"-ERR wrong number of arguments")
@@ -75,7 +62,6 @@ def test_movable_keys_are_found_and_routed(shared: Site) -> None:
 
 def test_movable_keys_count_in_transactions(shared: Site) -> None:
     """A queued LMPOP determines the transaction's group like any command with keys."""
-    shared.node.semantics = OLDEST
     client = shared.client()
     b, c = key_of(shared, 2), key_of(shared, 3)
     assert client.ask("RPUSH", b, "1", "2") == b":2\r\n"
@@ -89,7 +75,7 @@ def test_movable_keys_count_in_transactions(shared: Site) -> None:
         (("LLEN", c), b"+QUEUED\r\n"),
     ):
         assert client.ask(*line) == reply
-    assert client.ask("EXEC").startswith(b"-CROSSSLOT")
+    assert client.ask("EXEC") == b"*2\r\n*2\r\n$%d\r\n%b\r\n*1\r\n$1\r\n2\r\n:0\r\n" % (len(b), b.encode())
 
 
 def test_movable_keys_are_redirected_on_the_primary_port(shared: Site) -> None:
@@ -120,7 +106,6 @@ def test_split_read_returns_the_first_error(site: Site, failed_first: bool) -> N
 
 
 @checks(request_rules.PARTIAL_WRITE_NOT_DENIED)
-@pytest.mark.parametrize("command", ["DEL", "UNLINK", "FLUSHALL"])
 @pytest.mark.parametrize(
     ("first", "others", "told"),
     [
@@ -132,13 +117,12 @@ def test_split_read_returns_the_first_error(site: Site, failed_first: bool) -> N
     ],
 )
 def test_split_write_says_not_executed_only_if_no_group_executed_its_part(
-    site: Site, command: str, first: bytes | None, others: bytes | None, told: bytes
+    site: Site, first: bytes | None, others: bytes | None, told: bytes
 ) -> None:
     """With half of the keys deleted, "not executed, safe to retry" would be wrong."""
-    site.node.semantics = OLDEST
-    client = site.client()
+    client = site.client(site.front.primary_port)
     site.node.held = True
-    client.send(request(command, *(() if command == "FLUSHALL" else [key_of(site, 1), key_of(site, 2)])))
+    client.send(request("FLUSHALL"))
     for reply in (first, *[others] * (len(site.node.waiting) - 1)):
         if reply is None:
             site.node.release(1)

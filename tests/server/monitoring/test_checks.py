@@ -5,11 +5,10 @@ from functools import partial
 import pytest
 
 from redraft.base.checks import Check, StopStep, Verdict, verdict_of_machine
-from redraft.commands import semantics
 from redraft.node.peers.sickness import Sickness
 from redraft.server.monitoring.checks import LINKING_MS, SURVEY_MS, Checks
 from redraft.topology.state import Place
-from tests.support.node.cluster_in_memory import Cluster, Link, leave_room
+from tests.support.node.cluster_in_memory import Cluster, leave_room
 
 PASSES = Verdict()
 SET = (b"SET", b"b", b"1")  # in group 1
@@ -263,13 +262,6 @@ def test_a_node_that_replaces_a_dead_one_is_ready_once_it_votes():
     cluster.disks[new].stuck = False
     cluster.run(LINKING_MS)
     assert cluster.unready() == {}
-
-
-def test_a_cluster_of_release_0_1_is_ready_but_never_known_to_be_safe(monkeypatch):
-    monkeypatch.setattr(Link, "semantics", semantics.OLDEST)
-    cluster = elected()
-    assert cluster.check(1, Check.NODE) == PASSES
-    assert "release 0.1" in cluster.safety(1).reason
 
 
 def test_probes_share_a_survey_and_a_ready_node_asks_nobody():

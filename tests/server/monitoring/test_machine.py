@@ -13,7 +13,6 @@ import trio
 import trio.testing
 
 from redraft.commands.command import CommandKind
-from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.all_commands import ROWS
 from redraft.node.runtime.scheduler import Event
 from redraft.server.diagnostics.latency import History
@@ -229,7 +228,7 @@ def test_denials_and_latency_events_are_those_of_all_nodes(site):
     assert (admin.call("LATENCY", "RESET"), site.client(2).call("LATENCY", "LATEST")) == (1, [])
 
 
-def test_all_nodes_save_once_the_cluster_is_upgraded(site):
+def test_all_nodes_save(site):
     def counts_after(command):
         site.client(1).call(command)
         site.run(500)
@@ -237,8 +236,6 @@ def test_all_nodes_save_once_the_cluster_is_upgraded(site):
 
     for number, command in enumerate(("SAVE", "BGSAVE", "BGREWRITEAOF"), 1):
         assert counts_after(command) == [number] * 3
-    site.cluster.nodes[1].context.semantics = RELEASE_0_3
-    assert counts_after("BGSAVE") == [4, 3, 3]
 
 
 @pytest.mark.slow

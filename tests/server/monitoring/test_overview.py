@@ -11,8 +11,10 @@ from redraft.base.units import format_count, format_ms, format_size
 from redraft.cli.admin.top_view import TopView
 from redraft.node.runtime.measurements import SlotUses
 from redraft.node.snapshots import digest_scheduler
+from redraft.node.transport.node_messages import VitalsRequest
 from redraft.server.monitoring import overview
 from redraft.server.monitoring.screen import screen_of
+from tests.support.node.cluster_in_memory import Link
 from tests.support.server.watched_cluster import WatchedCluster
 
 
@@ -146,8 +148,14 @@ def test_top_puts_problems_first_and_fits_long_host_names(site, has_machines):
     )
 
 
-def test_overview_does_not_ask_an_older_release(site):
-    site.cluster.nodes[1].links.by_peer[2].semantics = 2
+def test_overview_names_a_node_that_sends_no_vitals(site, monkeypatch):
+    send = Link.send
+
+    def drop(link, group, message):
+        if not (link is site.cluster.nodes[1].links.by_peer[2] and type(message) is VitalsRequest):
+            send(link, group, message)
+
+    monkeypatch.setattr(Link, "send", drop)
     view = site.overview()
     assert [each.figures is None for each in view.nodes] == [False, True, False]
     assert "no data from node 2" in drawn(view)

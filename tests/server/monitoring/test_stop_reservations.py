@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from redraft.base.checks import Check, StopStep
-from redraft.commands.semantics import RELEASE_0_8
+from redraft.commands.semantics import FLOOR
 from redraft.node.peers import peer_progress
 from redraft.topology.state import TOPOLOGY_GROUP, Place
 from tests.support.campaign import seeds
@@ -90,9 +90,9 @@ def test_node_that_dies_with_its_reservation_holds_the_others_back_until_it_retu
 
 
 def test_nodes_take_turns_before_the_switch_of_an_upgrade(monkeypatch):
-    monkeypatch.setattr(cluster_in_memory.Link, "semantics", RELEASE_0_8)
+    monkeypatch.setattr(cluster_in_memory.Link, "semantics", FLOOR)
     with WatchedCluster() as site:
-        assert site.cluster.nodes[1].context.semantics <= RELEASE_0_8
+        assert site.cluster.nodes[1].context.semantics == FLOOR
         assert granted(site, (1, 2, 3)) == [1]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.state import Drain, Place, Refused, Remove
 from tests.support.server.harness import Site
@@ -26,13 +25,10 @@ def test_commands_are_sent_to_the_topology_group(site: Site) -> None:
 
 
 def test_removed_node_is_replaced_by_nodes_that_answer(site: Site) -> None:
-    """Releases that don't know of this would place the replicas elsewhere."""
     site.node.silent_ms[2] = 5000.0
     client = site.client()
     client.ask("REDRAFT", "REMOVE-NODE", "3")
-    site.node.semantics = RELEASE_0_2 - 1
-    client.ask("REDRAFT", "REMOVE-NODE", "3")
-    assert site.node.topology_commands == [Remove(3, avoid=(2,)), Remove(3)]
+    assert site.node.topology_commands == [Remove(3, avoid=(2,))]
 
 
 def test_commands_that_would_be_refused_are_not_sent(site: Site) -> None:

@@ -8,7 +8,6 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base.limits import CHANGE_RULES_BYTES_MAX, CHANGE_RULES_MAX
 from redraft.base.resp import CommandError
-from redraft.commands.semantics import RELEASE_0_8
 from redraft.node.keys.change_delivery import ChangeDelivery
 from redraft.node.keys.change_rules import ChangeRules
 from redraft.node.runtime.scheduler import sleep
@@ -18,7 +17,6 @@ from redraft.tools.backup.state import BackupState
 from redraft.topology.slots import SLOTS, parse_ranges, slots_in
 from redraft.topology.state import TOPOLOGY_GROUP
 from tests.rules import change_rules, checks
-from tests.support.node.cluster_in_memory import Link
 from tests.support.server.served_cluster import ServedCluster
 
 STREAM = "{b}log"
@@ -212,21 +210,6 @@ def test_a_script_writes_to_a_former_stream_although_its_node_has_not_heard_of_t
     read()
     run_script(client, "DEL former")
     assert read() == ["gap unrecorded"]
-
-
-def test_release_0_8_keeps_its_entries_and_its_endings(monkeypatch):
-    monkeypatch.setattr(Link, "semantics", RELEASE_0_8)
-    with ServedCluster(upgrade_delay_ms=0) as site:
-        read = Reader(client := site.client())
-        run_script(client, "SET a 1; FLUSHALL")
-        assert [each for each in read() if "flush" not in each] == ["set a string", "del a none"]
-        forget_rules(site)
-        run_script(client, "INCR a; INCR a")
-        assert read() == ["write a string"]
-        monkeypatch.setattr(ChangeRules, "finish", lambda _rules, _stream: None)
-        assert client.call("CHANGES", "DROP", STREAM) == 1
-        table = site.cluster.nodes[1].api.change_rules._table
-        assert (table.rules, table.opened, table.endings[STREAM.encode()].is_complete) == ({}, [], True)
 
 
 def test_expiry_is_a_change(site, client):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
-from unittest.mock import patch
 
 import hiredis
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
+from redraft.commands.semantics import RELEASE_0_3
 from redraft.commands.table.unsupported import UNSUPPORTED
 from redraft.topology.slots import SLOTS
 from tests.support.server.cluster_maps import node_of, put, show
@@ -23,24 +22,21 @@ def call(client, *words):
 
 
 @pytest.mark.parametrize(
-    ("founded", "semantics", "setting", "in_info", "in_hello", "shards"),
+    ("founded", "setting", "in_hello", "shards"),
     [
-        (RELEASE_0_3, RELEASE_0_3, "auto", "8.4.0", "8.4.0", 7),
-        (RELEASE_0_3, RELEASE_0_3, "7.4.0", "8.4.0", "7.4.0", 20),
-        (0, RELEASE_0_2, "auto", "7.2.4", "7.2.4", 20),
-        (0, RELEASE_0_3, "auto", "8.4.0", "7.4.0", 20),
-        (0, RELEASE_0_3, "10.0.0", "8.4.0", "10.0.0", 7),
+        (RELEASE_0_3, "auto", "8.4.0", 7),
+        (RELEASE_0_3, "7.4.0", "7.4.0", 20),
+        (0, "auto", "7.4.0", 20),
+        (0, "10.0.0", "10.0.0", 7),
     ],
 )
-def test_version_follows_the_upgrade_and_shards_follow_hello(
-    founded, semantics, setting, in_info, in_hello, shards
-):
+def test_hello_follows_the_founding_release_and_shards_follow_hello(founded, setting, in_hello, shards):
     with Site(node_of(20)) as site:
         site.front.reconfigure(site.front.config.changed(hello_version=setting))
-        site.node.founding_semantics, site.node.semantics = founded, semantics
+        site.node.founding_semantics = founded
         client = site.client()
         assert call(client, "HELLO", "3")["version"] == in_hello
-        assert f"redis_version:{in_info}\r\n" in call(client, "INFO", "server")
+        assert "redis_version:8.4.0\r\n" in call(client, "INFO", "server")
         assert len(call(client, "CLUSTER", "SHARDS")) == shards
 
 
@@ -73,21 +69,16 @@ def test_a_primary_has_one_shard_with_all_its_slots_and_the_replicas_that_have_t
     assert sorted(covered) == list(range(SLOTS))
 
 
-def test_modules_are_listed_alike_everywhere_once_the_cluster_has_their_commands(site):
-    client = site.client()
-    for site.node.semantics, names in ((RELEASE_0_2, []), (RELEASE_0_3, ["ReJSON", "bf"])):
-        listed = call(client, "HELLO", "3")["modules"]
-        assert [each["name"] for each in listed] == names
-        assert call(client, "MODULE", "LIST") == listed
-        lines = call(client, "INFO", "modules").split()[2:]
-        assert [line.split(",")[:2] for line in lines] == [
-            [f"module:name={name}", "ver=80400"] for name in names
-        ]
+def test_modules_are_listed_alike_everywhere(site):
+    client, names = site.client(), ["ReJSON", "bf", "search"]
+    listed = call(client, "HELLO", "3")["modules"]
+    assert [each["name"] for each in listed] == names
+    assert call(client, "MODULE", "LIST") == listed
+    lines = call(client, "INFO", "modules").split()[2:]
+    assert [line.split(",")[:2] for line in lines] == [[f"module:name={name}", "ver=80400"] for name in names]
     assert "json.set" in call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "ReJSON")
     assert "bf.add" in call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "bf")
-    assert call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "search") == []
-    site.node.semantics = RELEASE_0_4
-    assert [each["name"] for each in call(client, "MODULE", "LIST")] == ["ReJSON", "bf", "search"]
+    assert "ft.search" in call(client, "COMMAND", "LIST", "FILTERBY", "MODULE", "search")
 
 
 def test_scripts_know_the_server_and_have_a_clock(served):
@@ -102,12 +93,9 @@ def test_scripts_know_the_server_and_have_a_clock(served):
     assert client.call("EVAL", "local t = os.clock() while os.clock() <= t do end return 1", 0) == 1
 
 
-def test_scripts_see_the_version_rise_with_the_upgrade():
+def test_scripts_see_the_version():
     with ServedCluster() as served:
-        client = served.client()
-        with patch.object(type(served.fronts[1].node), "semantics", RELEASE_0_2):
-            assert client.call("EVAL", "return redis.REDIS_VERSION", 0) == "7.2.4"
-        assert client.call("EVAL", "return redis.REDIS_VERSION", 0) == "8.4.0"
+        assert served.client().call("EVAL", "return redis.REDIS_VERSION", 0) == "8.4.0"
 
 
 def test_script_show_returns_the_source_at_any_node(served):

@@ -8,7 +8,6 @@ from redraft.accel.words import split_request
 from redraft.base.configuration.config_loader import load_config
 from redraft.base.configuration.redis_settings import FIXED, IGNORED, IMMUTABLE, RESTRICTED
 from redraft.base.configuration.settings import SETTING_BY_NAME
-from redraft.commands.semantics import OLDEST
 from tests.support.server.harness import Site
 
 
@@ -70,13 +69,6 @@ def test_streams_and_hyperloglogs_follow_their_settings(served):
         client.call("XADD", "a", "*", "f", "v")
     client.call("PFADD", "b", "x")
     assert (client.call("XTRIM", "a", "MAXLEN", "~", 2), client.call("STRLEN", "b")) == (2, 12304)
-
-
-def test_settings_of_the_cluster_wait_for_the_upgrade(site):
-    client, site.node.semantics = site.client(), OLDEST
-    assert client.ask("CONFIG", "SET", "maxmemory-policy", "noeviction") == b"+OK\r\n"
-    assert b"upgrade" in client.ask("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
-    assert b"upgrade" in client.ask("CLIENT", "TRACKING", "ON")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -8,7 +8,6 @@ from functools import partial
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands import semantics
 from redraft.node.transport.keyspace_messages import Hold
 from redraft.storage.engine.value_record import PACKED_LIST
 from tests.support.cluster.ports import HOST
@@ -192,8 +191,3 @@ def test_exec_waits_for_a_woken_client_that_writes_a_watched_key(served):
     served.run(40)
     served.client(2).call("LPUSH", "a", 1)
     assert client.next() is None
-
-
-def test_sizes_of_nodes_are_refused_during_an_upgrade(site):
-    site.node.semantics = semantics.OLDEST
-    assert b"upgrade" in site.client().ask("CONFIG", "SET", "stream-node-max-bytes", "1")

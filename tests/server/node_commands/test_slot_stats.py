@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.topology.slots import SLOTS
 from tests.support.server.served_cluster import ServedCluster
 
@@ -75,11 +74,6 @@ def test_bytes_are_left_out_while_they_are_not_known(served):
 )
 def test_bad_arguments_are_refused(site, line, text):
     assert site.client().ask("CLUSTER", "SLOT-STATS", *line.split()).startswith(b"-ERR " + text.encode())
-
-
-def test_groups_are_not_asked_before_the_upgrade_is_complete(site):
-    site.node.semantics = RELEASE_0_2
-    assert b"once the upgrade" in site.client().ask("CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "1")
 
 
 def scanned(clients, *options):

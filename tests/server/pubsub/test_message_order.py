@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import RELEASE_0_8
 from redraft.node.peers.publications import ORDER_WAIT_MS
 from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion
@@ -20,7 +19,6 @@ from redraft.transactions.jobs.attempt import Attempt
 from redraft.transactions.jobs.mixed_jobs import MixedJobs
 from redraft.transactions.requests.delegation import Delegation
 from tests.rules import checks, request_rules
-from tests.support.node.cluster_in_memory import Link
 from tests.support.server.harness import Client, Site, request
 from tests.support.server.served_cluster import ServedCluster, call_lines, delay_frames, post_lines
 
@@ -283,13 +281,3 @@ def test_a_block_that_a_slot_move_divides_has_a_stamp(served, lines):
     assert len(writer.messages()[-1]) == lines.count("|") + 2
     read()
     assert heard(served, subscriber) == ["first", "second"]
-
-
-def test_a_block_commits_without_a_stamp_if_release_0_8_has_lost_a_votes_position(monkeypatch):
-    ask = Commit._ask
-    monkeypatch.setattr(Link, "semantics", RELEASE_0_8)
-    with ServedCluster(upgrade_delay_ms=0) as served:
-        subscriber, writer = listener(served, 2), served.client(1)
-        monkeypatch.setattr(Commit, "_ask", lambda *args: ask(*args) | {2: StepAnswer(Result.UNKNOWN, b"")})
-        assert call_lines(writer, "MULTI|FLUSHDB|PUBLISH news flushed|EXEC")[-1] == ["OK", 1]
-        assert heard(served, subscriber) == ["flushed"]

@@ -9,9 +9,7 @@ import pytest
 from redraft.accel.scan import key_slot
 from redraft.base import limits
 from redraft.base.resp import encode_request, error
-from redraft.commands import semantics
 from redraft.commands.errors import several_groups
-from redraft.commands.semantics import OLDEST
 from redraft.server.execution import queued_commands
 from redraft.transactions.scripting.programs import sha1hex
 from tests.rules import checks, transaction_rules
@@ -170,10 +168,9 @@ def test_transaction_is_one_request_of_its_group(site: Site) -> None:
     assert [(count, write) for _, _, count, write in site.node.submitted] == [(1, False)]
 
 
-def test_transaction_over_groups_is_crossslot(site: Site) -> None:
+def test_transaction_over_groups_is_crossslot_on_a_primary_port(site: Site) -> None:
     """A write with keys of several groups is refused when queued, else EXEC is refused."""
-    site.node.semantics = OLDEST
-    client = site.client()
+    client = site.client(site.front.primary_port)
     client.ask("SET", "b", "0")
     for words in (("DEL", "a", "b", "c"), ("MSET", "a", "1", "b", "2", "c", "3")):
         assert client.ask("MULTI") == b"+OK\r\n"
@@ -189,9 +186,8 @@ def test_transaction_over_groups_is_crossslot(site: Site) -> None:
 
 
 def test_transaction_counts_watched_keys_as_keys(site: Site) -> None:
-    """A key watched in one group and commands for another make EXEC fail."""
-    site.node.semantics = OLDEST
-    client = site.client()
+    """On a primary port, a key watched in one group and commands for another make EXEC fail."""
+    client = site.client(site.front.primary_port)
     groups = {site.node.group_of_slot[key_slot(key.encode())]: key for key in "abcdefgh"}
     first, second = list(groups.values())[:2]
     assert client.ask("WATCH", first) == b"+OK\r\n"
@@ -220,10 +216,9 @@ def test_transaction_of_cluster_ports_has_one_slot(site: Site) -> None:
     assert client.ask("WATCH", "{t}a").startswith(b"-MOVED")
 
 
-def test_transaction_with_whole_keyspace_needs_one_group_at_first(site: Site) -> None:
-    """DBSIZE and the like are refused when queued, until all nodes know transactions over several groups."""
-    site.node.semantics = semantics.OLDEST
-    client = site.client()
+def test_transaction_with_whole_keyspace_needs_one_group_on_a_primary_port(site: Site) -> None:
+    """DBSIZE and the like are refused when queued."""
+    client = site.client(site.front.primary_port)
     for name in ("DBSIZE", "FLUSHALL", "RANDOMKEY"):
         client.ask("MULTI")
         assert client.ask(name) == (error(several_groups(name.lower().encode())))
