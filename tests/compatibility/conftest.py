@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from redraft.commands.semantics import FLOOR_RELEASE
 from tests.compatibility import release
 
 
@@ -26,9 +27,10 @@ def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
 
 
 @pytest.fixture(scope="session")
-def release_code(code_of: Callable[[str], Path]) -> Path:
-    """That of the first release."""
-    return code_of("0.1")
+def previous(code_of: Callable[[str], Path]) -> Path:
+    """The built code of the previous release, which is the only one that runs beside today's."""
+    release.build(code := code_of(FLOOR_RELEASE))
+    return code
 
 
 @pytest.fixture(scope="session")

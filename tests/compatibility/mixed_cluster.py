@@ -1,5 +1,7 @@
 """A cluster in which each node runs either an earlier release or today's code.
 
+Only the previous release serves beside today's, so an older cluster is upgraded with `start_all_with_today`.
+
 `python -m tests.compatibility.mixed_cluster --minutes 5` upgrades and downgrades random nodes under load,
 after SIGTERM or kill -9, while slots migrate.  It checks all replies at the end.
 """
@@ -17,19 +19,19 @@ from typing import Any
 
 import click
 
+from redraft.commands.semantics import FLOOR_RELEASE
 from tests.compatibility import release
 from tests.support.cluster.digests import check_digests, groups
 from tests.support.cluster.harness import Cluster, Node, redraft_command, server_environment
 from tests.support.cluster.parameters import SEED
-from tests.support.cluster.slot_moves import begin_move, until_no_moves
+from tests.support.cluster.slot_moves import begin_move, status, until_no_moves
 from tests.support.cluster.wait import DeadlineError, wait_until
 from tests.support.cluster.workload import Workload
 
 SETTINGS = {"REDRAFT_SNAPSHOT_LOG_BYTES": "64kb", "REDRAFT_LOG_TAIL_BYTES": "1kb"}
 FILL_KEYS, FILL_BYTES_MAX = 300, 2000
-SNAPSHOT_S, FOUNDING_S = 30.0, 20.0
-SENT, INSTALLED = "has the snapshot of entry", "installed the snapshot of entry"
-"""The log messages of all releases about snapshots."""
+SNAPSHOT_S, SWITCH_S, FOUNDING_S = 30.0, 30.0, 20.0
+INSTALLED = "installed the snapshot of entry"
 
 
 class MixedCluster(Cluster):
@@ -39,7 +41,6 @@ class MixedCluster(Cluster):
         self, directory: Path, installed: Path, engine: str = "hash", groups: int = 3, size: int = 3
     ) -> None:
         self.installed = installed
-        self.compares_digests = True
         self._chance = random.Random(SEED)
         self._filled: dict[str, bytes] = {}
         settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
@@ -57,13 +58,54 @@ class MixedCluster(Cluster):
                 self.kill_all()
         super().start()
 
+    def set_for_next_start(self, **settings: object) -> None:
+        for node in self.nodes:
+            for name, value in settings.items():
+                node.process.environment[f"REDRAFT_{name.upper()}"] = str(value)
+
+    def install(self, node: Node, *, today: bool) -> None:
+        """Choose the code for a node's next start."""
+        node.process.environment |= self._settings_of(today=today)
+
+    def _settings_of(self, *, today: bool) -> dict[str, str]:
+        code = server_environment() if today else release.settings(self.installed)
+        return {"PYTHONPATH": code["PYTHONPATH"], "PYTHONSAFEPATH": "1"}
+
     def restart_with(self, node: Node, *, today: bool) -> None:
         """Start a stopped node again on its directory, with today's code or the release's."""
-        code = server_environment() if today else release.settings(self.installed)
-        node.process.environment["PYTHONPATH"] = code["PYTHONPATH"]
+        self.install(node, today=today)
         self.restart(node)
-        mapped = Path(f"/proc/{node.process.pid}/maps").read_text(encoding="utf-8")
-        assert (str(self.installed) in mapped) is not today, "the node runs other code than it should"
+        assert runs_today(node) is today
+
+    def start_all_with_today(self) -> None:
+        """Start all nodes at once, after all have stopped."""
+        for node in self.nodes:
+            self.install(node, today=True)
+        super().start()
+        assert all(map(runs_today, self.nodes))
+
+    def join_with(self, at: Node, *, today: bool) -> Node:
+        """Start a new node that asks a member to admit it, and don't wait for it."""
+        before = self.environment
+        self.environment = before | self._settings_of(today=today)
+        try:
+            return self.join(at, wait=False)
+        finally:
+            self.environment = before
+
+    def wait_for_version(self, version: int) -> None:
+        """Wait until each node has saved a semantics version, and uses it."""
+
+        def has_switched(node: Node) -> bool:
+            saved = int((node.directory / "semantics").read_text())
+            return saved == status(self, node)["semantics"] == version
+
+        wait_until(
+            lambda: all(map(has_switched, self.nodes)),
+            timeout_s=SWITCH_S,
+            what=f"the cluster switches to version {version}",
+            expected=(FileNotFoundError,),
+        )
 
     def switch(self, node: Node, *, today: bool, outrun: bool = False) -> bool:
         """Restart a node with either code; return whether it needed a snapshot, as it must with `outrun`."""
@@ -79,11 +121,11 @@ class MixedCluster(Cluster):
 
         if outrun:
             wait_until(has_installed, timeout_s=SNAPSHOT_S, what="a snapshot")
-        self._wait_until_caught_up(node)
+        self.wait_until_caught_up(node)
         self.check_digests()
         return has_installed()
 
-    def _wait_until_caught_up(self, node: Node) -> None:
+    def wait_until_caught_up(self, node: Node) -> None:
         """Wait for all groups, because a later snapshot would skip the entry that asks for a digest."""
         wanted = self.last_indexes(self.others(node)[0])
 
@@ -118,19 +160,22 @@ class MixedCluster(Cluster):
             what="the stopped node needs snapshots",
         )
 
+    def fill_until_snapshots(self) -> None:
+        """Write until each node has cut the log of each group, and so can't start without its snapshots."""
+
+        def are_cut() -> bool:
+            self.fill(self.nodes[0])
+            return all(row["first_index"] > 1 for node in self.nodes for row in self._groups(node).values())
+
+        wait_until(are_cut, timeout_s=SNAPSHOT_S, poll_s=0.5, what="all logs are cut")
+
     def last_indexes(self, node: Node) -> dict[str, int]:
         """Return the last log index of each group on a node."""
         return {group: row["last_index"] for group, row in self._groups(node).items()}
 
-    def largest_group(self) -> int:
-        """Return the group with the most keys."""
-        rows = self._groups(self.nodes[0])
-        return int(max(rows, key=lambda group: rows[group]["keys"]))
-
     def check_digests(self) -> None:
         """Assert that all replicas of each group are equal, and have what `fill` wrote last."""
-        if self.compares_digests:
-            check_digests(self)
+        check_digests(self)
         with self.client(0) as client:
             pipe = client.pipeline(transaction=False)
             for key in self._filled:
@@ -142,6 +187,11 @@ class MixedCluster(Cluster):
             return groups(client)
 
 
+def runs_today(node: Node) -> bool:
+    """Return whether a node's process has loaded today's C extension."""
+    return str(release.ROOT / "redraft") in Path(f"/proc/{node.process.pid}/maps").read_text(encoding="utf-8")
+
+
 def _command(groups: int, number: int, ports: Sequence[int], directory: Path) -> list[str]:
     python, *arguments = redraft_command("--groups", str(groups))(number, ports, directory)
     return [python, "-P", *arguments]
@@ -150,16 +200,13 @@ def _command(groups: int, number: int, ports: Sequence[int], directory: Path) ->
 @click.command()
 @click.option("--minutes", default=5.0, show_default=True)
 @click.option("--seed", default=1, show_default=True)
-@click.option(
-    "--release", "number", type=click.Choice(list(release.COMMITS)), default="0.1", show_default=True
-)
-def main(minutes: float, seed: int, number: str) -> None:
+def main(minutes: float, seed: int) -> None:
     """Restart random nodes with either release; exit with 1 if a check fails."""
     click.echo(f"seed {seed}")
     chance = random.Random(seed)
     end = time.monotonic() + 60 * minutes
     with tempfile.TemporaryDirectory() as made:
-        installed = release.unpack(Path(made) / "release", release.COMMITS[number])
+        installed = release.unpack(Path(made) / "release", release.COMMITS[FLOOR_RELEASE])
         release.build(installed)
         cluster = MixedCluster(Path(made) / "cluster", installed)
         with cluster:

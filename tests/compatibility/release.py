@@ -1,6 +1,7 @@
 """Installs the code of earlier releases from the Git history.
 
-Today's code opens their data directories, applies their log entries and runs in one cluster with their nodes.
+Today's code opens their data directories and applies their log entries.  Until its C extension is built, a
+release up to 0.9 runs in pure Python, which is slower but stores and sends the same.
 """
 
 from __future__ import annotations
@@ -68,10 +69,7 @@ def _archive(commit: str, *paths: str) -> bytes:
 @functools.cache
 def build(unpacked: Path) -> None:
     """Build the C extension in the unpacked code, or copy an earlier build of the same source."""
-    sources = sorted(
-        [unpacked / "setup.py", unpacked / "native/build.py", *unpacked.glob("native/**/*.[ch]")]
-    )
-    kept = BUILDS / hashlib.sha256(b"".join(map(Path.read_bytes, sources))).hexdigest()[:16]
+    kept = _kept_build(unpacked)
     BUILDS.mkdir(parents=True, exist_ok=True)
     with kept.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -82,6 +80,19 @@ def build(unpacked: Path) -> None:
         built = [path.relative_to(unpacked) for path in unpacked.glob("redraft/**/*.so")]
         subprocess.run(["tar", "-cf", kept.with_suffix(".new"), *built], cwd=unpacked, check=True)
         kept.with_suffix(".new").rename(kept)
+
+
+def reuse_build(unpacked: Path) -> None:
+    """Copy an earlier build of the C extension if there is one, because a new one takes minutes."""
+    if _kept_build(unpacked).exists():
+        build(unpacked)
+
+
+def _kept_build(unpacked: Path) -> Path:
+    sources = sorted(
+        [unpacked / "setup.py", unpacked / "native/build.py", *unpacked.glob("native/**/*.[ch]")]
+    )
+    return BUILDS / hashlib.sha256(b"".join(map(Path.read_bytes, sources))).hexdigest()[:16]
 
 
 def _compile(unpacked: Path) -> None:

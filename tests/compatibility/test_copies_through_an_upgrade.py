@@ -1,11 +1,13 @@
-"""The backups, the encrypted archive and the running standby of old releases go on through an upgrade.
+"""The backups, the encrypted archive and the running standby of a cluster go on through its upgrade.
 
 The tools execute the source's log, so the old ones work until the source switches to today's formats.  The
 switch waits for a follower.  A rotation must fail without harm, and today's must continue its work.
+The tools of a cluster that is older than the previous release are upgraded together with it.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 import random
@@ -16,7 +18,7 @@ from contextlib import ExitStack
 import pytest
 from pyrage import x25519
 
-from redraft.commands.semantics import NEWEST
+from redraft.commands.semantics import FLOOR_RELEASE, NEWEST
 from redraft.storage.archive.locations import location_of
 from redraft.tools.backup.destinations import Catalog
 from redraft.tools.backup.manifest import show_time
@@ -73,15 +75,14 @@ def await_switch(cluster):
     wait_until(lambda: status(cluster, node)["semantics"] == NEWEST, timeout_s=WAIT_S, what="the switch")
 
 
-@pytest.fixture(params=["0.4", "0.5", "0.6", "0.7", "0.8", "0.9"])
-def old(code_of, request):
-    release.build(code := code_of(request.param))
-    return code
-
-
-@pytest.mark.parametrize("first", ["tools", "cluster"])
-@pytest.mark.parametrize("kind", ["directory", "bucket"])
-def test_a_chain_and_its_archive_go_on(tmp_path, old, request, kind, first):
+@pytest.mark.parametrize(
+    ("number", "first", "kind"),
+    [
+        *itertools.product([FLOOR_RELEASE], ["tools", "cluster"], ["directory", "bucket"]),
+        *itertools.product(["0.4", "0.6", "0.8"], ["both"], ["directory"]),
+    ],
+)
+def test_a_chain_and_its_archive_go_on(tmp_path, code_of, request, number, first, kind):
     """After each step, the tools extend the chain, and roll its first backup forward to the present."""
 
     def restore(code, backup, to_ms):
@@ -104,6 +105,7 @@ def test_a_chain_and_its_archive_go_on(tmp_path, old, request, kind, first):
         restore(code, kept[-1], times[-1])
         return len(kept)
 
+    release.reuse_build(old := code_of(number))
     root = location_of(request.getfixturevalue("s3_url")) if kind == "bucket" else tmp_path
     backups, archive, states, times = root / "backups", root / "archive", PastStates(random.Random(1)), []
     (identity := tmp_path / "key.txt").write_text(str(key := x25519.Identity.generate()))
@@ -118,8 +120,8 @@ def test_a_chain_and_its_archive_go_on(tmp_path, old, request, kind, first):
         if first == "tools":
             assert rotate(release.ROOT, "--full-every=1d") == 2
         upgrade(source)
-        if first == "cluster":
-            assert rotate(old, "--full-every=1d") == 2
+        if first != "tools":
+            assert rotate(old if first == "cluster" else release.ROOT, "--full-every=1d") == 2
         switch(source)
         assert redraft(old, "backup", "rotate", backups, "--keep=1", *reading[:2], at=source).returncode
         assert rotate(release.ROOT, "--full-every=1d") == 3
@@ -131,7 +133,9 @@ def test_a_chain_and_its_archive_go_on(tmp_path, old, request, kind, first):
 @pytest.mark.parametrize(
     "order", ["standby follower primary", "follower primary standby", "primary follower standby"]
 )
-def test_a_standby_goes_on(tmp_path, old, order):
+def test_a_standby_goes_on(tmp_path, previous, order):
+    """A standby of either release follows a primary of the other, before and after that one's switch."""
+
     def write_and_await():
         def has_caught_up():
             follower.check()
@@ -146,13 +150,14 @@ def test_a_standby_goes_on(tmp_path, old, order):
 
     with ExitStack() as stack:
         clusters = {
-            name: stack.enter_context(cluster_of(old, tmp_path / name)) for name in ("primary", "standby")
+            name: stack.enter_context(cluster_of(previous, tmp_path / name))
+            for name in ("primary", "standby")
         }
         (primary, standby), states = clusters.values(), PastStates(random.Random(1))
         url = f"redis://{HOST}:{primary.nodes[0].port}"
         line = command("standby", "follow", url, "--work-dir", tmp_path, at=standby)
         follower = Process(
-            "follower", line, tmp_path / "follower.log", server_environment(environment_of(old))
+            "follower", line, tmp_path / "follower.log", server_environment(environment_of(previous))
         )
         stack.callback(lambda: print(follower.tail()))
         stack.callback(follower.discard)

@@ -1,4 +1,4 @@
-"""Expiry times from release 0.7 survive a rolling upgrade, also while the groups follow corrected clocks."""
+"""Expiry times survive an upgrade, also while the groups follow corrected clocks."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import NEWEST
+from redraft.commands.semantics import FLOOR_RELEASE, NEWEST
 from redraft.replica.group_clock import GAIN, SLEW, STEP_LASTS_MS
-from tests.compatibility import mixed_cluster
+from tests.compatibility import mixed_cluster, release
 from tests.compatibility.mixed_cluster import MixedCluster
 from tests.support.cluster.operator import status
 from tests.support.cluster.wait import wait_until
@@ -33,24 +33,41 @@ def follows_the_clocks(cluster):
     return all(abs(at_ms - left_ms - 1000 * time.time()) < 5000 for at_ms, left_ms in ends_ms)
 
 
-@pytest.mark.parametrize(("wrong_s", "upgraded_before"), [(0, 0), (120, 0), (-120, 0), (120, 2), (-120, 3)])
-def test_keys_keep_their_time(tmp_path, monkeypatch, code_of, wrong_s, upgraded_before):
-    """The clocks are corrected when some nodes are upgraded.  Then each node restarts, and slots move."""
+@pytest.mark.parametrize(
+    ("number", "wrong_s", "upgraded_before"),
+    [
+        *((FLOOR_RELEASE, *each) for each in [(0, 0), (120, 0), (-120, 0), (120, 2), (-120, 3)]),
+        *(("0.7", wrong_s, 0) for wrong_s in (120, -120)),
+    ],
+)
+def test_keys_keep_their_time(tmp_path, monkeypatch, code_of, number, wrong_s, upgraded_before):
+    """The clocks are corrected when some nodes are upgraded.  Then each node restarts, and slots move.
+
+    Release 0.7 is the last whose topology doesn't record the steps of the clocks.  It stops as a whole.
+    """
+    release.reuse_build(code := code_of(number))
     (is_wrong := tmp_path / "wrong").touch()
     library = compiled(tmp_path, Path(__file__).with_name("wrong_clock.c"))
     settings = {"LD_PRELOAD": library, "WRONG_CLOCK_FILE": is_wrong, "WRONG_CLOCK_S": wrong_s}
     settings["REDRAFT_UPGRADE_DELAY_MS"] = 3000
     for name, value in settings.items():
         monkeypatch.setitem(mixed_cluster.SETTINGS, name, str(value))
-    with MixedCluster(tmp_path / "cluster", code_of("0.7")) as cluster:
+    with MixedCluster(tmp_path / "cluster", code) as cluster:
         sent_s = time.monotonic()
         ask_each(cluster, "SET", "value", "PX", LIFE_MS)
         setting_ms, ends_ms = 1000 * (time.monotonic() - sent_s), ask_each(cluster, "PEXPIRETIME")
-        for count, node in enumerate([*cluster.nodes, cluster.nodes[0]]):
-            if count == upgraded_before:
-                is_wrong.unlink()
-            cluster.switch(node, today=True)
-        wait_until(lambda: status(cluster, node)["semantics"] == NEWEST, timeout_s=30, what="the switch")
+        node = cluster.nodes[0]
+        if number == FLOOR_RELEASE:
+            for count, each in enumerate([*cluster.nodes, node]):
+                if count == upgraded_before:
+                    is_wrong.unlink()
+                cluster.switch(each, today=True)
+        else:
+            is_wrong.unlink()
+            wait_until(lambda: follows_the_clocks(cluster), timeout_s=45, what="the corrected time")
+            cluster.kill_all()
+            cluster.start_all_with_today()
+        cluster.wait_for_version(NEWEST)
         for key in KEYS[:6]:
             slot, groups = key_slot(key.encode()), status(cluster, node)["groups"]
             target = next(each for each in groups if not any(a <= slot <= b for a, b in each["slots"]))

@@ -1,4 +1,4 @@
-"""A store that the previous release used last is opened on a real disk that has hardly any room."""
+"""A store of release 0.2, which has no heads, is opened on a real disk that has hardly any room."""
 
 from __future__ import annotations
 
@@ -55,18 +55,13 @@ def open_with_least_room(disk: SmallDisk, unit: str, path: Path) -> DiskStore:
 
 
 @pytest.mark.parametrize("unit", UNITS)
-@pytest.mark.parametrize("went_back", [False, True])
-def test_store_of_the_previous_release_needs_no_room_beyond_rocksdbs_own(
-    code_of: Callable[[str], Path], tmp_path: Path, went_back: bool, unit: str
+def test_store_of_0_2_needs_no_room_beyond_rocksdbs_own(
+    code_of: Callable[[str], Path], tmp_path: Path, unit: str
 ) -> None:
-    """One that went back has stale heads.  The attempts that find no room do it no harm."""
+    """The attempts that find no room do it no harm."""
     environment = {**os.environ, **release.settings(code_of("0.2")), "REDRAFT_PURE": "1"}
     with small_disk(tmp_path / "disk") as disk:
         path = disk.path / "store"
-        if went_back:
-            with closing(DiskEngine(RocksDBStore(path))) as engine:
-                engine.put(1, b"k", string_body(b"today" * 1000))
-                write_checkpoint(engine)
         subprocess.run([sys.executable, "-P", "-c", WRITING, str(path)], env=environment, check=True)
         with closing(open_with_least_room(disk, unit, path)) as store:
             assert DiskEngine(store).get(1, b"k") == string_body(b"earlier" * 1000)

@@ -1,0 +1,158 @@
+"""Today's nodes never serve beside those of a cluster that hasn't switched to the previous release.
+
+Whichever node is the odd one out says what to do, and its data directory stays usable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import redis
+
+from redraft.commands.semantics import FLOOR, FLOOR_RELEASE, NEWEST
+from redraft.node.startup.floor_check import ADVICE
+from tests.compatibility import release
+from tests.compatibility.mixed_cluster import MixedCluster
+from tests.support.cluster.harness import READY_S, Node
+from tests.support.cluster.node_logs import logged
+from tests.support.cluster.operator import status
+from tests.support.cluster.parameters import SEED
+from tests.support.cluster.wait import wait_until
+from tests.support.cluster.workload import Workload
+
+pytestmark = pytest.mark.live
+
+TOO_OLD = list(release.COMMITS)[list(release.COMMITS).index(FLOOR_RELEASE) - 1]
+"""The newest release that can't run beside today's."""
+REFUSAL = "install the release that the other nodes run"
+
+CodeOf = Callable[[str], Path]
+
+
+def cluster_of(code: Path, directory: Path, engine: str = "hash") -> MixedCluster:
+    release.reuse_build(code)
+    return MixedCluster(directory, code, engine)
+
+
+def files_of(node: Node) -> dict[Path, bytes]:
+    files = (path for path in node.directory.rglob("*") if path.is_file())
+    return {path.relative_to(node.directory): path.read_bytes() for path in files}
+
+
+def changed_files(node: Node, before: dict[Path, bytes]) -> set[str]:
+    return {str(path) for path, _ in before.items() ^ files_of(node).items()}
+
+
+def wait_for_message(node: Node, text: str) -> None:
+    wait_until(
+        lambda: text in " ".join(logged(node).split()), timeout_s=READY_S, what=f"the node says {text!r}"
+    )
+
+
+def upgrade_one_by_mistake(cluster: MixedCluster) -> None:
+    """Let a killed node start with today's code under load, and then with the cluster's release again."""
+    node = cluster.nodes[0]
+    cluster.fill_until_snapshots()
+    with Workload(cluster, seed=SEED, clients_per_node=1, rest_s=0.02) as load:
+        load.progress(20)
+        cluster.kill(node)
+        before = files_of(node)
+        cluster.install(node, today=True)
+        cluster.restart(node, wait=False)
+        assert node.process.wait(READY_S) == 1
+        wait_for_message(node, f"The data is unchanged. {ADVICE}")
+        assert changed_files(node, before) == set()
+        load.progress(20)
+        cluster.restart_with(node, today=False)
+        load.progress(20)
+    assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
+    cluster.wait_until_caught_up(node)
+    cluster.check_digests()
+
+
+@pytest.mark.parametrize(
+    ("number", "engine"),
+    [
+        pytest.param(TOO_OLD, "rocksdb", marks=pytest.mark.slow),
+        pytest.param("0.3", "btree", marks=pytest.mark.campaign),
+        pytest.param("0.1", "hash", marks=pytest.mark.campaign),
+    ],
+)
+def test_node_that_is_upgraded_alone_exits_and_can_go_back(
+    code_of: CodeOf, tmp_path: Path, number: str, engine: str
+) -> None:
+    with cluster_of(code_of(number), tmp_path, engine) as cluster:
+        upgrade_one_by_mistake(cluster)
+
+
+@pytest.mark.campaign
+def test_upgrade_to_the_previous_release_must_be_finished_first(
+    code_of: CodeOf, previous: Path, tmp_path: Path
+) -> None:
+    """All nodes run that release, but still behave like its predecessor.  After the switch, one can go on."""
+    with cluster_of(code_of(TOO_OLD), tmp_path) as cluster:
+        cluster.installed = previous
+        for node in cluster.nodes:
+            cluster.switch(node, today=False)
+        upgrade_one_by_mistake(cluster)
+        with cluster.client(0) as client:
+            client.execute_command("REDRAFT", "UPGRADE", "FINISH")
+        cluster.wait_for_version(FLOOR)
+        cluster.switch(cluster.nodes[0], today=True)
+
+
+@pytest.mark.campaign
+def test_node_without_peers_waits_and_can_go_back(code_of: CodeOf, tmp_path: Path) -> None:
+    """It serves nothing.  It exits when it is told to, or when a peer comes back with the old release."""
+    with cluster_of(code_of(TOO_OLD), tmp_path, "btree") as cluster:
+        node, peer, _ = cluster.nodes
+        cluster.fill_until_snapshots()
+        cluster.kill_all()
+        before = files_of(node)
+        cluster.install(node, today=True)
+        for is_told in (True, False):
+            node.process.log.write_text("")
+            cluster.restart(node, wait=False)
+            wait_for_message(node, "so this node waits until most nodes run")
+            wait_for_message(node, ADVICE)
+            with pytest.raises(redis.RedisError), cluster.client(node, timeout_s=1) as client:
+                client.get("filled:0")
+            if is_told:
+                cluster.terminate(node)
+            else:
+                cluster.restart(peer, wait=False)
+                assert node.process.wait(READY_S) == 1
+            assert changed_files(node, before) == set()
+        cluster.install(node, today=False)
+        cluster.start()
+        cluster.check_digests()
+
+
+@pytest.mark.campaign
+def test_old_node_is_refused_until_it_is_upgraded(code_of: CodeOf, tmp_path: Path) -> None:
+    """One is a member that was down while the others were upgraded, and one is new."""
+    with cluster_of(code_of(TOO_OLD), tmp_path) as cluster:
+        first, second, late = cluster.nodes
+        cluster.fill_until_snapshots()
+        cluster.kill_all()
+        cluster.set_for_next_start(upgrade_delay_ms=1)
+        for node in (first, second):
+            cluster.install(node, today=True)
+            cluster.restart(node, wait=False)
+        cluster.wait_ready([first, second])
+        cluster.fill(first)
+
+        cluster.restart(late, wait=False)
+        new = cluster.join_with(first, today=False)
+        for node in (late, new):
+            wait_for_message(node, REFUSAL)
+            node.process.discard()
+        cluster.nodes.remove(new)
+        assert [each["alive"] for each in status(cluster, first)["nodes"]] == [True, True, False]
+
+        cluster.restart_with(late, today=True)
+        cluster.wait_for_version(NEWEST)
+        cluster.wait_until_caught_up(late)
+        cluster.check_digests()
