@@ -71,7 +71,7 @@ def test_node_joins_the_other_release(previous: Path, tmp_path: Path, today: boo
         assert [*load.judge(cluster.nodes), *load.judge_errors()] == []
         cluster.kill(leaving)
         cluster.nodes.remove(leaving)
-        done(cluster.admin(first, "node", "remove", str(leaving.number + 1), "--yes"))
+        done(cluster.admin(first, "node", "remove", str(leaving.number + 1)))
         assert all(4 in group["voters"] for group in status(cluster, new)["groups"])
         cluster.switch(new, today=today)
         assert load.judge([new]) == []

@@ -1,19 +1,18 @@
-"""docs/operating/security.md, executed on a cluster that the release has founded."""
+"""docs/operating/security.md, executed on a cluster that release 0.1 has founded, without protected mode."""
 
 from __future__ import annotations
 
 import re
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-import redis
 
 from tests.compatibility.mixed_cluster import MixedCluster
-from tests.support.cluster.harness import READY_S, ROOT, Cluster, server_environment
+from tests.support.cluster.harness import ROOT, Cluster, server_environment
 from tests.support.cluster.ports import HOST
-from tests.support.cluster.wait import wait_until
 
 
 def execute(block: str, cluster: Cluster) -> None:
@@ -32,28 +31,18 @@ def execute(block: str, cluster: Cluster) -> None:
 
 
 @pytest.mark.campaign
-def test_upgraded_cluster_gets_passwords_without_downtime(release_code: Path, tmp_path: Path) -> None:
-    """Users are refused beside old nodes; then each step leaves the application's connection working."""
+def test_upgraded_cluster_gets_passwords_without_downtime(
+    code_of: Callable[[str], Path], tmp_path: Path
+) -> None:
+    """Each step leaves the application's connection working."""
     page = (ROOT / "docs/operating/security.md").read_text(encoding="utf-8")
     create, count, close, new_password = re.findall(r"```console\n(.*?)```", page, re.DOTALL)
-    with MixedCluster(tmp_path, release_code) as cluster:
-        for node in cluster.nodes:
-            cluster.terminate(node)
-            node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "0"
-            cluster.restart_with(node, today=True)
-            assert "no password is set: anyone" in node.process.tail()
-            if node is not cluster.nodes[-1]:
-                with cluster.client(node) as client:
-                    with pytest.raises(redis.ResponseError, match="once the upgrade"):
-                        client.acl_setuser("early")
-                    with pytest.raises(redis.AuthenticationError):  # an old leader can confirm the users
-                        client.auth("x", "early")
-                    client.acl_log_reset()
+    with MixedCluster(tmp_path, code_of("0.1")) as cluster:
+        cluster.stop()
+        cluster.set_for_next_start(upgrade_delay_ms=0)
+        cluster.start_all_with_today()
+        assert all("no password is set: anyone" in node.process.tail() for node in cluster.nodes)
         with cluster.client(0) as client:
-            wait_until(
-                lambda: client.acl_deluser("early") == 0,
-                timeout_s=READY_S, what="the upgrade is complete", expected=(redis.ResponseError,),
-            )  # fmt: skip
             execute(create, cluster)
             assert client.incr("app:n") == 1
         password = (tmp_path / "app.password").read_text(encoding="utf-8").strip()

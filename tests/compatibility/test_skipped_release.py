@@ -12,7 +12,9 @@ import pytest
 import redis
 
 from redraft.commands.semantics import FLOOR, FLOOR_RELEASE, NEWEST
+from redraft.node.startup.directory_layout import ENGINE, SEMANTICS, SNAPSHOTS
 from redraft.node.startup.floor_check import ADVICE
+from redraft.node.startup.topology_file import TOPOLOGY, TOPOLOGY_CHANGES
 from tests.compatibility import release
 from tests.compatibility.mixed_cluster import MixedCluster
 from tests.support.cluster.harness import READY_S, Node
@@ -26,6 +28,7 @@ pytestmark = pytest.mark.live
 
 TOO_OLD = list(release.COMMITS)[list(release.COMMITS).index(FLOOR_RELEASE) - 1]
 """The newest release that can't run beside today's."""
+STATE = (SNAPSHOTS, ENGINE, SEMANTICS, TOPOLOGY, TOPOLOGY_CHANGES)
 REFUSAL = "install the release that the other nodes run"
 
 CodeOf = Callable[[str], Path]
@@ -36,13 +39,10 @@ def cluster_of(code: Path, directory: Path, engine: str = "hash") -> MixedCluste
     return MixedCluster(directory, code, engine)
 
 
-def files_of(node: Node) -> dict[Path, bytes]:
-    files = (path for path in node.directory.rglob("*") if path.is_file())
-    return {path.relative_to(node.directory): path.read_bytes() for path in files}
-
-
-def changed_files(node: Node, before: dict[Path, bytes]) -> set[str]:
-    return {str(path) for path, _ in before.items() ^ files_of(node).items()}
+def state_of(node: Node) -> dict[Path, bytes]:
+    """Return the files with a node's state.  Every start changes its identity and seals its log."""
+    paths = (path for name in STATE for path in (node.directory / name, *(node.directory / name).rglob("*")))
+    return {path: path.read_bytes() for path in paths if path.is_file()}
 
 
 def wait_for_message(node: Node, text: str) -> None:
@@ -58,12 +58,12 @@ def upgrade_one_by_mistake(cluster: MixedCluster) -> None:
     with Workload(cluster, seed=SEED, clients_per_node=1, rest_s=0.02) as load:
         load.progress(20)
         cluster.kill(node)
-        before = files_of(node)
+        before = state_of(node)
         cluster.install(node, today=True)
         cluster.restart(node, wait=False)
         assert node.process.wait(READY_S) == 1
         wait_for_message(node, f"The data is unchanged. {ADVICE}")
-        assert changed_files(node, before) == set()
+        assert state_of(node) == before
         load.progress(20)
         cluster.restart_with(node, today=False)
         load.progress(20)
@@ -76,6 +76,7 @@ def upgrade_one_by_mistake(cluster: MixedCluster) -> None:
     ("number", "engine"),
     [
         pytest.param(TOO_OLD, "rocksdb", marks=pytest.mark.slow),
+        pytest.param("0.6", "hash", marks=pytest.mark.campaign),
         pytest.param("0.3", "btree", marks=pytest.mark.campaign),
         pytest.param("0.1", "hash", marks=pytest.mark.campaign),
     ],
@@ -83,8 +84,13 @@ def upgrade_one_by_mistake(cluster: MixedCluster) -> None:
 def test_node_that_is_upgraded_alone_exits_and_can_go_back(
     code_of: CodeOf, tmp_path: Path, number: str, engine: str
 ) -> None:
+    """What today's code has left in its directory doesn't disturb the later upgrade of all nodes."""
     with cluster_of(code_of(number), tmp_path, engine) as cluster:
         upgrade_one_by_mistake(cluster)
+        cluster.fill(cluster.nodes[0])
+        cluster.kill_all()
+        cluster.start_all_with_today()
+        cluster.check_digests()
 
 
 @pytest.mark.campaign
@@ -109,8 +115,10 @@ def test_node_without_peers_waits_and_can_go_back(code_of: CodeOf, tmp_path: Pat
     with cluster_of(code_of(TOO_OLD), tmp_path, "btree") as cluster:
         node, peer, _ = cluster.nodes
         cluster.fill_until_snapshots()
+        cluster.check_digests()  # Everything is committed, and in this node's log.
+        held = cluster.last_indexes(node)
         cluster.kill_all()
-        before = files_of(node)
+        before = state_of(node)
         cluster.install(node, today=True)
         for is_told in (True, False):
             node.process.log.write_text("")
@@ -124,8 +132,17 @@ def test_node_without_peers_waits_and_can_go_back(code_of: CodeOf, tmp_path: Pat
             else:
                 cluster.restart(peer, wait=False)
                 assert node.process.wait(READY_S) == 1
-            assert changed_files(node, before) == set()
+            assert state_of(node) == before
+        cluster.kill(peer)
         cluster.install(node, today=False)
+        cluster.restart(node, wait=False)
+        found = wait_until(
+            lambda: cluster.last_indexes(node),
+            timeout_s=READY_S,
+            what="its status",
+            expected=(redis.RedisError,),
+        )
+        assert all(found[group] >= index for group, index in held.items())
         cluster.start()
         cluster.check_digests()
 
