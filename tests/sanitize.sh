@@ -31,7 +31,7 @@ export PYTHONMALLOC=malloc
 # Recording a stack for each allocation would take most of the time.
 export ASAN_OPTIONS=detect_leaks=0:abort_on_error=1:malloc_context_size=0 UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1
 if [ "$#" -eq 0 ]; then
-    set -- -n "${WORKERS:-$(nproc)}" -k "not twins.record" tests/accel tests/storage/engine/test_native_*.py tests/storage/engine/test_cached_disk_engine.py \
+    set -- -n "${WORKERS:-$(nproc)}" tests/accel tests/storage/engine/test_native_*.py tests/storage/engine/test_cached_disk_engine.py \
         tests/storage/engine/test_partly_cached.py tests/storage/engine/test_disk_expiry_queue.py \
         tests/storage/engine/test_record_heads.py tests/storage/engine/test_preload.py tests/storage/stores/test_store_threads.py \
         tests/storage/wal/test_wal_recovery.py tests/storage/wal/test_write_ahead_log.py

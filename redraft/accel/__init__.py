@@ -1,8 +1,12 @@
-"""The C extension, and the Python code that specifies it.
+"""The Python interfaces of the C extension in `native/`, and the formats that it reads and writes.
 
-Each module covers one subject and exports either its C or its Python implementation.  The Python version of a
-piece of C is called its *twin*.  A twin is written for clarity rather than speed, and property tests compare
-it with the C.  Short twins live in the subject's module, and longer ones in `twins`.
+Each module covers one subject.  A `.pyi` file documents the functions of the extension module of its name.
+Tests compare the C with *twins* in Python, which are written for clarity (`tests/accel/`).
 
-Start with `native`, which chooses the implementation, and `crc64`, a small example of the pattern.
+Importing this package fails with an ExtensionError unless the extension works.  Start with `native`, which
+checks that, and `crc64`, a small example of an interface.
 """
+
+from redraft.accel.native import check_extension
+
+check_extension()

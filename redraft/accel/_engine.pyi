@@ -1,28 +1,36 @@
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import Any
 
-from redraft.accel.key_indexes import PythonKeyIndexes
 from redraft.accel.multiplexer import Permit
 from redraft.base.long_reply import Reply
 from redraft.storage.engine.member_cache import WantedMembers, WantedPages
-
-KeyIndexes = PythonKeyIndexes
 
 def use_malloc(value: bool, /) -> None:
     """Choose malloc or Python's allocator for future items and tree nodes (`native/engine/bytes.h`)."""
 
 class SlotNumbers:
-    """A 64-bit integer for each slot, specified by `redraft.accel.by_slot.PythonSlotNumbers`."""
+    """A signed 64-bit integer for each slot, initially 0."""
 
     def __init__(self, numbers: dict[int, int] = ..., /) -> None: ...
     def __getitem__(self, slot: int, /) -> int: ...
     def __setitem__(self, slot: int, number: int, /) -> None: ...
-    def nonzero(self) -> dict[int, int]: ...
-    def occupied_slots(self, first: int, end: int, count_max: int, /) -> list[int]: ...
-    def locate_key(self, first: int, end: int, nth: int, /) -> tuple[int, int]: ...
+    def nonzero(self) -> dict[int, int]:
+        """Return a dict of the slots whose number is not 0, in slot order."""
+
+    def occupied_slots(self, first: int, end: int, count_max: int, /) -> list[int]:
+        """Return the first `count_max` slots of [first, end) whose number is not 0."""
+
+    def locate_key(self, first: int, end: int, nth: int, /) -> tuple[int, int]:
+        """Return the slot of the `nth` key of [first, end), and its index there, if the numbers count keys.
+
+        If these slots have too few keys, the result is `end` and the index among the keys after them.
+        """
 
 class SlotSet:
-    """A bitmap of slots, specified by `redraft.accel.by_slot.PythonSlotSet`."""
+    """A bitmap of slots, which may also contain the scanner's NO_KEY (-1) and SEVERAL (-2).
+
+    The methods handle 64 slots per step if their argument is a SlotSet too.  `==` needs another SlotSet.
+    """
 
     def __init__(self, slots: Iterable[int] = ..., /) -> None: ...
     def __contains__(self, slot: object, /) -> bool: ...
@@ -32,7 +40,24 @@ class SlotSet:
     def update(self, slots: Iterable[int], /) -> None: ...
     def difference_update(self, slots: Iterable[int], /) -> None: ...
     def complement(self) -> SlotSet: ...
-    def ranges(self) -> list[tuple[int, int]]: ...
+    def ranges(self) -> list[tuple[int, int]]:
+        """Return the first and last slot of each run of consecutive slots, in order."""
+
+class KeyIndexes:
+    """Maps key hashes to log indexes (`redraft.accel.key_indexes`)."""
+
+    def __init__(self, dumped: bytes = b"", *, by_bucket: bool = False, expected: int = 0) -> None:
+        """Load the output of `dump`, and allocate room for `expected` keys."""
+
+    def __len__(self) -> int: ...
+    def put(self, key: bytes, index: int, /) -> None:
+        """Store a log index under a key's hash.  An index of 0 is ignored."""
+
+    def get(self, key: bytes, /) -> int:
+        """Return the log index stored under a key's hash, or 0 if there is none."""
+
+    def dump(self) -> bytes:
+        """Serialize the table.  The result does not depend on insertion order."""
 
 class Table:
     """An in-memory table of keys, collection members and expiry times (`native/engine/table.h`).

@@ -8,18 +8,12 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from redraft.accel.native import NATIVE
-
-
-def python_count_files(directory: Path, suffix: str) -> int:
-    return sum(each.name.endswith(suffix) for each in directory.iterdir())
+from redraft.accel._native import lib
 
 
 def count_files(directory: Path, suffix: str) -> int:
     """Return how many names in a directory end with a suffix such as ".sst".  Raises OSError."""
-    if NATIVE is None:
-        return python_count_files(directory, suffix)
-    count: int = NATIVE.lib.redraft_count_files(os.fsencode(directory), os.fsencode(suffix))
+    count: int = lib.redraft_count_files(os.fsencode(directory), os.fsencode(suffix))
     if count < 0:
         raise OSError(-count, os.strerror(-count), str(directory))
     return count

@@ -4,7 +4,7 @@ A cell is (bits, step), with `step` bits of each coordinate.  A position's score
 positions in a larger cell form one contiguous range of scores, so a search reads only a few ranges.  The
 earth is modeled as a sphere with Redis's radius, so that distances match Redis's to the last digit.
 
-The `_python` functions specify `native/geo.c`, which decodes and measures many scores at once.
+`native/geo.c` decodes and measures many scores at once.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from math import asin, cos, degrees, radians, sin, sqrt
 from typing import Final, NamedTuple
 
-from redraft.accel.native import NATIVE
+from redraft.accel._native import ffi, lib
 from redraft.base.apply_format import Format, FormatFloat
 
 LONGITUDE_MAX: Final[FormatFloat] = 180.0
@@ -144,51 +144,21 @@ class Shape(NamedTuple):
     width: float = 0.0
     height: float = 0.0
 
-    def distance(self, longitude: float, latitude: float) -> float | None:
-        """Return the distance of a position from the center in meters, None if it is outside."""
-        is_box = self.width or self.height
-        if is_box and _latitude_distance(latitude, self.latitude) > self.height / 2:
-            return None
-        if is_box and distance(longitude, latitude, self.longitude, latitude) > self.width / 2:
-            return None
-        try:
-            found = distance(self.longitude, self.latitude, longitude, latitude)
-        # At the antipode, rounding can push the sine above 1.  Omit the point, as older releases do.
-        except ValueError:
-            return None
-        return found if is_box or found <= self.radius else None
 
-
-def distances_python(shape: Shape, scores: Sequence[float]) -> Sequence[float]:
-    """Return the distance of each score's position from the center, -1 if it is outside."""
-    found = [shape.distance(*position_of(int(score))) for score in scores]
-    return [meters if meters is not None else -1.0 for meters in found]
-
-
-def positions_python(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
-    """Decode geohash scores into a list of longitudes and a list of latitudes."""
-    found = [position_of(int(score)) for score in scores]
-    return [longitude for longitude, _ in found], [latitude for _, latitude in found]
-
-
-def _distances_native(shape: Shape, scores: Sequence[float]) -> Sequence[float]:
-    assert NATIVE is not None
-    ffi, found = NATIVE.ffi, array("d", scores)
+def distances(shape: Shape, scores: Sequence[float]) -> Sequence[float]:
+    """Return the distance of each score's position from the center in meters, -1 if it is outside."""
+    found = array("d", scores)
     with ffi.from_buffer("double[]", found) as held:
-        NATIVE.lib.redraft_geo_distances(ffi.new("redraft_shape *", shape), held, len(found))
+        lib.redraft_geo_distances(ffi.new("redraft_shape *", shape), held, len(found))
     return found
 
 
-def _positions_native(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
-    assert NATIVE is not None
-    ffi, longitudes, latitudes = NATIVE.ffi, array("d", scores), array("d", scores)
+def positions(scores: Sequence[float]) -> tuple[Sequence[float], Sequence[float]]:
+    """Decode geohash scores into a list of longitudes and a list of latitudes."""
+    longitudes, latitudes = array("d", scores), array("d", scores)
     with ffi.from_buffer("double[]", longitudes) as first, ffi.from_buffer("double[]", latitudes) as second:
-        NATIVE.lib.redraft_geo_positions(first, second, len(scores))
+        lib.redraft_geo_positions(first, second, len(scores))
     return longitudes.tolist(), latitudes.tolist()
-
-
-distances = distances_python if NATIVE is None else _distances_native
-positions = positions_python if NATIVE is None else _positions_native
 
 
 def cells_covering(area: Area) -> list[Cell]:

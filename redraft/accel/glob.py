@@ -2,7 +2,7 @@
 
     `*` any bytes, `?` any byte, `[abc]` `[a-z]` `[^abc]` one byte of a class, `\\` quotes the next byte
 
-Single matches use `compile_pattern`.  Bulk matches run in `native/glob.c`, which the Python code specifies.
+Single matches use `compile_pattern`.  Bulk matches run in `native/glob.c`, which gives the same results.
 
 A pattern is compiled to a regular expression that never backtracks over a `*`: each part between two stars
 matches at the earliest possible position.  This loses no matches, and it bounds the time that a hostile
@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import compress
 
-from redraft.accel.native import NATIVE
+from redraft.accel._native import ffi, lib
 
 
 def _class(pattern: bytes, at: int) -> tuple[bytes, int]:
@@ -81,15 +81,9 @@ def matches(pattern: bytes, text: bytes) -> bool:
 # ---- many at once ----
 
 
-def matching_texts_python(pattern: bytes, texts: Sequence[bytes]) -> list[bytes]:
-    return list(filter(compile_pattern(pattern).match, texts))
-
-
 def matching_texts(pattern: bytes, texts: Sequence[bytes]) -> list[bytes]:
-    if NATIVE is None:
-        return matching_texts_python(pattern, texts)
-    ffi, found = NATIVE.ffi, bytearray(len(texts))
-    NATIVE.lib.redraft_glob_texts(
+    found = bytearray(len(texts))
+    lib.redraft_glob_texts(
         ffi.from_buffer("uint8_t[]", pattern), len(pattern), ffi.from_buffer("uint8_t[]", b"".join(texts)),
         ffi.from_buffer("uint32_t[]", array("I", map(len, texts))), len(texts),
         ffi.from_buffer("uint8_t[]", found),
@@ -106,15 +100,10 @@ class Patterns:
         self._patterns = list(patterns)
         self._joined, self._sizes = b"".join(self._patterns), array("I", map(len, self._patterns))
 
-    def matching_python(self, text: bytes) -> list[bytes]:
-        return [pattern for pattern in self._patterns if matches(pattern, text)]
-
     def matching(self, text: bytes) -> list[bytes]:
         """Return the patterns that match a text, in their original order."""
-        if NATIVE is None:
-            return self.matching_python(text)
-        ffi, found = NATIVE.ffi, bytearray(len(self._patterns))
-        NATIVE.lib.redraft_glob_patterns(
+        found = bytearray(len(self._patterns))
+        lib.redraft_glob_patterns(
             ffi.from_buffer("uint8_t[]", self._joined), ffi.from_buffer("uint32_t[]", self._sizes),
             len(self._patterns), ffi.from_buffer("uint8_t[]", text), len(text),
             ffi.from_buffer("uint8_t[]", found),

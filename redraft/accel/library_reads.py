@@ -2,7 +2,6 @@
 
 `native/library_reads.c` intercepts the module's pread calls.  The event loop can then read only what is in
 the page cache, while another thread waits for the rest without the GIL, which the module itself would hold.
-There is no Python equivalent: without the C extension, all reads block.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from pathlib import Path
 from types import ModuleType
 from typing import TypeVar
 
-from redraft.accel.native import NATIVE
+from redraft.accel._native import lib
 
 T = TypeVar("T")
 
 
 def redirect_reads(module: ModuleType) -> bool:
     """Prepare an extension module for `without_waiting`; return whether that was possible."""
-    return NATIVE is not None and NATIVE.lib.redraft_redirect_reads(os.fsencode(module.__file__ or "")) > 0
+    return bool(lib.redraft_redirect_reads(os.fsencode(module.__file__ or "")) > 0)
 
 
 def tells_waits(file: Path) -> bool:
@@ -41,16 +40,14 @@ def without_waiting(read: Callable[..., T], *arguments: object, may_open: bool =
     That error replaces whatever the module returned or raised.  Opening a file also counts as blocking,
     unless `may_open` is set.
     """
-    assert NATIVE is not None
-    NATIVE.lib.redraft_refuse_waits(may_open)
+    lib.redraft_refuse_waits(may_open)
     try:
         return read(*arguments)
     finally:
-        if NATIVE.lib.redraft_allow_waits():
+        if lib.redraft_allow_waits():
             raise BlockingIOError
 
 
 def wait_for_refused(ahead_bytes: int) -> None:
     """Load the data of this thread's last refused read into the page cache, with the GIL released."""
-    assert NATIVE is not None
-    NATIVE.lib.redraft_wait_for_refused(ahead_bytes)
+    lib.redraft_wait_for_refused(ahead_bytes)

@@ -1,7 +1,6 @@
 """Releases the GIL while an extension module that would otherwise hold it syncs a file.
 
 `native/library_syncs.c` intercepts the module's fsync and fdatasync calls.  Every call is still made.
-There is no Python equivalent: without the C extension, the GIL stays held.
 
 The same code throttles RocksDB's compactions, because rocksdict can't change the rate of an open store.  It
 also reports a full quota and a lack of hard links with the error numbers that RocksDB can handle.
@@ -14,13 +13,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import ModuleType
 
-from redraft.accel.native import NATIVE
+from redraft.accel._native import lib
 
 
 def redirect_syncs(module: ModuleType) -> None:
     """Prepare an extension module for `unlocked_syncs`.  Do nothing if the module can't be patched."""
-    if NATIVE is not None:
-        NATIVE.lib.redraft_redirect_syncs(os.fsencode(module.__file__ or ""))
+    lib.redraft_redirect_syncs(os.fsencode(module.__file__ or ""))
 
 
 @contextmanager
@@ -33,22 +31,19 @@ def unlocked_syncs(*, reads_too: bool = False) -> Iterator[None]:
 
     Files written meanwhile stay in the page cache, even if the module advises the kernel to drop them.
     """
-    if NATIVE is None:
-        yield
-        return
-    NATIVE.lib.redraft_unlock_in_syncs(True, reads_too)
+    lib.redraft_unlock_in_syncs(True, reads_too)
     try:
         yield
     finally:
-        NATIVE.lib.redraft_unlock_in_syncs(False, False)
+        lib.redraft_unlock_in_syncs(False, False)
 
 
 def pace_compactions(bytes_per_s: float) -> int:
     """Set the rate of RocksDB's compaction threads; return the bytes that they wrote since the last call."""
-    return NATIVE.lib.redraft_pace_compactions(bytes_per_s) if NATIVE is not None else 0
+    written: int = lib.redraft_pace_compactions(bytes_per_s)
+    return written
 
 
 def hurry_compactions(seconds: int) -> None:
     """Suspend the compaction rate limit for the next `seconds`, replacing any earlier suspension."""
-    if NATIVE is not None:
-        NATIVE.lib.redraft_hurry_compactions(seconds)
+    lib.redraft_hurry_compactions(seconds)

@@ -5,7 +5,7 @@
     copy    = 3 bits length, 5 bits distance; one more byte of length if it is 7; one byte of distance
 
 A copy produces length + 2 bytes, starting distance + 1 bytes back in the output.
-`decompress_part_python` is the specification of `native/lzf.c`.
+`native/lzf.c` decompresses.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from redraft.accel.native import NATIVE
+from redraft.accel._native import ffi, lib
 from redraft.base.apply_format import Format
 
 DISTANCE_MAX: Final[Format] = 8192
 GROWTH_MAX: Final[Format] = 88  # The highest expansion ratio: three bytes decode to at most 264.
 _LITERAL_END: Final[Format] = 0x20
-_LONG: Final[Format] = 7
+LONG_COPY: Final[Format] = 7
+"""The length of a copy that has one more byte of length."""
 _REPEAT: Final = b"\xe0\xff\0"
 _REPEAT_BYTES: Final[Format] = 264
 """`_REPEAT` is the longest LZF item that repeats the previous byte, and it produces this many bytes."""
@@ -60,35 +61,9 @@ def decompress_part(data: bytes, at: int, before: bytes, room: int) -> tuple[byt
 
     `before` holds the last DISTANCE_MAX bytes of earlier output.  Return None if the data is invalid.
     """
-    if NATIVE is None:
-        return decompress_part_python(data, at, before, room)
-    ffi, start = NATIVE.ffi, len(before)
+    start = len(before)
     out, ends = ffi.new("char[]", start + room), ffi.new("size_t[]", (at, start))
     ffi.memmove(out, before, start)
-    if not NATIVE.lib.redraft_lzf_decompress(data, len(data), out, start + room, ends):
+    if not lib.redraft_lzf_decompress(data, len(data), out, start + room, ends):
         return None
     return ffi.unpack(out + start, ends[1] - start), ends[0]
-
-
-def decompress_part_python(data: bytes, at: int, before: bytes, room: int) -> tuple[bytes, int] | None:
-    out = bytearray(before)
-    while at < len(data):
-        control = data[at]
-        is_literal, is_long = control < _LITERAL_END, control >> 5 == _LONG
-        end = at + 2 + (control if is_literal else is_long)
-        if end > len(data):
-            return None
-        if is_literal:
-            run = data[at + 1 : end]
-        else:
-            length = 2 + (control >> 5) + (data[at + 1] if is_long else 0)
-            start = len(out) - ((control & 0x1F) << 8 | data[end - 1]) - 1
-            if start < 0:
-                return None
-            run = bytes(out[start : start + length])
-            run = (run * (length // len(run) + 1))[:length]  # A copy may overlap its source.
-        if len(out) + len(run) > len(before) + room:
-            break
-        out += run
-        at = end
-    return bytes(out[len(before) :]), at

@@ -25,8 +25,8 @@ Invariants:
 - A client's requests for one group are contiguous in one bundle, in the order sent.
 - A client's replies are sent together, in the order of its commands.
 
-The ordinary connection code specifies the replies, and serves all clients if there is no C extension.  The
-tests also compare each call with a model, `tests/accel/multiplexer_model.py`.
+The ordinary connection code specifies the replies.  The tests also compare each call with a model,
+`tests/accel/multiplexer_model.py`.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ import struct
 from array import array
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
-from redraft.accel.native import NATIVE
+from redraft.accel._frontend import Multiplexer as Multiplexer  # noqa: PLC0414 - exported
 
 SCRIPTS: Final = 0
 JOINED: Final = 0xFFFF
@@ -167,26 +167,3 @@ class Profile(NamedTuple):
     watch: Watch = Watch()
     may_join: bool = False
     """Whether a pipeline may run as one cross-group transaction."""
-
-
-class NoMultiplexer:
-    """A stand-in for the multiplexer if there is no C extension.  It leaves every event to the caller."""
-
-    def __init__(self, *_limits: object) -> None:
-        """Accept and ignore the C multiplexer's arguments."""
-
-    def attach(self, *_client: object) -> None:
-        """Do nothing, so that the ordinary connection code keeps serving the client."""
-
-    def detach(self, _fd: int, /) -> Detached:
-        """Report that nothing was read from the client."""
-        return -1, 0.0, [], b"", b"", b"", False
-
-    def receive(self, events: Events, *_rules: object) -> Received:
-        return events, 0, 0, b"", [], []
-
-
-if TYPE_CHECKING or NATIVE is not None:
-    from redraft.accel._frontend import Multiplexer as Multiplexer  # noqa: PLC0414 - exported
-else:
-    Multiplexer = NoMultiplexer

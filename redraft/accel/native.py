@@ -1,42 +1,32 @@
-"""Decides whether the C extension or its pure-Python replacements are used.
-
-Python is used if `REDRAFT_PURE=1`, or if the extension is missing, can't be loaded, or was built from
-different sources than this checkout's.  The modules of this package check `NATIVE` at import time, so their
-callers need not know which implementation they get.
-
-    from redraft.accel.native import NATIVE
-    if NATIVE is not None:
-        ffi, lib = NATIVE.ffi, NATIVE.lib
-"""
+"""Checks that the C extension is built, can be loaded, and matches the sources of a checkout."""
 
 from __future__ import annotations
 
 import importlib
-import os
 from pathlib import Path
-from types import ModuleType
 from typing import Final
 
 from redraft.accel.source_id import source_id
+from redraft.base.errors import ExtensionError
 
 SOURCES: Final = Path(__file__).resolve().parents[2] / "native"
 """The directory of C sources, which exists in a checkout but not in an installed package."""
-OUTDATED: Final = "the C extension is outdated: build it again with `python setup.py build_ext --inplace`"
 
 
-def load_native() -> tuple[ModuleType | None, str]:
-    """Return (the cffi module, ""), or (None, the reason for falling back to Python)."""
-    if os.environ.get("REDRAFT_PURE", "") not in ("", "0"):
-        return None, "REDRAFT_PURE is set"
+def check_extension() -> None:
+    """Raise an ExtensionError that says how to build the extension, unless it works."""
+    name, is_checkout = "redraft.accel._native", (SOURCES / "build.py").exists()
     try:
-        native = importlib.import_module("redraft.accel._native")
-    except ModuleNotFoundError:
-        return None, "the C extension is not built: `pip install .` builds it"
+        native = importlib.import_module(name)  # setup.py builds this module after all others.
     except ImportError as error:
-        return None, f"the C extension can't be loaded: {error}"
-    if (SOURCES / "build.py").exists() and getattr(native.lib, "SOURCE_ID", None) != source_id(SOURCES):
-        return None, OUTDATED
-    return native, ""
-
-
-NATIVE, PURE_REASON = load_native()
+        is_missing = isinstance(error, ModuleNotFoundError) and error.name == name
+        problem = "is not built" if is_missing else f"can't be loaded ({error})"
+    else:
+        if not is_checkout or getattr(native.lib, "SOURCE_ID", None) == source_id(SOURCES):
+            return
+        problem = "was built from other sources"
+    if is_checkout:
+        remedy = f"`pip install -e .` in {SOURCES.parent}"
+    else:
+        remedy = "`pip install --force-reinstall .` in the source directory"
+    raise ExtensionError(f"The C extension {problem}: build it with {remedy}.")

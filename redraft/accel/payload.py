@@ -1,7 +1,7 @@
 """Encodes and decodes the strings of DUMP payloads, using C for large batches.
 
 The formats are in `redraft.commands.rdb.payload` and `compact_encodings`.  `encode_strings_python` and
-`encode_elements_python` are the specification of `native/payload.c`.  `decode_strings` is in
+`encode_elements_python` encode short lists, and specify `native/payload.c`.  `decode_strings` is in
 `native/words/members.c`.
 """
 
@@ -10,12 +10,12 @@ from __future__ import annotations
 import re
 import struct
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import cycle
-from mmap import mmap
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from redraft.accel.native import NATIVE
+from redraft.accel._native import ffi, lib
+from redraft.accel._words import decode_strings as decode_strings  # noqa: PLC0414 - exported
 from redraft.base.apply_format import Format, Local
 
 RAW: Final[Local] = -1
@@ -32,15 +32,7 @@ _LISTPACK_WIDTHS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _BACK_SIZES: Final = (127, 16382, 2097150, 268435454)
 """The largest listpack element sizes whose backlen takes one, two, three and four bytes."""
 
-_new: Any = NATIVE.ffi.new_allocator(should_clear_after_alloc=False) if NATIVE is not None else None
-
-decode_strings: Callable[[bytes | mmap, int, int, int], tuple[list[bytes], int]] | None = None
-"""Decodes (data, offset, count, tail_bytes) like `PayloadReader.strings`, which is its specification.
-
-It stops before a string that is unusual or invalid, and also returns the offset that it has reached.
-"""
-if not TYPE_CHECKING and NATIVE is not None:
-    from redraft.accel._words import decode_strings  # noqa: F401 - for `PayloadReader`
+_new: Any = ffi.new_allocator(should_clear_after_alloc=False)
 
 
 def encode_length(size: int) -> bytes:
@@ -109,8 +101,6 @@ def encode_elements_python(elements: Sequence[bytes]) -> bytes:
 
 
 def encode_strings_native(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
-    assert NATIVE is not None
-    ffi, lib = NATIVE.ffi, NATIVE.lib
     data, sizes = b"".join(values), array("I", map(len, values))
     out = _new("char[]", len(data) + lib.REDRAFT_STRING_OVERHEAD * len(values))
     size = lib.redraft_encode_strings(
@@ -121,8 +111,6 @@ def encode_strings_native(values: Sequence[bytes], skips: Sequence[int] = (0,)) 
 
 
 def encode_elements_native(elements: Sequence[bytes]) -> bytes:
-    assert NATIVE is not None
-    ffi, lib = NATIVE.ffi, NATIVE.lib
     data, sizes = b"".join(elements), array("I", map(len, elements))
     out = _new("char[]", len(data) + lib.REDRAFT_ELEMENT_OVERHEAD * len(elements))
     size = lib.redraft_encode_elements(data, ffi.from_buffer("uint32_t[]", sizes), len(elements), out)
@@ -132,11 +120,11 @@ def encode_elements_native(elements: Sequence[bytes]) -> bytes:
 
 def encode_strings(values: Sequence[bytes], skips: Sequence[int] = (0,)) -> bytes:
     """Encode RDB strings like `encode_strings_python`, in C if there are enough of them."""
-    native = NATIVE is not None and len(values) >= NATIVE_MIN
+    native = len(values) >= NATIVE_MIN
     return encode_strings_native(values, skips) if native else encode_strings_python(values, skips)
 
 
 def encode_elements(elements: Sequence[bytes]) -> bytes:
     """Encode listpack elements like `encode_elements_python`, in C if there are enough of them."""
-    native = NATIVE is not None and len(elements) >= NATIVE_MIN
+    native = len(elements) >= NATIVE_MIN
     return encode_elements_native(elements) if native else encode_elements_python(elements)

@@ -23,6 +23,10 @@ class ConfigError(RedraftError):
     """An invalid setting, or settings that contradict each other."""
 
 
+class ExtensionError(RedraftError, ImportError):
+    """The C extension is missing, can't be loaded, or was built from other sources."""
+
+
 class DirectoryError(RedraftError):
     """A data directory that is in use, belongs to another node or cluster, or can't be written."""
 

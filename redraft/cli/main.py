@@ -19,7 +19,7 @@ import click
 
 from redraft import __version__
 from redraft.base.container import service_variables
-from redraft.base.errors import PRIVATE_KEY, reason_of
+from redraft.base.errors import PRIVATE_KEY, ExtensionError, reason_of
 from redraft.cli.client.program import program, runnable
 
 INTERRUPTED = 130  # This is the exit code that shells use for Ctrl-C.
@@ -153,6 +153,9 @@ def _preload(name: str) -> None:
         _import_command(name)
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
+    except ExtensionError as error:
+        _complain(str(error), sys.stderr)
+        sys.exit(error.exit_code)
     gc.freeze()
     gc.enable()
 

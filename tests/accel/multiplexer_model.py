@@ -22,8 +22,9 @@ from redraft.accel.multiplexer import (
     Stream,
     Watch,
 )
-from redraft.accel.twins.scan import OK, CommandSpec, Scanner
+from redraft.accel.scan import OK, CommandSpec
 from tests.accel.pipeline_model import Plan, Planner
+from tests.accel.scan_twin import Scanner
 
 
 class _Client(Struct):

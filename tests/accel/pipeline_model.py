@@ -10,9 +10,10 @@ from msgspec import Struct, field
 
 from redraft.accel.glob import matches
 from redraft.accel.multiplexer import ANSWERED, JOINED, LOCAL, SCRIPTS, Profile, Role, Watch
-from redraft.accel.twins.scan import KIND_SLOW, KIND_WRITE, SEVERAL, Scanner, accepts, words_and_keys
+from redraft.accel.scan import KIND_SLOW, KIND_WRITE, SEVERAL
 from redraft.base.databases import has_prefix
 from redraft.base.resp import encode_request
+from tests.accel.scan_twin import Scanner, accepts, words_and_keys
 
 _OK, _QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 _BESIDE_POPS = {Role.JOINABLE, Role.DIVISIBLE, Role.PLAIN, Role.POP}

@@ -3,12 +3,74 @@
 from __future__ import annotations
 
 import random
+import struct
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import Final
 
 import pytest
 
-from redraft.accel.bloom import ABSENT, PRESENT, hash_items, hash_items_python, probe, probe_python
-from redraft.base.apply_format import BLOOM_PIECES_MAX
+from redraft.accel.bloom import (
+    ABSENT,
+    ADDED,
+    PRESENT,
+    SEED,
+    Change,
+    Load,
+    Shape,
+    hash_items,
+    piece_name,
+    probe,
+)
+from redraft.base.apply_format import BLOOM_PIECE_BYTES, BLOOM_PIECES_MAX
+from tests.support.accel.hyperloglog_twin import murmur_hash_64a
 from tests.support.campaign import seeds
+
+_HASH: Final = struct.Struct("<QQ")
+
+
+def hash_items_python(items: list[bytes], /) -> bytes:
+    """Return each item's two 64-bit hashes, packed for `probe`."""
+    starts = ((item, murmur_hash_64a(item, SEED)) for item in items)
+    return b"".join([_HASH.pack(start, murmur_hash_64a(item, start)) for item, start in starts])
+
+
+def probe_python(
+    hashes: bytes, states: bytes, shape: Shape, room: int, load: Load, /
+) -> tuple[bytes, list[Change]]:
+    """Test the ABSENT items against a filter layer, in order, and add up to `room` of those not found.
+
+    Return the new states and the changed pieces.  `load` is called once, with all the pieces needed.  If
+    those exceed BLOOM_PIECES_MAX, it gets only one too many, and must raise.
+    """
+    first, size, modulus, count = shape
+
+    def bits_by_item() -> Iterator[tuple[int, list[tuple[int, int]]]]:
+        for at, (start, step) in enumerate(_HASH.iter_unpack(hashes)):
+            if states[at] == ABSENT:
+                bits = ((start + nth * step) % 2**64 % modulus for nth in range(count))
+                yield at, [divmod(bit, 8 * BLOOM_PIECE_BYTES) for bit in bits]
+
+    numbers: dict[int, int] = {}
+    for _, bits in takewhile(lambda _: len(numbers) <= BLOOM_PIECES_MAX, bits_by_item()):
+        numbers.update(bits)
+    names = [piece_name(first + number) for number in numbers]
+    loaded = load(names[: BLOOM_PIECES_MAX + 1])
+    pieces = {
+        number: bytearray(old or min(BLOOM_PIECE_BYTES, size - number * BLOOM_PIECE_BYTES))
+        for number, old in zip(numbers, loaded, strict=True)
+    }
+    found = bytearray(states)
+    for at, bits in bits_by_item():
+        if all(pieces[number][bit // 8] >> bit % 8 & 1 for number, bit in bits):
+            found[at] = PRESENT
+        elif room > 0:
+            for number, bit in bits:
+                pieces[number][bit // 8] |= 1 << bit % 8
+            found[at] = ADDED
+            room -= 1
+    each = zip(names, map(bytes, pieces.values()), loaded, strict=True)
+    return bytes(found), [(name, new, old) for name, new, old in each if new != (old or bytes(len(new)))]
 
 
 @pytest.mark.parametrize("seed", seeds(20, 500))

@@ -5,8 +5,23 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.crc64 import crc64, crc64_python
+from redraft.accel.crc64 import POLYNOMIAL, crc64
 from tests.rules import checks, storage_rules
+
+
+def _table_entry(byte: int) -> int:
+    for _ in range(8):
+        byte = byte >> 1 ^ (POLYNOMIAL if byte & 1 else 0)
+    return byte
+
+
+_TABLE = [_table_entry(byte) for byte in range(256)]
+
+
+def crc64_python(data: bytes, crc: int = 0) -> int:
+    for byte in data:
+        crc = _TABLE[(crc ^ byte) & 0xFF] ^ crc >> 8
+    return crc
 
 
 @checks(storage_rules.C_MATCHES_PYTHON)

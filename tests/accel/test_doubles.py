@@ -5,12 +5,47 @@ from __future__ import annotations
 import math
 import random
 import struct
+from collections.abc import Sequence
+from decimal import Decimal
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.doubles import double_text, double_text_python, encode_scored, encode_scored_python
+from redraft.accel.doubles import INTEGER_MAX, double_text, encode_scored
+
+
+def double_text_python(number: float, shortest: bool = True, /) -> bytes:
+    if not shortest or not math.isfinite(number) or number == 0:
+        return b"%.17g" % number
+    if abs(number) <= INTEGER_MAX and number == int(number):
+        return b"%d" % number
+    decimal = Decimal(repr(number)).normalize()
+    power = decimal.adjusted()
+    decimals = len(decimal.as_tuple().digits) - 1 - power
+    is_plain = decimals >= -7 if decimals <= 0 else decimals < 7 or abs(power) < 4
+    return format(decimal, "f" if is_plain else "e").encode()
+
+
+def encode_scored_python(
+    members: Sequence[bytes],
+    scores: Sequence[float],
+    skip: int,
+    proto: int,
+    shortest: bool,
+    nested: bool = False,
+    /,
+) -> bytes:
+    parts = []
+    for member, score in zip(members, scores, strict=True):
+        name, text = member[skip:], double_text_python(score, shortest)
+        if proto == 3:
+            parts.append(b"*2\r\n$%d\r\n%b\r\n,%b\r\n" % (len(name), name, text))
+        else:
+            head = b"*2\r\n" if nested else b""
+            parts.append(b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (head, len(name), name, len(text), text))
+    return b"".join(parts)
+
 
 OF_REDIS = """
     0 -0 inf -inf 0.1 19.99 -2.5 100000000 4611686018427387904 0.000001 1e-7 0.0012345678 1.2345678e-4

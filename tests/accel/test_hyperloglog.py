@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from redraft.accel import hyperloglog as chyperloglog
-from redraft.accel.twins import hyperloglog as pyhyperloglog
-from redraft.accel.twins.hyperloglog import EMPTY, REGISTERS, CorruptError, pack
+from redraft.accel.hyperloglog import EMPTY, REGISTERS, CorruptError, pack
+from tests.support.accel import hyperloglog_twin as pyhyperloglog
 
 ELEMENTS = st.lists(st.one_of(st.binary(max_size=20), st.integers(0, 300).map(b"%d".__mod__)), max_size=300)
 RUNS = st.one_of(st.just(EMPTY), st.lists(st.integers(0, 255), max_size=30).map(bytes))

@@ -1,4 +1,4 @@
-"""The keepalive thread, in C and in Python: a busy thread is reported as alive, a hanging one is not."""
+"""The keepalive thread: a busy thread is reported as alive, a hanging one is not."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.accel import keepalive
-from redraft.accel.keepalive import MESSAGE, KeepaliveThread, PythonKeepalive
+from redraft.accel.keepalive import MESSAGE, KeepaliveThread
 from redraft.base.apply_format import NODES_MAX
 from tests.rules import checks, raft_rules
 from tests.support.polling import is_readable
@@ -17,10 +17,10 @@ from tests.support.polling import is_readable
 DEADLINE_S = 30.0
 
 
-@pytest.fixture(params=[KeepaliveThread, PythonKeepalive])
-def thread(request: pytest.FixtureRequest) -> Iterator[PythonKeepalive]:
+@pytest.fixture
+def thread() -> Iterator[KeepaliveThread]:
     """A thread that watches the test's own."""
-    made: PythonKeepalive = request.param()
+    made = KeepaliveThread()
     yield made
     made.stop()
 
@@ -34,7 +34,7 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield ours, theirs
 
 
-def test_busy_thread_is_reported(thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]) -> None:
+def test_busy_thread_is_reported(thread: KeepaliveThread, pair: tuple[socket.socket, socket.socket]) -> None:
     """Peers get what the thread was told last, for as long as the watched one computes."""
     ours, theirs = pair
     thread.add(ours)
@@ -47,7 +47,7 @@ def test_busy_thread_is_reported(thread: PythonKeepalive, pair: tuple[socket.soc
 
 
 def test_there_is_room_for_all_peers_of_the_largest_cluster(
-    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
+    thread: KeepaliveThread, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """Followers without a connection would take a busy leader for dead."""
     ours, _theirs = pair
@@ -69,7 +69,7 @@ def test_there_is_room_for_all_peers_of_the_largest_cluster(
 
 @checks(raft_rules.BUSY_LEADER_KEEPS_GROUPS)
 def test_thread_in_a_system_call_is_not_reported(
-    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
+    thread: KeepaliveThread, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """It hangs, for all that anybody knows, and others should lead its groups."""
     ours, theirs = pair
@@ -83,7 +83,7 @@ def test_thread_in_a_system_call_is_not_reported(
 @checks(raft_rules.LUA_KEEPALIVES_LIMITED)
 @pytest.mark.slow
 def test_thread_inside_lua_is_reported_only_briefly(
-    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
+    thread: KeepaliveThread, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """The messages end after a second, and begin again when it computes something else."""
     ours, theirs = pair
@@ -103,7 +103,7 @@ def test_thread_inside_lua_is_reported_only_briefly(
 
 
 def test_removed_connection_gets_nothing(
-    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
+    thread: KeepaliveThread, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """It may be closed, and its number may be another file's."""
     ours, theirs = pair
@@ -120,7 +120,7 @@ def test_removed_connection_gets_nothing(
 
 
 def test_messages_are_signed_and_numbered(
-    thread: PythonKeepalive, pair: tuple[socket.socket, socket.socket]
+    thread: KeepaliveThread, pair: tuple[socket.socket, socket.socket]
 ) -> None:
     """The MAC is hashlib's BLAKE2s."""
     ours, theirs = pair

@@ -2,12 +2,50 @@
 
 from __future__ import annotations
 
+from binascii import crc32
 from random import Random
 
 import pytest
 
-from redraft.accel.key_indexes import DUMPED, KeyIndexes, PythonKeyIndexes
+from redraft.accel.key_indexes import BUCKET_SHIFT, BUCKETS, DUMPED, KeyIndexes
+from tests.support.accel.hyperloglog_twin import murmur_hash_64a
 from tests.support.campaign import seeds
+
+
+class PythonKeyIndexes:
+    """Maps key hashes to log indexes.
+
+    The hash is MurmurHash64A, or with `by_bucket` the low 14 bits of the CRC-32.
+    """
+
+    __slots__ = ("_hash", "_indexes")
+
+    def __init__(self, dumped: bytes = b"", *, by_bucket: bool = False, expected: int = 0) -> None:
+        """Load the output of `dump`.  The C version preallocates room for `expected` keys."""
+        if len(dumped) % DUMPED.size:
+            raise ValueError("not a dump of KeyIndexes")
+        self._hash = _hash_by_bucket if by_bucket else murmur_hash_64a
+        self._indexes: dict[int, int] = {each: index for each, index in DUMPED.iter_unpack(dumped) if index}
+
+    def __len__(self) -> int:
+        return len(self._indexes)
+
+    def put(self, key: bytes, index: int, /) -> None:
+        """Store a log index under a key's hash.  An index of 0 is ignored."""
+        if index:
+            self._indexes[self._hash(key)] = index
+
+    def get(self, key: bytes, /) -> int:
+        """Return the log index stored under a key's hash, or 0 if there is none."""
+        return self._indexes.get(self._hash(key), 0)
+
+    def dump(self) -> bytes:
+        """Serialize the table.  The result does not depend on insertion order."""
+        return b"".join([DUMPED.pack(*each) for each in sorted(self._indexes.items())])
+
+
+def _hash_by_bucket(key: bytes) -> int:
+    return crc32(key) % BUCKETS << BUCKET_SHIFT
 
 
 @pytest.mark.parametrize("by_bucket", [False, True])

@@ -5,7 +5,32 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.lzf import decompress, decompress_part, decompress_part_python
+from redraft.accel.lzf import _LITERAL_END, LONG_COPY, decompress, decompress_part
+
+
+def decompress_part_python(data: bytes, at: int, before: bytes, room: int) -> tuple[bytes, int] | None:
+    out = bytearray(before)
+    while at < len(data):
+        control = data[at]
+        is_literal, is_long = control < _LITERAL_END, control >> 5 == LONG_COPY
+        end = at + 2 + (control if is_literal else is_long)
+        if end > len(data):
+            return None
+        if is_literal:
+            run = data[at + 1 : end]
+        else:
+            length = 2 + (control >> 5) + (data[at + 1] if is_long else 0)
+            start = len(out) - ((control & 0x1F) << 8 | data[end - 1]) - 1
+            if start < 0:
+                return None
+            run = bytes(out[start : start + length])
+            run = (run * (length // len(run) + 1))[:length]  # A copy may overlap its source.
+        if len(out) + len(run) > len(before) + room:
+            break
+        out += run
+        at = end
+    return bytes(out[len(before) :]), at
+
 
 _literals = st.binary(min_size=1, max_size=32).map(lambda text: (bytes([len(text) - 1]) + text, len(text)))
 _short = st.builds(lambda n, back: (bytes([n << 5, back]), n + 2), st.integers(1, 6), st.integers(0, 9))

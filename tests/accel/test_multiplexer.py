@@ -17,7 +17,7 @@ from redraft.base.databases import prefix_of
 from redraft.base.resp import encode_request
 from redraft.commands.table.all_commands import COMMANDS, scan_table
 from redraft.server.execution.fast_path_rules import OBSERVED_ROLES, ROLES
-from tests.accel import multiplexer_model
+from tests.accel import multiplexer_model, scan_twin
 
 GROUPS = array("H", [(1, 2, 0xFFFE)[slot % 3] if slot % 29 else 0 for slot in range(SLOTS)])
 ONE_GROUP = array("H", [1]) * SLOTS
@@ -33,6 +33,7 @@ class InPieces(bytes):
 
 def with_small_limits(kind: type[Multiplexer]) -> Multiplexer:
     configure(scan_table())
+    scan_twin.configure(scan_table())
     return kind(scan_table(), 200, 8, 100, 20_000, 100, 4)
 
 

@@ -1,4 +1,4 @@
-"""The search in packed collections, in C and in Python."""
+"""The search in packed collections."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ def test_entries_are_found_by_index_and_member(
     ]
     body, offsets = body_of(letter, entries), list(accumulate(map(len, entries), initial=search.ENTRIES_AT))
     for index, at in enumerate([*offsets, len(body)]):
-        assert search.entry_offset_native(body, index) == search.entry_offset_python(body, index) == at
+        assert search.entry_offset(body, index) == at
     at = next((at for at, row in zip(offsets, rows, strict=False) if row[1] == wanted), 0)
-    assert search.find_entry_native(body, wanted) == search.find_entry_python(body, wanted) == at
+    assert search.find_entry(body, wanted) == at
 
 
 @given(st.sets(st.tuples(SCORES, STRINGS)), STRINGS | st.tuples(SCORES, STRINGS).map(b"".join))
@@ -43,7 +43,7 @@ def test_rank_is_by_score_and_member(rows: set[tuple[bytes, bytes]], bound: byte
     """The length between them does not count."""
     body = body_of("Z", [score + pack_strings([member]) for score, member in sorted(rows)])
     rank = sum(score + member < bound for score, member in rows)
-    assert search.entry_rank_native(body, bound) == search.entry_rank_python(body, bound) == rank
+    assert search.entry_rank(body, bound) == rank
 
 
 @given(st.sets(INTEGERS), INTEGERS)
@@ -52,13 +52,13 @@ def test_rank_of_integers_is_signed(numbers: set[int], other: int) -> None:
     body = body_of("I", [struct.pack(">q", number) for number in sorted(numbers)])
     for wanted in (*numbers, other):
         bound, rank = struct.pack(">q", wanted), sum(number < wanted for number in numbers)
-        assert search.entry_rank_native(body, bound) == search.entry_rank_python(body, bound) == rank
+        assert search.entry_rank(body, bound) == rank
 
 
 @given(st.sampled_from([b"", b"H", b"S", b"I", b"Z"]), st.binary(), st.binary(max_size=10), st.integers(0, 9))
 def test_search_stays_within_a_damaged_body(letter: bytes, rest: bytes, wanted: bytes, index: int) -> None:
     """Under the sanitizers this also checks what is read."""
     body = letter + rest
-    assert search.entry_offset_native(body, index) <= len(body)
-    assert search.find_entry_native(body, wanted) <= len(body)
-    assert search.entry_rank_native(body, wanted) <= len(body) // search.NUMBER_BYTES
+    assert search.entry_offset(body, index) <= len(body)
+    assert search.find_entry(body, wanted) <= len(body)
+    assert search.entry_rank(body, wanted) <= len(body) // search.NUMBER_BYTES

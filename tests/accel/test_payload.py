@@ -79,7 +79,7 @@ def test_decoded_strings_c_and_python_agree(
         for wanted in (count, count // 2, 1 << 65)
     ]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("redraft.commands.rdb.payload.decode_strings", None)
+        patch.setattr("redraft.commands.rdb.payload.decode_strings", lambda _data, at, *_: ([], at))
         expected = [decoded(*case) for case in cases]
     assert [decoded(*case) for case in cases] == expected
     assert unusual or expected[0] is not None

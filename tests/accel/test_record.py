@@ -9,14 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from redraft.accel import record as crecord
-from redraft.accel.twins import record as pyrecord
-from redraft.accel.twins.record import (
+from redraft.accel.record import (
     BATCH_HEADER_BYTES,
     BATCH_RECORDS_MAX,
     SCAN_BATCHES_MAX,
     ScanCursor,
     ScanStatus,
 )
+from tests.accel import record_twin as pyrecord
 from tests.rules import checks, storage_rules
 from tests.support.accel.records import Record, unsealed
 from tests.support.campaign import runs

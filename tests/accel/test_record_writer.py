@@ -1,4 +1,4 @@
-"""The log's writer in C and in Python: order, durability, group commit, failures."""
+"""The log's writer and the simulator's: order, durability, group commit, failures."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from redraft.accel.twins import record as pyrecord
-from redraft.accel.twins.record import ScanCursor, ScanStatus
-from redraft.accel.writer import NativeWriter, PythonWriter, Writer
+from redraft.accel.record import ScanCursor, ScanStatus
+from redraft.accel.writer import FileWriter
 from redraft.base.histogram import Histogram
+from redraft.simulation.world.log_writer import SteppedWriter
+from redraft.storage.wal.file_system import Writer
 from redraft.storage.wal.pending_batch import encode_batch
+from tests.accel import record_twin as pyrecord
 from tests.support.accel.records import unsealed
 
 SEED = 99
-VARIANTS = [NativeWriter, PythonWriter]
+VARIANTS = [FileWriter, SteppedWriter]
 
 
 @pytest.fixture
@@ -30,6 +32,7 @@ def event_fd() -> Iterator[int]:
 
 def wait_for(writer: Writer, event_fd: int, sequence: int) -> None:
     """Wait until a sequence is durable or the writer has failed."""
+    writer.step()
     ready = select.poll()
     ready.register(event_fd, select.POLLIN)
     while writer.durable() < sequence and not writer.error():
@@ -38,9 +41,7 @@ def wait_for(writer: Writer, event_fd: int, sequence: int) -> None:
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_writer_writes_batches_as_one_chain(
-    variant: type[NativeWriter], event_fd: int, tmp_path: Path
-) -> None:
+def test_writer_writes_batches_as_one_chain(variant: type[FileWriter], event_fd: int, tmp_path: Path) -> None:
     """The file scans as one chain, and each batch states a durable sequence before it."""
     path = tmp_path / "segment"
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
@@ -67,7 +68,7 @@ def test_writer_writes_batches_as_one_chain(
 
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_writer_continues_a_chain_in_the_next_file(
-    variant: type[NativeWriter], event_fd: int, tmp_path: Path
+    variant: type[FileWriter], event_fd: int, tmp_path: Path
 ) -> None:
     """The first batch continues the given chain.
 
@@ -87,9 +88,7 @@ def test_writer_continues_a_chain_in_the_next_file(
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_writer_stops_at_the_first_failure(
-    variant: type[NativeWriter], event_fd: int, tmp_path: Path
-) -> None:
+def test_writer_stops_at_the_first_failure(variant: type[FileWriter], event_fd: int, tmp_path: Path) -> None:
     """The errno is kept, the durable sequence does not change, and later batches are dropped."""
     fd = os.open(tmp_path / "segment", os.O_RDWR | os.O_CREAT)
     only_read = os.open(tmp_path / "segment", os.O_RDONLY)
@@ -105,7 +104,7 @@ def test_writer_stops_at_the_first_failure(
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_writer_reports_a_failed_sync(variant: type[NativeWriter], event_fd: int) -> None:
+def test_writer_reports_a_failed_sync(variant: type[FileWriter], event_fd: int) -> None:
     """On a descriptor that accepts writes but no fdatasync the error is that of the sync."""
     full = os.open("/dev/full", os.O_WRONLY)
     writer = variant(event_fd, -1, 0, 0)
@@ -120,7 +119,7 @@ def test_writer_reports_a_failed_sync(variant: type[NativeWriter], event_fd: int
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_writer_times_its_syncs(variant: type[NativeWriter], event_fd: int, tmp_path: Path) -> None:
+def test_writer_times_its_syncs(variant: type[FileWriter], event_fd: int, tmp_path: Path) -> None:
     """A sync is counted in the bucket of its time."""
     with open(tmp_path / "segment", "wb") as file:
         writer = variant(event_fd, -1, 0, 0)

@@ -6,20 +6,14 @@ import random
 
 import pytest
 
-from redraft.accel.request_division import (
-    divide,
-    divide_python,
-    divide_writes,
-    divide_writes_python,
-    merge,
-    merge_python,
-)
+from redraft.accel.request_division import divide, divide_writes, merge
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
 from redraft.commands.reply import OK, array, bulk
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.commands.transaction import encode_exec
 from redraft.transactions.requests.plan import RULES
+from tests.accel import division_twin
 
 SLOT_MAP = [0, 1, 2, 0xFFFE] * 4096
 WORDS = [b"", b"a", b"b", b"c", b"{a}b", b"\r\n", b"d" * 300]
@@ -46,18 +40,18 @@ def test_division_equals_its_twin() -> None:
         if queued := requests[1 : rng.randrange(4)]:
             requests[1] = encode_request(encode_exec([(len(queued), 2, b"".join(queued))], []))
         division = divide(b"".join(requests), RULES, SLOT_MAP)
-        assert division == divide_python(b"".join(requests), RULES, SLOT_MAP)
+        assert division == division_twin.divide(b"".join(requests), RULES, SLOT_MAP)
         if division is not None:
             shares, recipe, _shapes = division
             counts = [first := rng.randint(1, len(requests))] + [1] * (len(requests) - first)
             arguments = b"".join(requests), RULES, SLOT_MAP, counts
-            assert divide_writes(*arguments) == divide_writes_python(*arguments)
+            assert divide_writes(*arguments) == division_twin.divide_writes(*arguments)
             replies = {
                 group: [random_reply(rng, each) for each in share[2]] for group, share in shares.items()
             }
             found, expected = (
                 each([*recipe, lambda _: OK], {group: iter(own) for group, own in replies.items()})
-                for each in (merge, merge_python)
+                for each in (merge, division_twin.merge)
             )
             assert found == expected
             assert len(found) == len(requests) + 1

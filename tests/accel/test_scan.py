@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from redraft.accel import cscan, scan
-from redraft.accel.twins import scan as pyscan
+from redraft.accel import scan
+from tests.accel import scan_twin as pyscan
 from tests.support.accel.scans import FACTS, GROUPS, request
 
 GET, SET, MSET, DEL, PING = range(5)
@@ -24,10 +24,10 @@ def key_of(group: int, nth: int = 0) -> bytes:
 @pytest.fixture(params=["c", "python"])
 def variant(request: pytest.FixtureRequest) -> Iterator[Any]:
     before = list(scan._configured)
-    cscan.configure(FACTS)
+    scan.configure(FACTS)
     pyscan.configure(FACTS)
-    yield cscan if request.param == "c" else pyscan
-    cscan.configure(before)
+    yield scan if request.param == "c" else pyscan
+    scan.configure(before)
     pyscan.configure(before)
 
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from redraft.accel import cscan, scan
-from redraft.accel.twins import scan as pyscan
+from redraft.accel import scan
+from tests.accel import scan_twin as pyscan
 from tests.rules import checks, storage_rules
 from tests.support.accel.scans import FACTS, GROUPS, request
 from tests.support.campaign import runs
@@ -21,10 +21,10 @@ NAMES = [facts[0] for facts in FACTS] + [b"GeT", b"unknown", b"", b"x" * 40]
 @pytest.fixture(autouse=True)
 def configured() -> Iterator[None]:
     before = list(scan._configured)
-    cscan.configure(FACTS)
+    scan.configure(FACTS)
     pyscan.configure(FACTS)
     yield
-    cscan.configure(before)
+    scan.configure(before)
     pyscan.configure(before)
 
 
@@ -32,7 +32,7 @@ def same_scan(
     data: bytes, start: int, *, args_max: int = 100, commands_max: int = 50, one_slot: bool = False
 ) -> None:
     """Check that both scanners return the same for `data`."""
-    native = cscan.Scanner(200, args_max, commands_max, one_slot=one_slot)
+    native = scan.Scanner(200, args_max, commands_max, one_slot=one_slot)
     python = pyscan.Scanner(200, args_max, commands_max, one_slot=one_slot)
     for scanner in (native, python):
         scanner.set_groups(GROUPS)
@@ -50,7 +50,7 @@ def same_scan(
 def same_args(data: bytes) -> None:
     """Check that both parse `data` in the same way, or both reject it."""
     outcomes = []
-    for variant in (cscan, pyscan):
+    for variant in (scan, pyscan):
         try:
             outcomes.append(variant.scan_args(data))
             assert variant.scan_buffer_args(bytearray(data)) == outcomes[-1]
@@ -121,7 +121,7 @@ def test_scanners_agree_on_damaged_requests() -> None:
 def test_scanners_find_the_same_commands_in_any_split() -> None:
     """Wherever a stream is split, the scans find the same commands as in the whole."""
     stream = b"".join(request(b"SET", b"k%d" % n, b"v" * n) + b"*0\r\n" for n in range(20))
-    for variant in (cscan, pyscan):
+    for variant in (scan, pyscan):
         scanner = variant.Scanner(200)
         scanner.set_groups(GROUPS)
         scanner.scan(stream)
@@ -139,7 +139,7 @@ def test_scanners_find_the_same_commands_in_any_split() -> None:
 @given(keys=st.lists(st.binary(max_size=3), max_size=4), one_slot=st.booleans())
 def test_locate_agrees_with_a_scan(keys: list[bytes], one_slot: bool) -> None:
     """`locate` returns the slot and group that a scan finds for the same keys."""
-    for variant in (cscan, pyscan):
+    for variant in (scan, pyscan):
         scanner = variant.Scanner(200, one_slot=one_slot)
         scanner.set_groups(GROUPS)
         scanner.scan(request(b"del", *keys))

@@ -1,4 +1,4 @@
-"""The indexes of sorted sets, built and read in C and in Python."""
+"""The indexes of sorted sets, built and read in C."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel import sorted_sets
+from redraft.accel import words
 from redraft.commands.sorted_sets.scores import pack, sortable
 from tests.support.campaign import seeds
 
@@ -23,19 +23,16 @@ def check_indexes(members: dict[bytes, float], member_at: int) -> None:
         for member, score in members.items()
     )
     expected = [name for name, _ in rows], [value for _, value in rows]
-    for pack_scores in (sorted_sets.pack_scores, sorted_sets.pack_scores_python):
-        assert pack_scores(members.values()) == packed
-    for score_rows in (sorted_sets.score_rows, sorted_sets.score_rows_python):
-        assert score_rows(names, packed, member_at) == expected
-    for scores_in in (sorted_sets.scores_in, sorted_sets.scores_in_python):
-        assert list(map(pack, scores_in(expected[0]))) == [
-            pack(each + 0.0) for each in sorted(members.values())
-        ]
+    assert words.pack_scores(members.values()) == packed
+    assert words.score_rows(names, packed, member_at) == expected
+    assert list(map(pack, words.scores_in(expected[0]))) == [
+        pack(each + 0.0) for each in sorted(members.values())
+    ]
 
 
 @given(members=st.dictionaries(st.binary(max_size=12), SCORES, max_size=40), member_at=st.integers(0, 9))
-def test_indexes_c_and_python_agree(members: dict[bytes, float], member_at: int) -> None:
-    """Both build the same rows, in the order of the scores and then of the members, and read them alike."""
+def test_indexes_are_built_and_read(members: dict[bytes, float], member_at: int) -> None:
+    """The rows are in the order of the scores and then of the members."""
     check_indexes(members, member_at)
 
 
@@ -57,8 +54,8 @@ def test_malformed_names_are_not_read() -> None:
         (["abcde"], [pack(1)]),
     ):
         with pytest.raises((ValueError, IndexError, TypeError)):
-            sorted_sets.score_rows(names, packed, 5)
+            words.score_rows(names, packed, 5)
     with pytest.raises(ValueError, match="length"):
-        sorted_sets.scores_in([b"s" + bytes(8), bytes(8)])
+        words.scores_in([b"s" + bytes(8), bytes(8)])
     with pytest.raises(TypeError):
-        sorted_sets.pack_scores([1.0, None])
+        words.pack_scores([1.0, None])

@@ -173,6 +173,7 @@ def test_unknown_variables_are_listed() -> None:
     """For a warning about typos; variables of other programs are ignored."""
     environ = {"REDRAFT_MAXMEMROY": "1", "REDRAFT_MAXMEMORY": "1", "REDRAFT_CFLAGS": "-g", "HOME": "/"}
     assert unknown_variables(environ) == ["REDRAFT_MAXMEMROY"]
+    assert unknown_variables({"REDRAFT_PURE": "1"}) == ["REDRAFT_PURE"]
 
 
 def test_config_changed_parses_and_checks_values() -> None:

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import cycle
+
 from hypothesis import given
 from hypothesis import strategies as st
 
-from redraft.accel.words import encode_bulks, encode_bulks_python
+from redraft.accel.words import encode_bulks
 from redraft.base.limits import UNCOPIED_BYTES
 from redraft.commands.reply import (
     encode_pieces,
 )
+
+
+def encode_bulks_python(values: Sequence[bytes], skips: tuple[int, ...], /) -> bytes:
+    strings = (value[skip:] for value, skip in zip(values, cycle(skips), strict=False))
+    return b"".join([b"$%d\r\n%b\r\n" % (len(string), string) for string in strings])
 
 
 @given(

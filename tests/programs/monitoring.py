@@ -23,7 +23,7 @@ import pytest
 import redis
 from playwright.sync_api import expect, sync_playwright
 
-from redraft.accel.twins.scan import key_slot
+from redraft.accel.scan import key_slot
 from tests.support import redis_server
 from tests.support.cluster.harness import server_environment
 from tests.support.cluster.ports import LOCALHOST, free_client_port

@@ -137,8 +137,8 @@ ONLY_WHOLE_COMMITTED_ENTRIES = Rule(
     "returns an entry that is truncated later.",
 )
 C_MATCHES_PYTHON = Rule(
-    "The C extension and the Python implementation give the same results.",
-    without_it="Two nodes diverge, because one of them runs without the extension.",
+    "The C extension gives the same results as its twins in Python.",
+    without_it="A checksum or a request is read differently from what its format says.",
 )
 ENTRIES_APPLIED_ONCE = Rule(
     "Each entry is applied once. A snapshot contains the complete state as of its index.",

@@ -3,7 +3,7 @@
     sketch   = "HYLL" encoding 3 unused bytes cached registers
     encoding = 1 byte: 0 dense, 1 sparse
     cached   = 8 bytes, little endian: the estimate; the highest bit means that it is out of date
-    registers = as in `redraft.accel.twins.hyperloglog`
+    registers = as in `redraft.accel.hyperloglog`
 
 A sketch starts with the sparse encoding.  It becomes dense permanently if it would exceed `sparse_bytes`,
 or if a register value does not fit.  After the same commands it has the same bytes as in Redis.

@@ -205,10 +205,10 @@ class PayloadReader:
             found.append(self.string())
             if tail_bytes:
                 found.append(self.take(tail_bytes))
-            if decode_strings is not None:  # C stops at a string that is compressed or invalid.
-                left = min(wanted - len(found), len(self._data)) // (2 if tail_bytes else 1)
-                plain, self._at = decode_strings(self._data, self._at, left, tail_bytes)
-                found += plain
+            # C stops at a string that is compressed or invalid.
+            left = min(wanted - len(found), len(self._data)) // (2 if tail_bytes else 1)
+            plain, self._at = decode_strings(self._data, self._at, left, tail_bytes)
+            found += plain
         return found
 
     def sparse_string(self, size: int, part_bytes: int) -> SparseString:

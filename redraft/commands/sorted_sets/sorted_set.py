@@ -20,8 +20,7 @@ from operator import not_
 from typing import Final
 
 from redraft.accel.packed_search import ENTRIES_AT, entry_offset, entry_rank, find_entry
-from redraft.accel.sorted_sets import pack_scores, score_rows, scores_in
-from redraft.accel.words import hashed_names, split_packed
+from redraft.accel.words import hashed_names, pack_scores, score_rows, scores_in, split_packed
 from redraft.base.apply_format import Format, Local
 from redraft.commands.collections.collection import (
     NAME_HASH_BYTES,

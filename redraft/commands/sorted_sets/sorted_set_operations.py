@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from redraft.accel.sorted_sets import pack_scores, score_rows
+from redraft.accel.words import pack_scores, score_rows
 from redraft.base.long_reply import Reply
 from redraft.base.resp import CommandError
 from redraft.commands import arguments

@@ -24,7 +24,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from redraft.accel.writer import PythonWriter, Writer
+from redraft.simulation.world.log_writer import SteppedWriter
+from redraft.storage.wal.file_system import Writer
 
 SECTOR = 512
 BOUNDLESS = 1 << 40
@@ -367,11 +368,10 @@ class SimulatedFileSystem:
     def random_bytes(self, count: int) -> bytes:
         return self._rng.randbytes(count)
 
-    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int) -> Writer:
         """Return a log writer that the simulator steps, instead of one with a thread."""
         self.event_fds.append(event_fd)
         self.begin("start_writer")
-        assert not threaded
         self.writer = _Writer(self, event_fd, mark_fd, durable, chain)
         return self.writer
 
@@ -400,15 +400,13 @@ class SimulatedFileSystem:
         return self._next_fd
 
 
-class _Writer(PythonWriter):
-    """The Python log writer, which notifies the simulator of new work instead of waking a thread."""
+class _Writer(SteppedWriter):
+    """A log writer that notifies the simulator of new work instead of waking a thread."""
 
     def __init__(
         self, files: SimulatedFileSystem, event_fd: int, mark_fd: int, durable: int, chain: int
     ) -> None:
-        super().__init__(
-            event_fd, mark_fd, durable, chain, threaded=False, pwrite=files.pwrite, fdatasync=files.sync
-        )
+        super().__init__(event_fd, mark_fd, durable, chain, pwrite=files.pwrite, fdatasync=files.sync)
         self._files = files
 
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:

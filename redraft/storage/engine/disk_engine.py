@@ -2,8 +2,7 @@
 
 The cache is a table like that of the engine in memory (`native/engine/cache.h`), so commands run in C here
 too.  It holds some of the keys, some collections whole, and parts of others in its *member cache*.  A new
-collection is cached whole, and an evicted one is loaded again when it is used often.  Without the C extension
-there is only the member cache.
+collection is cached whole, and an evicted one is loaded again when it is used often.
 
 Writes go through to the memtable, so they cost what they cost in memory.  A checkpoint writes the memtable to
 the store in one batch, with the metadata that apply needs to continue from that log entry.  So the store
@@ -558,7 +557,7 @@ class DiskEngine(LayeredStore, Engine):
         self.loader.cancel()
 
     def _switch_memtable(self) -> None:
-        self._immutable, self._memtable = self._memtable.clone(), self._new_table()
+        self._immutable, self._memtable = self._memtable.clone(), self.memtable_class()
         self.table.set_memtables(self._memtable, self._immutable)
         self._immutable_copies, self._copies = self._copies, {}
         if self._immutable_copies and not self.store.needs_refresh:
@@ -737,7 +736,6 @@ class DiskEngine(LayeredStore, Engine):
             self._worker_views.pop().close()
         self.close_read_view()
         self._release_copies()
-        self.table.evict_parts(0)  # The twin's entries refer back to it.
         self.store.close()
 
     # ---- loading ----

@@ -7,7 +7,7 @@ the frequent operations directly, and this module builds the others on its reads
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Final, cast
+from typing import Final
 
 from redraft.accel.table import Table
 from redraft.base.apply_format import Local
@@ -28,7 +28,6 @@ from redraft.storage.engine.interface import (
     scan_name,
 )
 from redraft.storage.engine.memtable import key_rank
-from redraft.storage.engine.python_table import PythonTable
 
 LAZY_FREE_MAX: Final[Local] = 5000
 """The number of keys or members that one `lazy_free` call frees, which takes about 1 ms."""
@@ -42,9 +41,11 @@ CHUNK_BYTES_MAX: Final[Local] = 4 << 20
 
 class HashEngine(Engine):
     write_stalled = False
+    table_class = Table
+    """Tests substitute a twin."""
 
     def __init__(self) -> None:
-        self.table = Table() if self.in_c else cast("Table", PythonTable())
+        self.table = self.table_class()
         super().__init__(self.table)
         self.slot_size, self.sizes = self.table.slot_size, self.table
         self.expiry_queue = TableExpiryQueue(self.table)

@@ -26,7 +26,6 @@ from zlib import crc32
 import msgspec
 
 from redraft.accel.by_slot import SlotNumbers, SlotSet
-from redraft.accel.native import NATIVE
 from redraft.accel.table import Table
 from redraft.base.apply_format import Format, Local
 from redraft.base.limits import SCAN_DELETED_MAX
@@ -304,8 +303,6 @@ class ReadView(Protocol):
 class Engine(ABC):
     """Stores the records of one replica.  The default methods are those of an engine without a disk."""
 
-    in_c: ClassVar[bool] = NATIVE is not None
-    """Whether the engine uses the C tables, on which commands can run without their Python handlers."""
     on_disk: ClassVar[bool] = False
     expiry_queue: ExpiryQueue
     slot_size: Callable[[int], int]
@@ -314,7 +311,8 @@ class Engine(ABC):
     """Finds slots by their numbers of keys."""
 
     def __init__(self, table: Table) -> None:
-        self.native_table = table if self.in_c else None
+        self.native_table: Table | None = table
+        """The table on which commands run in C.  If it is None, they all run in their Python handlers."""
         self.get = table.get
         """`get(slot, key)` returns the key's record, or None."""
         self.put = table.put

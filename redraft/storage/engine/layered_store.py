@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from operator import countOf, itemgetter
-from typing import Any, ClassVar, Final, cast
+from typing import Any, Final, cast
 
 from redraft.accel.table import Table
 from redraft.base.apply_format import Local
@@ -22,7 +22,6 @@ from redraft.storage.engine.lazy_copy import Layer, LazyCopy, newest_of
 from redraft.storage.engine.member_cache import WantedMembers, WantedPages
 from redraft.storage.engine.member_loader import MemberLoader
 from redraft.storage.engine.memtable import MISSING, MemtableLayer
-from redraft.storage.engine.python_table import PythonCache, PythonTable
 from redraft.storage.engine.store_format import HEAD_LENGTH_BYTES, HEADS, STATE_KEY, EngineState
 from redraft.storage.engine.store_reader import StoreReader
 from redraft.storage.stores.disk_store import DiskStore, Page, PageRequest, StoreView, Write, prefix_end
@@ -38,7 +37,8 @@ SKIPPED_ROWS_FREE: Final[Local] = 100
 class LayeredStore:
     """A store with the memtables and caches above it."""
 
-    in_c: ClassVar[bool]
+    cache_class = memtable_class = Table
+    """Tests substitute twins."""
 
     def __init__(self, store: DiskStore, cache_bytes_max: int) -> None:
         self.store = store
@@ -48,10 +48,10 @@ class LayeredStore:
         While `refuses_waits` is set, any read may raise NotCachedError, and writes are not allowed.
         """
         self.state = EngineState.decode(store.get(STATE_KEY))
-        self.table = self._new_table(PythonCache)
+        self.table = self.cache_class()
         """Caches keys, whole collections and parts of others.  All writes go through it to the memtable."""
         self.loader = MemberLoader(self.table, cache_bytes_max)
-        self._memtable = self._new_table()
+        self._memtable = self.memtable_class()
         """The writes since the newest checkpoint began."""
         self._immutable: Table | None = None
         """The memtable that a checkpoint is writing, minus any slots deleted since it began."""
@@ -67,9 +67,6 @@ class LayeredStore:
         """
         self.skipped_rows = 0
         """The number of deleted names that range reads have passed over since the last checkpoint."""
-
-    def _new_table(self, twin: type = PythonTable) -> Table:
-        return Table() if self.in_c else twin()
 
     # ---- writing ----
 
@@ -129,7 +126,7 @@ class LayeredStore:
         """Return whether all members of a collection are cached, including when it is new or emptied."""
         if self.table.rank(slot, number, None):
             return True
-        if not self.in_c or self.table.was_written_in_part(slot, number):
+        if self.table.was_written_in_part(slot, number):
             return False
         is_new = number > self._last_stored_collection and (slot, number) not in self._copies
         return is_new or self._memtable.rank(slot, number, None) > 0

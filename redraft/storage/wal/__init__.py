@@ -1,7 +1,6 @@
 """The write-ahead log of a node, shared by all its groups: segments, recovery and garbage collection.
 
-Start with `write_ahead_log` and `group_log`.  `segment_format` and `redraft.accel.twins.record` define the
-format.
+Start with `write_ahead_log` and `group_log`.  `segment_format` and `redraft.accel.record` define the format.
 """
 
 from redraft.storage.wal.file_system import FileSystem, OsFileSystem

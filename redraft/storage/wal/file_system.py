@@ -10,11 +10,13 @@ import errno
 import fcntl
 import os
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from redraft.accel.writer import FileWriter, PythonWriter, Writer, write_all
+from redraft.accel.writer import FileWriter
+from redraft.base.histogram import Histogram
 
 EXHAUSTED: Final = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN)
@@ -25,6 +27,28 @@ EXHAUSTED: Final = frozenset(
 FS_IOC_GETFLAGS: Final = 0x8000_6601 | struct.calcsize("l") << 16
 FS_IOC_SETFLAGS: Final = 0x4000_6602 | struct.calcsize("l") << 16
 FS_NOCOW_FL: Final = 0x0080_0000
+
+
+class Writer(Protocol):
+    """Makes log batches durable, as `redraft.accel.writer` describes."""
+
+    def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:
+        """Queue a log batch and take ownership of it.  `restart` marks the first batch of a segment."""
+
+    def durable(self) -> int:
+        """Return the sequence number of the last batch that has been synced."""
+
+    def error(self) -> int:
+        """Return the errno of the failure that stopped the writer, or 0."""
+
+    def sync_times(self) -> Histogram:
+        """Return the histogram of sync durations.  Must not be called after `stop`."""
+
+    def step(self) -> None:
+        """Write all queued batches and signal the eventfd, unless a thread does that."""
+
+    def stop(self) -> int:
+        """Write all queued batches and stop the thread.  Return the errno of any failure, or 0."""
 
 
 class FileSystem(Protocol):
@@ -87,7 +111,7 @@ class FileSystem(Protocol):
     def random_bytes(self, count: int) -> bytes:
         """Return cryptographically random bytes."""
 
-    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int) -> Writer:
         """Start the log writer after the batch with sequence number `durable` and checksum `chain`."""
 
 
@@ -186,10 +210,20 @@ class OsFileSystem:
     def random_bytes(self, count: int) -> bytes:
         return os.urandom(count)
 
-    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int, threaded: bool) -> Writer:
-        if threaded:
-            return FileWriter(event_fd, mark_fd, durable, chain)
-        return PythonWriter(event_fd, mark_fd, durable, chain, threaded=False)
+    def start_writer(self, event_fd: int, mark_fd: int, durable: int, chain: int) -> Writer:
+        return FileWriter(event_fd, mark_fd, durable, chain)
+
+
+def write_all(
+    pwrite: Callable[[int, memoryview, int], int], fd: int, data: bytes | bytearray, offset: int
+) -> None:
+    """Write all of `data` at `offset`, retrying after short writes."""
+    view = memoryview(data)
+    while view:
+        wrote = pwrite(fd, view, offset)
+        if wrote == 0:
+            raise OSError(errno.EIO, "nothing was written")
+        view, offset = view[wrote:], offset + wrote
 
 
 def _overwrite_in_place(fd: int) -> None:

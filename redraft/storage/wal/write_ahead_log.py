@@ -97,9 +97,7 @@ class WriteAheadLog:
         self._marked_ms = -inf
         self._marked = self._durable  # The last sync of the mark, at `_marked_ms`, covers this sequence.
         self._event_fd = os.eventfd(0, os.EFD_CLOEXEC)
-        self._writer = files.start_writer(
-            self._event_fd, self._mark_fd, self._durable, recovered.chain, options.threads
-        )
+        self._writer = files.start_writer(self._event_fd, self._mark_fd, self._durable, recovered.chain)
         self._allocator = SegmentAllocator(
             files, directory, self._event_fd, retry_s=options.retry_s, threaded=options.threads
         )

@@ -7,7 +7,8 @@ import random
 import pytest
 from hypothesis import given
 
-from redraft.accel.twins.hyperloglog import pack, register_of
+from redraft.accel.hyperloglog import pack
+from tests.support.accel.hyperloglog_twin import register_of
 from tests.support.campaign import runs, seeds
 from tests.support.commands.oracle import (
     Oracle,

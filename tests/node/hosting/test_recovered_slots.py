@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from redraft.accel.twins.scan import key_slot
+from redraft.accel.scan import key_slot
 from redraft.replica.state.group_transactions import UNKNOWN, YES
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slot_migrations import BeginMigration

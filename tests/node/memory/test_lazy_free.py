@@ -5,14 +5,13 @@ from __future__ import annotations
 import pytest
 
 from redraft.base.limits import TICK_MS
-from redraft.storage.engine.hash_engine import LAZY_FREE_MAX, HashEngine
+from redraft.storage.engine.hash_engine import LAZY_FREE_MAX
 from redraft.storage.keyspace.keyspace import Keyspace
 from tests.support.node.cluster_in_memory import Cluster
 
 SLICES = 4
 
 
-@pytest.mark.skipif(not HashEngine.in_c, reason="the table in Python frees memory at once")
 def test_memory_of_flushall_is_freed_by_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
     """One slice for each tick and group until nothing is left; only then may the node tick less often."""
     cluster = Cluster(size=1, groups=1)

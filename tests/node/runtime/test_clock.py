@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from redraft.accel.clock import UnslewedClock, wall_ms_python
 from redraft.node.runtime.clock import SystemClock
 from tests.rules import checks, raft_rules
+from tests.support.accel.clock_twin import UnslewedClock
 from tests.support.node import scripted_clocks
 from tests.support.node.scripted_clocks import Kernel, Step
 from tests.support.storage.syscall_recorder import compiled
@@ -72,4 +72,4 @@ def test_clock_agrees_with_its_specification_and_never_goes_back(tmp_path: Path)
 
 
 def test_wall_clock_agrees_with_its_specification() -> None:
-    assert wall_ms_python() - 0.01 <= SystemClock().wall_ms() <= wall_ms_python() + 0.01
+    assert time.time() * 1000 - 0.01 <= SystemClock().wall_ms() <= time.time() * 1000 + 0.01

@@ -14,13 +14,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from redraft.accel.clock import UnslewedClock
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.commands.semantics import NEWEST, OLDEST
 from redraft.node.startup import data_directory, set_aside
 from redraft.node.startup.data_directory import RESERVE_BYTES, DataDirectory
 from redraft.node.startup.directory_layout import IDENTITY
 from redraft.node.startup.identity_file import encode_identity, new_identity
+from tests.support.accel.clock_twin import UnslewedClock
 from tests.support.cluster.small_disk import BLOCKS, small_disk
 from tests.support.node.scripted_clocks import Kernel
 from tests.support.topologies import new_topology

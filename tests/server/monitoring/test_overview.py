@@ -5,7 +5,7 @@ import io
 import pytest
 from rich.console import Console
 
-from redraft.accel.twins.scan import key_slot
+from redraft.accel.scan import key_slot
 from redraft.accel.usage import uses_of
 from redraft.base.units import format_count, format_ms, format_size
 from redraft.cli.admin.top_view import TopView

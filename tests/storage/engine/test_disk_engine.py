@@ -13,7 +13,6 @@ import pytest
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.memtable import READ_NAMES_MAX
-from redraft.storage.engine.python_table import PythonTable
 from redraft.storage.engine.store_format import CHECKPOINT_KEY, RECLAIM_KEY, SLOT_BYTES, STATE_KEY, TOMBSTONE
 from redraft.storage.engine.value_record import CollectionHeader, collection_body, string_body, with_deadline
 from redraft.storage.keyspace import slot_deletion
@@ -23,6 +22,7 @@ from redraft.storage.stores import registry
 from redraft.storage.stores.disk_store import DiskStore
 from tests.support.campaign import seeds
 from tests.support.storage.python_engines import PythonDiskEngine
+from tests.support.storage.python_table import PythonTable
 
 STORES: dict[str, Callable[[Path], DiskStore]] = {kind: registry.opener(kind) for kind in registry.STORES}
 SLOTS = (1, 2, 3)

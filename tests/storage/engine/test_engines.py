@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from redraft.storage.engine.hash_engine import HashEngine
 from redraft.storage.engine.interface import POSITION_END, Engine, scan_position
 from redraft.storage.engine.value_record import string_body, with_deadline
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -344,7 +343,6 @@ def test_engine_commit_remembers_the_entry(engine: Engine) -> None:
     assert engine.last_applied == 42
 
 
-@pytest.mark.skipif(not HashEngine.in_c, reason="the table in Python frees memory at once")
 @pytest.mark.parametrize("engine", ["hash"], indirect=True)
 def test_memory_of_long_values_is_freed_in_smaller_steps(engine: Engine) -> None:
     """Freeing 300 MB at once would be a pause; a step frees at most 5000 short values, or as much work."""

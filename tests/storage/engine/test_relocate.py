@@ -9,9 +9,9 @@ import pytest
 
 from redraft.accel.table import Table, use_malloc
 from redraft.storage.engine.interface import KEYS, UNLIMITED
-from redraft.storage.engine.python_table import PythonTable
 from redraft.storage.engine.value_record import string_body, with_deadline
 from tests.support.campaign import seeds
+from tests.support.storage.python_table import PythonTable
 
 SLOTS, NUMBERS, START = (0, 700, 16383), (KEYS, 1, 2), (0, 0, 0)
 

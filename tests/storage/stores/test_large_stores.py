@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from redraft.accel.file_count import count_files, python_count_files
+from redraft.accel.file_count import count_files
 from redraft.storage.stores import rocksdb, rocksdb_compaction
 from redraft.storage.stores.file_allowance import STORE_FILES_MIN, FileAllowance
 from redraft.storage.stores.rocksdb import MANIFEST_BYTES_MIN, RocksDBStore, manifest_bytes_max
@@ -109,6 +109,6 @@ def test_c_counts_files_as_python_does(tmp_path: Path) -> None:
     for number in range(200):
         (tmp_path / f"{number or ''}{rng.choice(['.sst', '.blob', '.sst.tmp', 'sst'])}").touch()
     for suffix in ".sst", ".blob", ".longer-than-any-name":
-        assert count_files(tmp_path, suffix) == python_count_files(tmp_path, suffix)
+        assert count_files(tmp_path, suffix) == sum(each.name.endswith(suffix) for each in tmp_path.iterdir())
     with pytest.raises(FileNotFoundError):
         count_files(tmp_path / "missing", ".sst")

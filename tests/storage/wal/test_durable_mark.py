@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from redraft.base.errors import DirectoryError, LogEndLostError
+from redraft.simulation.world.log_writer import SteppedWriter
 from redraft.storage.wal import WriteAheadLog
 from redraft.storage.wal.durable_mark import SYNC_MS, read_mark
 from redraft.storage.wal.file_system import OsFileSystem
@@ -24,9 +25,12 @@ MARK = Path("/log-end")
 @checks(storage_rules.LOSS_IS_NOTICED)
 @pytest.mark.parametrize("threads", [True, False])
 def test_any_cut_is_noticed_at_every_start(tmp_path, threads):
-    """The writers in C and in Python leave the same mark, and a refusal destroys no evidence."""
+    """The real writer and the simulator's leave the same mark, and a refusal destroys no evidence."""
     directory, mark, options = tmp_path / "log", tmp_path / "log-end", replace(THREADED, threads=threads)
-    with closing(WriteAheadLog.open(directory, options, mark=mark)) as log:
+    files = OsFileSystem()
+    if not threads:
+        files.start_writer = SteppedWriter
+    with closing(WriteAheadLog.open(directory, options, files, mark=mark)) as log:
         for _ in range(3):
             append(log, 1)
             log.sync()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.accel.twins.record import BATCH_HEADER, MAGIC, RECORD_HEADER
+from redraft.accel.record import BATCH_HEADER, MAGIC, RECORD_HEADER
 
 Record = tuple[int, int, int, int, int, bytes]  # group, type, kind, term, index, data
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from redraft.accel.doubles import double_text_python
+from redraft.accel.doubles import double_text
 from redraft.commands.rdb.payload import add_footer
 from tests.support.redis_server import is_newer
 
@@ -33,7 +33,7 @@ def differs_in_digits(ours: bytes, theirs: bytes) -> bool:
         our_parts[::2] == their_parts[::2]
         and _NUMBER.sub(_type_of, ours) == _NUMBER.sub(_type_of, theirs)
         and all(
-            our in (their, double_text_python(float(their)))
+            our in (their, double_text(float(their)))
             for our, their in zip(our_parts[1::2], their_parts[1::2], strict=True)
         )
     )

@@ -110,7 +110,6 @@ def test_workspace_agrees_with_direct_execution(engine: str, seed: int, tmp_path
                 )
 
 
-@pytest.mark.slow
 class WithHandlers:
     """Replaces `NativeOverlay`, so that a workspace gets the engine on which no command runs in C."""
 
@@ -118,6 +117,7 @@ class WithHandlers:
         return OverlayEngine(*arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 60))
 def test_script_does_the_same_in_c_as_with_handlers(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """In any database, with declared keys or not, and for a user who may not use all keys and commands."""

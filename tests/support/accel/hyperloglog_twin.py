@@ -1,81 +1,38 @@
-"""HyperLogLog registers in Python: the specification of `native/hyperloglog.c`.
-
-There are 16384 registers.  The low 14 bits of an element's hash select its register.  The other 50 bits give
-its rank: the number of trailing zeros plus one.  A register holds the highest rank of its elements.  In this
-module, *values* means the decoded registers, one byte each.  They are stored in one of two encodings:
-
-    dense  = 12288 bytes: six bits for each register, the lowest bits first
-    sparse = run*                         covering 16384 registers in total
-    run    = 0b00 length:6                length + 1 zeros
-           | 0b01 length:14               length + 1 zeros; big-endian
-           | 0b1 value:5 length:2         length + 1 registers with value + 1
-
-The same registers can have several sparse encodings, depending on the order of the updates and on the
-algorithm.  `raise_register` follows Redis step by step, so it produces the same bytes.
-"""
+"""The twin of `native/hyperloglog.c`, with the functions of `redraft.accel.hyperloglog`."""
 
 from __future__ import annotations
 
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Sequence
-from string import ascii_lowercase, ascii_uppercase, digits
 from typing import Final
 
-from redraft.base.apply_format import Format
-from redraft.base.resp import CommandError
+from redraft.accel.hyperloglog import (
+    _BASE64,
+    HASH_FACTOR,
+    HASH_SEED,
+    INDEX_BITS,
+    LONG_RUN,
+    MERGE_STEPS,
+    RANK_BITS,
+    RANKS,
+    REGISTERS,
+    VALUE_MAX,
+    VALUE_RUN,
+    VALUES_MAX,
+    ZEROS_MAX,
+    CorruptError,
+)
 
-INDEX_BITS: Final[Format] = 14
-REGISTERS: Final[Format] = 1 << INDEX_BITS
-RANK_BITS: Final[Format] = 64 - INDEX_BITS
-PACKED_BYTES: Final[Format] = REGISTERS * 6 // 8
+_WORD: Final = (1 << 64) - 1
 
-_RANKS: Final[Format] = 64
-_SEED: Final[Format] = 0xADC83B19
-_FACTOR: Final[Format] = 0xC6A4A7935BD1E995
-_WORD: Final[Format] = (1 << 64) - 1
 
-VALUE_MAX: Final[Format] = 32
-"""The largest register value that the sparse encoding can represent."""
-
-EMPTY: Final = b"\x7f\xff"
-"""The sparse encoding of an empty HyperLogLog."""
-
-_VALUE: Final[Format] = 0x80
-_LONG: Final[Format] = 0x40
-_ZEROS_MAX: Final[Format] = 64
-_VALUES_MAX: Final[Format] = 4
-_MERGE_STEPS: Final[Format] = 5
-
-_MISSING_BYTE: Final[Format] = REGISTERS
+_MISSING_BYTE: Final = REGISTERS
 """A substitute for the missing second byte of a truncated run, which makes the run invalidly long."""
-
-
-_BASE64: Final = f"{ascii_uppercase}{ascii_lowercase}{digits}+/".encode()
-"""The base64 alphabet.
-
-Base64 also packs six-bit values, but high bits first, so applying it to reversed bytes converts dense
-registers.
-"""
-
-
-class CorruptError(CommandError):
-    """A sparse HyperLogLog does not decode to exactly 16384 registers."""
-
-    def __init__(self) -> None:
-        super().__init__(b"INVALIDOBJ Corrupted HLL object detected")
-
-
-# ---- functions in C or in Python ----
 
 
 def add_elements(
     registers: bytearray, elements: Sequence[bytes], room: int, *, dense: bool
 ) -> tuple[bool, int]:
-    """Add elements to encoded registers.
-
-    Returns whether a register changed, and how many elements were added: fewer than all if the sparse
-    encoding cannot hold the next one in `room` bytes.  Raises CorruptError.
-    """
     changed = False
     for number, element in enumerate(elements):
         index, value = register_of(element)
@@ -90,10 +47,6 @@ def add_elements(
 
 
 def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
-    """Merge `values` into sparse registers, keeping the maximum of each pair.  May raise CorruptError.
-
-    Return False if the result does not fit in `room` bytes, in which case the merge may be partial.
-    """
     return all(
         raise_register(registers, index, value, room) is not None
         for index, value in enumerate(values)
@@ -102,28 +55,26 @@ def raise_registers(registers: bytearray, values: bytes, room: int) -> bool:
 
 
 def merge_registers(values: bytes, registers: bytes | bytearray, *, dense: bool) -> bytes:
-    """Return the element-wise maximum of `values` and the encoded registers.  May raise CorruptError."""
     return bytes(map(max, values, _unpack(bytes(registers)) if dense else _expand(bytes(registers))))
 
 
 def histogram(values: bytes) -> list[int]:
-    """Return how many registers have each value, from 0 to 63."""
-    return [values.count(value) for value in range(_RANKS)]
+    return [values.count(value) for value in range(RANKS)]
 
 
 # ---- elements ----
 
 
-def murmur_hash_64a(data: bytes, seed: int = _SEED) -> int:
+def murmur_hash_64a(data: bytes, seed: int = HASH_SEED) -> int:
     """Return Appleby's 64-bit MurmurHash2, as computed on little-endian machines."""
-    hashed = seed ^ (len(data) * _FACTOR & _WORD)
+    hashed = seed ^ (len(data) * HASH_FACTOR & _WORD)
     aligned = len(data) & ~7
     for at in range(0, aligned, 8):
-        block = int.from_bytes(data[at : at + 8], "little") * _FACTOR & _WORD
-        hashed = (hashed ^ ((block ^ block >> 47) * _FACTOR & _WORD)) * _FACTOR & _WORD
+        block = int.from_bytes(data[at : at + 8], "little") * HASH_FACTOR & _WORD
+        hashed = (hashed ^ ((block ^ block >> 47) * HASH_FACTOR & _WORD)) * HASH_FACTOR & _WORD
     if aligned < len(data):
-        hashed = (hashed ^ int.from_bytes(data[aligned:], "little")) * _FACTOR & _WORD
-    hashed = (hashed ^ hashed >> 47) * _FACTOR & _WORD
+        hashed = (hashed ^ int.from_bytes(data[aligned:], "little")) * HASH_FACTOR & _WORD
+    hashed = (hashed ^ hashed >> 47) * HASH_FACTOR & _WORD
     return hashed ^ hashed >> 47
 
 
@@ -150,12 +101,7 @@ def _raise_dense(registers: bytearray, index: int, value: int) -> bool:
 
 def _unpack(packed: bytes) -> bytes:
     """Decode dense registers into one byte each."""
-    return b64encode(packed[::-1])[::-1].translate(bytes.maketrans(_BASE64, bytes(range(_RANKS))))
-
-
-def pack(registers: bytes) -> bytes:
-    """Convert register values of one byte each to the dense encoding."""
-    return b64decode(registers[::-1].translate(bytes.maketrans(bytes(range(_RANKS)), _BASE64)))[::-1]
+    return b64encode(packed[::-1])[::-1].translate(bytes.maketrans(_BASE64, bytes(range(RANKS))))
 
 
 # ---- sparse registers ----
@@ -177,9 +123,9 @@ def _read_run(runs: bytes | bytearray, at: int) -> tuple[int, int, int]:
     if at >= len(runs):
         raise CorruptError
     byte = runs[at]
-    if byte >= _VALUE:
+    if byte >= VALUE_RUN:
         return (byte >> 2 & 31) + 1, (byte & 3) + 1, at + 1
-    if byte < _LONG:
+    if byte < LONG_RUN:
         return 0, byte + 1, at + 1
     low = runs[at + 1] if at + 1 < len(runs) else _MISSING_BYTE
     return 0, ((byte & 0x3F) << 8 | low) + 1, at + 2
@@ -190,8 +136,8 @@ def _encode_run(value: int, span: int) -> bytes:
     if not span:
         return b""
     if value:
-        return bytes((_VALUE | value - 1 << 2 | span - 1,))
-    return bytes((span - 1,)) if span <= _ZEROS_MAX else (_LONG << 8 | span - 1).to_bytes(2, "big")
+        return bytes((VALUE_RUN | value - 1 << 2 | span - 1,))
+    return bytes((span - 1,)) if span <= ZEROS_MAX else (LONG_RUN << 8 | span - 1).to_bytes(2, "big")
 
 
 def raise_register(runs: bytearray, index: int, value: int, room: int) -> bool | None:
@@ -223,12 +169,12 @@ def raise_register(runs: bytearray, index: int, value: int, room: int) -> bool |
 
 def _merge(runs: bytearray, at: int) -> None:
     """Coalesce adjacent runs of equal value, looking only a few runs past `at`, as Redis does."""
-    for _ in range(_MERGE_STEPS):
+    for _ in range(MERGE_STEPS):
         if at + 1 >= len(runs):
             break
         value, span, end = _read_run(runs, at)
         next_value, next_span, _ = _read_run(runs, at + 1)
-        if value and value == next_value and span + next_span <= _VALUES_MAX:
+        if value and value == next_value and span + next_span <= VALUES_MAX:
             runs[at : at + 2] = _encode_run(value, span + next_span)
         else:
             at = end

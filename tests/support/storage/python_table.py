@@ -1,4 +1,4 @@
-"""The Python version of the C table (`native/engine/table.h`), as its specification and fallback.
+"""The twin of the C table (`native/engine/table.h`).
 
 `redraft/accel/_engine.pyi` describes the methods.  Nothing here is optimized: a map is a sorted list, a copy
 takes linear time, and memory is freed at once.  Commands don't run on these classes, but in their handlers.
@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from functools import partial
+from collections.abc import Iterable
 from itertools import islice
 from typing import Any
 
 from sortedcontainers import SortedList
 
-from redraft.accel.by_slot import PythonSlotNumbers, SlotNumbers
+from redraft.accel.by_slot import SlotNumbers
 from redraft.storage.engine.interface import KEYS, POSITION_END, KeyPage, scan_name, scan_position
-from redraft.storage.engine.member_cache import CACHED_BATCH_MAX, MemberCache, WantedMembers
 from redraft.storage.engine.memtable import MISSING
 from redraft.storage.engine.store_format import HEADS, WITH_HEADS, WITHOUT_HEADS, head_of, prefix_of
 from redraft.storage.engine.value_record import LABEL_BYTES, due_of
@@ -58,7 +56,7 @@ class PythonTable:
         return list(islice(filter(self.slot_size, range(first, end)), count_max))
 
     def locate_key(self, first: int, end: int, nth: int) -> tuple[int, int]:
-        counts = PythonSlotNumbers({slot: self.slot_size(slot) for slot in self._maps})
+        counts = SlotNumbers({slot: self.slot_size(slot) for slot in self._maps})
         return counts.locate_key(first, end, nth)
 
     def lookup(self, slot: int, number: int, name: bytes, default: bytes | None) -> bytes | None:
@@ -202,7 +200,7 @@ class PythonTable:
 
 
 class PythonCache(PythonTable):
-    """The simplest valid cache for a disk engine (`native/engine/cache.h`), which has only a member cache."""
+    """The simplest valid cache for a disk engine (`native/engine/cache.h`), which keeps nothing."""
 
     def become_cache(
         self, engine: Any, sizes: SlotNumbers, memtable: PythonTable, item_bytes: int, _key_bytes_max: int
@@ -212,7 +210,6 @@ class PythonCache(PythonTable):
         self._item_bytes = item_bytes
         self._memtables = [memtable]
         self._dirty_bytes = 0
-        self._parts = MemberCache(0)
 
     def use_heads(self, kinds: SlotNumbers, bytes_min: int) -> None:
         self._kinds = kinds
@@ -277,52 +274,26 @@ class PythonCache(PythonTable):
         heads = [head_of(record or b"") for record in records]  # None deletes an earlier record's head.
         return keys, records, [HEADS + key for key in keys], heads, at + 1, 0
 
-    # ---- the member cache ----
-
-    def limit_parts(self, bytes_max: int, *_page_sizes: int) -> None:
-        self._parts.bytes_max = bytes_max
+    def was_written_in_part(self, _slot: int, _number: int) -> bool:
+        return True
 
     def parts_bytes(self) -> int:
-        return self._parts.bytes
-
-    def evict_parts(self, bytes_max: int) -> None:
-        if self._parts.bytes > bytes_max:
-            self._parts.clear()
+        return 0
 
     def known_members(self, slot: int, number: int, names: Iterable[bytes], missing: Any) -> Values:
-        known = self._parts.of((slot, number))
-        values = (
-            self._written(slot, name, number) if known.get(name) is MISSING else known.get(name)
-            for name in names
-        )
+        values = (self._written(slot, name, number) for name in names)
         return [missing if value is MISSING else value for value in values]
-
-    def fill_members(self, wanted: WantedMembers, values: Values) -> None:
-        for (slot, number, name), value in zip(wanted, values, strict=True):
-            self._parts.of((slot, number)).keep(name, value)
 
     def read_part(
         self, slot: int, number: int, low: bytes, high: bytes, first: int, end: int, reverse: bool
     ) -> tuple[list[bytes], list[bytes]]:
-        read = partial(self._engine.iterate, slot, number)
-        rows = self._parts.of((slot, number)).range(read, (low, high or None), first, end - first, reverse)
+        rows = list(islice(self._engine.iterate(slot, number, low, high or None, reverse, end), first, end))
         return [name for name, _ in rows], [value for _, value in rows]
 
-    def write_in_part(self, slot: int, number: int, names: Sequence[bytes], values: Values) -> None:
-        self.write_uncached(slot, number, names, values)
-        if len(names) > CACHED_BATCH_MAX:
-            self.drop_members(slot, number)
-        elif (known := self._parts.collections.get((slot, number))) is not None:
-            known.on_write(names, values)
-
-    def drop_members(self, slot: int, number: int) -> None:
-        self._parts.collections.pop((slot, number), None)
-
-    def delete_slot(self, _slot: int) -> None:
-        self._parts.clear()
+    write_in_part = write_uncached
 
     def _ignore(self, *_arguments: object) -> None:
-        """Ignore a request that concerns cached keys, whole collections or the commands in C."""
+        """Ignore a request that concerns what is cached, or the commands in C."""
 
-    fill = fill_heads = forget_heads = limit_keys = evict_members = trim = _ignore
-    stop_loading = store_deadlines = _ignore
+    fill = fill_heads = forget_heads = limit_keys = evict_members = trim = stop_loading = _ignore
+    store_deadlines = fill_members = limit_parts = evict_parts = drop_members = delete_slot = _ignore

@@ -1,49 +1,35 @@
-"""The request scanner in Python: the specification of `native/scan.c`, and its fallback.
-
-The scanner implements Redis's request grammar.  For each request in a buffer, it reports where the request
-ends, which command it is, and the slot and group of its keys.
-
-    request  = "*" count CRLF bulk*count        (a count of 0 or less is an empty request: skipped)
-    bulk     = "$" length CRLF bytes any any    (Redis does not check the last two bytes either)
-    anything that does not begin with "*" is an inline command, which the caller parses
-
-It knows nothing about connections, routing policy, or what commands do.
-"""
+"""The twin of `native/scan.c`, with the functions of `redraft.accel.scan` and a command table of its own."""
 
 from __future__ import annotations
 
-from array import array
 from binascii import crc_hqx
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from redraft.base.apply_format import Format, Local
+from redraft.accel import scan
+from redraft.accel.scan import (
+    BAD_BULK,
+    BAD_COUNT,
+    BAD_TYPE,
+    BIG_BULK,
+    BIG_COUNT,
+    BULK_BYTES_MIN,
+    INLINE,
+    KIND_SLOW,
+    KIND_WRITE,
+    LINE_BYTES_MAX,
+    LOOSE,
+    OK,
+    SLOTS,
+    CommandSpec,
+    ScanResult,
+    _common,
+)
 from redraft.base.databases import has_prefix
 
-KIND_SLOW, KIND_READ, KIND_WRITE = 0, 1, 2  # Local
-"""How a command is routed: through the slow path, or straight to its keys' group as a read or a write."""
-NO_KEY, SEVERAL = -1, -2  # Local
-"""Reported instead of a slot or group if a command has no keys, or if its keys span several."""
+NAME_BYTES_MAX: Final = 32
 
-OK, INLINE, BAD_COUNT, BIG_COUNT, BAD_TYPE, BAD_BULK, BIG_BULK = range(7)  # Local
-"""Why a scan stopped: normally (OK), at an inline command, or at one of five protocol errors."""
-
-LOOSE: Final[Local] = 1 << 16
-"""A flag that `scan_args` adds to the command id if a length or bulk string doesn't end in CRLF."""
-
-LINE_BYTES_MAX: Final[Local] = 65536
-COMMANDS_MAX: Final[Local] = 1024
-NAME_BYTES_MAX: Final[Local] = 32
-BULK_BYTES_MIN: Final[Format] = 6
-SLOTS: Final[Format] = 16384
-
-CommandSpec = tuple[bytes, int, int, int, int, int]
-"""A command's (name, kind, arity, first key, last key, key step), the last four as in Redis's COMMAND."""
-ScanResult = tuple[int, int, int, int, int, int, int, int, int]
-"""The result of `Scanner.scan`: (consumed, status, needed, count, group, writes, last_id, cursor, left)."""
-GroupCommands = tuple[int, bytes, int, bool]
-"""One group's part of a pipeline: (group, request bytes, command count, whether any command writes)."""
 
 _commands: list[CommandSpec] = []
 _ids: dict[bytes, int] = {}
@@ -63,7 +49,6 @@ class _StoppedError(Exception):
 
 def configure(commands: Sequence[CommandSpec]) -> None:
     """Set the command table, before the first scan.  The id of a command is its index."""
-    assert len(commands) <= COMMANDS_MAX
     assert all(0 < len(facts[0]) <= NAME_BYTES_MAX for facts in commands)
     _commands[:] = [
         (name.lower(), kind, arity, first, last, max(step, 1))
@@ -137,56 +122,10 @@ def _keys(name: bytes, argc: int) -> tuple[int, int, range]:
     return command, kind, range(first, min((argc + last if last < 0 else last) + 1, argc), step)
 
 
-def _common(values: list[int]) -> int:
-    """Return the slot or group that all keys share, NO_KEY for an empty list, or SEVERAL if they differ."""
-    if not values:
-        return NO_KEY
-    return values[0] if values.count(values[0]) == len(values) else SEVERAL
-
-
-class Scanner:
-    """Scans requests and keeps the commands that it found until the next scan.
-
-    `bulk_max` and `args_max` are Redis's limits on the length and number of arguments, `commands_max` limits
-    the commands found by one scan.  With `one_slot`, keys in several slots count as keys in several groups
-    even if one group owns them all, as in Redis Cluster.
-    """
-
-    def __init__(
-        self,
-        bulk_max: int,
-        args_max: int = 2**31 - 1,
-        commands_max: int = 4096,
-        *,
-        one_slot: bool = False,
-    ) -> None:
-        self.one_slot = one_slot
-        self.bulk_max = bulk_max
-        self.args_max = args_max
-        self.commands_max = commands_max
-        self.groups = array("H", [0]) * SLOTS
-        """The group of each slot.  The array is updated in place, so that the multiplexer can share it."""
-        self._found: list[int] = []
-
-    def set_groups(self, groups: Sequence[int]) -> None:
-        """Set the group that owns each of the 16384 slots, where 0 means unassigned."""
-        assert len(groups) == SLOTS
-        self.groups[:] = array("H", groups)
+class Scanner(scan.Scanner):
+    """Replaces the methods that call C."""
 
     def scan(self, data: bytes, start: int = 0) -> ScanResult:
-        """Find the complete commands in `data[start:]`.
-
-        Return (consumed, status, needed, count, group, writes, last_id, cursor, left):
-
-        - `consumed` is the offset just past the last complete command.
-        - `status` is OK unless an inline command or a protocol error follows.  With OK, `needed` is the
-          length that `data` must reach before another scan is worthwhile, and `cursor` and `left` are the
-          arguments for `probe`.  With BAD_TYPE, `needed` is the invalid byte.
-        - `count` is the number of commands, `writes` whether any writes, and `last_id` the last one's id.
-        - `group` is the group of all commands, or 0 if they differ.  It is -1 if any command needs the slow
-          path: it is KIND_SLOW or unknown, or has the wrong arity, no key, a key with a reserved database
-          prefix, or keys in several groups.
-        """
         found: list[int] = []
         kinds: list[int] = []
         all_group, last_id, at = 0, -1, start
@@ -229,44 +168,17 @@ class Scanner:
             kinds.append(kind)
             found += (at, command, kind, slot, argc, group)
             consumed, needed, cursor, left = at, len(data) + 1, at, -1
-        self._found = found
+        self._flat = found
         writes = int(KIND_WRITE in kinds)
         return consumed, status, needed, len(kinds), all_group, writes, last_id, cursor, left
 
     def scan_buffer(self, data: bytearray) -> ScanResult:
-        """Like `scan`, but for a bytearray, which the C version reads without copying."""
         return self.scan(bytes(data))
 
     def commands(self) -> list[int]:
-        """Return the last scan's commands as a flat list of (end, id or -1, kind, slot, argc, group)."""
-        return self._found
-
-    def partition(self, data: bytes, start: int) -> tuple[list[GroupCommands], list[int]]:
-        """Split the last scan's commands by group.  None of them may need the slow path.
-
-        Return the groups' parts in order of first appearance, and the index of each command's part.
-        """
-        found = self.commands()
-        ends, kinds, groups = found[0::6], found[2::6], found[5::6]
-        chunks: dict[int, list[bytes]] = {group: [] for group in dict.fromkeys(groups)}
-        for group, begin, end in zip(groups, [start, *ends], ends, strict=False):
-            chunks[group].append(data[begin:end])
-        writing = {group for group, kind in zip(groups, kinds, strict=True) if kind == KIND_WRITE}
-        places = {group: place for place, group in enumerate(chunks)}
-        parts = [(group, b"".join(some), len(some), group in writing) for group, some in chunks.items()]
-        return parts, [places[group] for group in groups]
-
-    def locate(self, keys: Sequence[bytes]) -> tuple[int, int]:
-        """Return the slot and group of a request with these keys."""
-        slots = list(map(key_slot, keys))
-        slot, group = _common(slots), _common([self.groups[slot] for slot in slots])
-        return slot, SEVERAL if self.one_slot and slot == SEVERAL else group
+        return self._flat
 
     def probe(self, data: bytes | bytearray, cursor: int, left: int) -> tuple[int, int, int, int]:
-        """Resume checking an incomplete command, which has `left` more bulk strings starting at `cursor`.
-
-        Return (status, needed, cursor, left), where `left` is 0 once the command is complete.
-        """
         whole = bytes(data)
         try:
             while left > 0:
@@ -278,16 +190,10 @@ class Scanner:
 
 
 def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], Sequence[int]]:
-    """Like `scan_args`, but for a bytearray, which the C version reads without copying."""
     return scan_args(bytes(data))
 
 
 def scan_args(data: bytes) -> tuple[list[int], Sequence[int]]:
-    """Parse requests into flat sequences: (id, slot, argc) per command, and (start, end) per argument.
-
-    Raise ValueError unless the requests are complete and valid.  Id and slot are as in `Scanner.commands`,
-    except that LOOSE is added to the id if the arguments can't be copied together with their framing.
-    """
     commands: list[int] = []
     args: list[int] = []
     at = 0

@@ -1,104 +1,26 @@
-"""The log's record format: its grammar and its code in Python, the specification of native/record.c.
-
-This module defines the layout of batches and records, and knows nothing about files or the meaning of
-entries.  docs/internals/log.md explains the design.  Numbers are little-endian, and `crc(from, bytes)` is
-CRC-32C continued from `from`.
-
-    segment  = segment header (redraft/storage/wal/segment_format.py), batch*, zeros
-    batch    = batch header, record{count}, zeros up to a multiple of 8
-    batch header (40 bytes)
-         0 u32 crc       crc(seed of the segment, header[4:40])
-         4 u32 chain     crc of the previous batch's last record, or of that batch if it has no records;
-                         the seed in the first batch of each segment
-         8 u64 sequence  1, 2, 3, … over the whole log
-        16 u64 durable   the last sequence that was durable when this batch was written; < sequence
-        24 u64 length    bytes of the batch after this header
-        32 u32 count     number of records, at most 16,384; a batch with 0 only states what is durable
-        36 u32 magic     "RRDB"
-    record   = record header, data
-    record header (40 bytes)
-         0 u32 crc       crc(crc of the previous record, header[4:40]); the first uses the batch's crc
-         4 u32 data crc  crc(seed of the segment, header[8:40] data), so that a record can be checked alone
-         8 u32 length    bytes of the data
-        12 u32 group
-        16 u8  type      1 entry, 2 hard state, 3 compacted, 4 restored, 5 copy of an entry, 6 oldest
-        17 u8  kind      of the entry (redraft/raft/entry.py); 0 otherwise
-        18     zeros
-        24 u64 term      in an oldest record: the number of the oldest segment that is needed
-        32 u64 index     of the entry; the last one compacted, or restored; in a hard state: voted_for
-
-Invariant: a batch is valid as a whole or not at all, and only directly after the batch that its chain names.
-"""
+"""The twin of `native/record.c`, with the functions of `redraft.accel.record`."""
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from enum import IntEnum
-from typing import Final, NamedTuple
 
-from msgspec import Struct
+from redraft.accel.record import (
+    ALIGNMENT,
+    BATCH_BYTES_MAX,
+    BATCH_HEADER,
+    BATCH_HEADER_BYTES,
+    BATCH_RECORDS_MAX,
+    MAGIC,
+    RECORD_HEADER,
+    RECORD_HEADER_BYTES,
+    SCAN_BATCHES_MAX,
+    ScanCursor,
+    Scanned,
+    ScanStatus,
+)
 
-from redraft.base.apply_format import Format, Local
-
-BATCH_HEADER = struct.Struct("<IIQQQII")
-RECORD_HEADER = struct.Struct("<IIIIBBHIQQ")
-BATCH_HEADER_BYTES: Final[Format] = 40
-RECORD_HEADER_BYTES: Final[Format] = 40
-MAGIC: Final[Format] = 0x42445252
-_MAGIC_AT, _MAGIC_BYTES = 36, b"RRDB"  # Format
-BATCH_BYTES_MAX: Final[Format] = 1 << 48
-BATCH_RECORDS_MAX: Final[Format] = 1 << 14
-SCAN_BATCHES_MAX: Final[Local] = 1 << 14
-ALIGNMENT: Final[Format] = 8
-
-TYPE_ENTRY: Final[Format] = 1
-TYPE_HARD_STATE: Final[Format] = 2
-TYPE_COMPACT: Final[Format] = 3
-TYPE_RESTORE: Final[Format] = 4
-TYPE_COPY: Final[Format] = 5
-TYPE_OLDEST: Final[Format] = 6
-
-assert BATCH_HEADER.size == BATCH_HEADER_BYTES
-assert RECORD_HEADER.size == RECORD_HEADER_BYTES
-
-
-class ScanStatus(IntEnum):
-    """The reason why a scan of the log stopped.  The values match native/record.h."""
-
-    MORE = 0
-    FULL = 1
-    END = 2
-    BOUND = 3
-    INVALID = 4
-
-
-class ScanCursor(Struct):
-    """The position of a scan over the batches of a segment; `batch_scan` advances it."""
-
-    seed: int
-    chain: int
-    sequence: int  # The sequence number expected of the next batch.
-    bound: int = 0  # The sequence number to stop before, or 0 for no bound.
-    position: int = 0  # The byte offset in the buffer being scanned.
-
-
-class Scanned(NamedTuple):
-    """The result of a log scan, as parallel lists with one element per record or (`batch_*`) per batch."""
-
-    status: ScanStatus
-    needed: int  # With status MORE, the size of the incomplete batch or of its header.
-    failed_offset: int  # With status INVALID, the offset of the damage in the buffer.
-    failed_group: int  # With status INVALID, the group of the damaged record, or -1 if unknown.
-    offsets: list[int]
-    lengths: list[int]
-    groups: list[int]
-    types: list[int]  # Each record's type << 8 | its entry kind.
-    terms: list[int]
-    indexes: list[int]
-    batch_offsets: list[int]
-    batch_durables: list[int]
-    batch_records: list[int]  # The running count of records at the end of each batch.
+_MAGIC_AT, _MAGIC_BYTES = 36, b"RRDB"
 
 
 def _table() -> tuple[int, ...]:
@@ -115,7 +37,6 @@ _TABLE = _table()
 
 
 def crc32c(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
-    """Return the CRC-32C (Castagnoli) of `data`, continued from `crc`."""
     table = _TABLE
     crc ^= 0xFFFFFFFF
     for byte in data:
@@ -124,10 +45,6 @@ def crc32c(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
 
 
 def batch_seal(batch: bytearray, seed: int, chain: int, durable: int) -> int:
-    """Fill in a log batch's checksums and durable sequence number.
-
-    Return its last checksum, from which the next batch is chained.
-    """
     view = memoryview(batch)
     struct.pack_into("<I", batch, 4, chain)
     struct.pack_into("<Q", batch, 16, durable)
@@ -162,16 +79,6 @@ class _Columns:
 
 
 def batch_scan(window: bytes | bytearray, cursor: ScanCursor) -> Scanned:
-    """Scan the log batches in `window`, advancing the cursor past each complete, valid batch.
-
-    The status says why the scan stopped:
-
-    - MORE: the batch at the cursor extends beyond the window.
-    - FULL: the result has reached its size limit, so call again.
-    - END: there are zeros instead of a batch.
-    - BOUND: the next sequence number is `cursor.bound`.
-    - INVALID: the bytes at `failed_offset` are invalid.
-    """
     columns = _Columns()
     while True:
         if cursor.bound and cursor.sequence >= cursor.bound:
@@ -232,11 +139,6 @@ def _records(
 
 
 def claim_find(window: bytes | bytearray, position: int, seed: int, durable: int, bound: int = 0) -> int:
-    """Return the offset of the first batch header which proves that batch `durable` was synced, or -1.
-
-    The header must be 8-byte aligned, have a valid checksum, and have a sequence number below `bound`, unless
-    that is 0.
-    """
     at = window.find(_MAGIC_BYTES, position + _MAGIC_AT) - _MAGIC_AT
     while at >= 0:
         if at % ALIGNMENT == 0:
@@ -249,7 +151,6 @@ def claim_find(window: bytes | bytearray, position: int, seed: int, durable: int
 
 
 def records_verify(window: bytes | bytearray, seed: int, offsets: Sequence[int]) -> int:
-    """Verify records by their own checksums; return the index in `offsets` of the first bad one, or -1."""
     for row, at in enumerate(offsets):
         if len(window) - at < RECORD_HEADER_BYTES:
             return row
