@@ -35,6 +35,7 @@ from redraft.simulation.world.stand_ins import bare_front_end
 from tests.support.node.cluster_in_memory import Cluster, Disk
 
 PACKAGE = str(Path(redraft.__file__).parent) + "/"
+SIMULATOR = PACKAGE + "simulation/"
 
 # A node's core is charged for each turn, Python call, send to a peer and answered client.
 TURN_MS, CALL_MS, SEND_MS, CLIENT_MS = 0.003, 0.0004, 0.008, 0.005
@@ -82,11 +83,9 @@ class Lockstep(ExitStack):
 
 
 def _flush_if_written(disk: Disk) -> int:
-    """Like the real log, this needs a sync only after a write.  No node crashes here, so it keeps no copy."""
-    if disk.dirty:
-        disk.dirty = False
-        disk._lsn += 1
-    return disk._lsn
+    """Like the real log, this needs a sync only after a write."""
+    disk.sequence = sum(log.flush() for log in disk.groups.values())
+    return disk.sequence
 
 
 class Client:
@@ -203,7 +202,7 @@ class Core:
         if self._disk.works and not self._is_syncing:
             self._is_syncing = True
             self.counts["syncs"] += 1
-            call_at(end_ms + SYNC_MS, partial(self._synced, self._disk._lsn))
+            call_at(end_ms + SYNC_MS, partial(self._synced, self._disk.sequence))
         if self._next_flush is NextFlush.NOW or self._reactor._woken or self._sockets.poll(0):
             self._wake(end_ms)
         elif self._next_flush is NextFlush.SOON:
@@ -229,6 +228,7 @@ class Core:
         finally:
             sys.settrace(tracer)
         ours = [code for code in called if code.co_filename.startswith(PACKAGE)]
+        ours = [code for code in ours if not code.co_filename.startswith(SIMULATOR)]
         self.calls.update(ours)
         return len(ours)
 
@@ -236,6 +236,6 @@ class Core:
         self._next_flush = self._node.flush()
 
     def _synced(self, position: int) -> None:
-        self._disk._durable_lsn = position
+        self._disk.durable = position
         self._is_syncing = False
         self._input(self._node.on_durable)

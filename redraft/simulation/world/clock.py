@@ -17,7 +17,7 @@ DRIFT = 0.02
 class SimulatedClock:
     """A simulated `redraft.node.runtime.clock.Clock`, whose wall clock is wrong by `offset_ms`."""
 
-    __slots__ = ("_base_ms", "_events", "_rate", "_since_us", "ahead_us", "offset_ms", "worked_ms")
+    __slots__ = ("_base_ms", "_events", "_rate", "_since_us", "ahead_us", "busy", "offset_ms", "worked_ms")
 
     def __init__(self, events: EventQueue, *, uptime_ms: float, rate: float, offset_ms: float) -> None:
         self._events = events
@@ -29,6 +29,8 @@ class SimulatedClock:
         self.offset_ms = offset_ms
         self.worked_ms = 0.0
         """The busy time that the node reports.  Workloads increase it to make the node appear saturated."""
+        self.busy = 0.0
+        """The share of its core that the node reports to have used all along, beside `worked_ms`."""
 
     def now_ms(self) -> float:
         """Return the monotonic time since the machine started."""
@@ -38,11 +40,10 @@ class SimulatedClock:
         return EPOCH_MS + (self._events.now_us + self.ahead_us) / MS + self.offset_ms
 
     def cpu_ms(self) -> float:
-        """Return 0: CPU time is not simulated."""
-        return 0.0
+        return self._events.now_us / MS * self.busy
 
     def busy_ms(self) -> float:
-        return self.worked_ms
+        return self.worked_ms + self.cpu_ms()
 
     def go_back_to(self, now_ms: float) -> None:
         """Take back monotonic time that has passed while no process read it, as in a frozen machine."""

@@ -5,9 +5,10 @@ Each takes one step at a time, between the process's turns, and reports it as an
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import Protocol
 
 from redraft.base.limits import TICK_MS
@@ -41,21 +42,33 @@ class Host(Protocol):
     def run_guarded(self, action: Callable[[], None]) -> bool: ...
 
 
+@cache
+def _unpolled_event_fd() -> int:
+    return os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+
+
 class SteppedWorker(Worker):
-    """A background worker that notifies the simulator of new jobs instead of running them in a thread."""
+    """A background worker that notifies the simulator of new jobs instead of running them in a thread.
+
+    Nobody polls it, so all instances share one eventfd, and none has to be closed.
+    """
 
     __slots__ = ("_files",)
 
     def __init__(self, files: SimulatedFileSystem) -> None:
         super().__init__(threaded=False)
         self._files = files
-        files.event_fds.append(self.fileno())
+        os.close(self._event_fd)
+        self._event_fd = _unpolled_event_fd()
+
+    def close(self) -> None:
+        """Do nothing, because there is no thread to end, and the eventfd is shared."""
 
     def submit(self, job: Job, done: Done, lane: Lane = Lane.MAIN) -> None:
         self._files.hand_over(partial(self._take, job, done, lane))
 
     def _take(self, job: Job, done: Done, lane: Lane) -> None:
-        super().submit(job, done, lane)
+        super().submit(job, done, lane=lane)
         self._files.on_work()
 
 

@@ -32,7 +32,6 @@ from redraft.node.driver import HAND_OVER_S, IDLE_TICK_MS
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import DiskStorage, MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
-from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport import link as transport_link
 from redraft.node.transport.handshake import BootstrapStage, NodeDescriptor
@@ -68,7 +67,7 @@ from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.peer_inputs import PeerInputs
 from redraft.simulation.world.server import Server
 from redraft.simulation.world.small_chunk_engine import SmallChunkEngine
-from redraft.simulation.world.stand_ins import bare_coordinator, wire_bare_node
+from redraft.simulation.world.stand_ins import bare_coordinator, bare_node, startup_state_of
 from redraft.simulation.world.timed_applier import TimedApplier
 from redraft.simulation.world.trace import Trace
 from redraft.simulation.world.violations import Checker
@@ -318,7 +317,7 @@ class Process:
         committed = cluster.invariants.committed
         promised = {group: Promises(view, committed.get(group, ())) for group, view in self._views()}
         with replaced(files, failing=failing):
-            self.node = Node(
+            self.node = bare_node(
                 replace(cluster.config, **machine.settings) if machine.settings else cluster.config,
                 self.startup_state(),
                 machine.incarnation,
@@ -327,12 +326,10 @@ class Process:
                 store=snapshots,
                 storage=self.storage_on(files, self.worker),
                 rng=random.Random(rng.getrandbits(64)),
-                first_start=machine.incarnation == 1,
                 read_threads=self.cold_reads,
                 crash_marker=machine.crash_marker,
                 reserve=RESERVE if cluster.has_reserves else None,
             )
-        wire_bare_node(self.node)
         Checker.RECOVERY.require(
             machine.corrupted or not any(path.endswith(SUFFIX_DAMAGED) for path in files.paths()),
             f"node {self.number} has given up a snapshot, but the disk was not corrupted",
@@ -420,15 +417,9 @@ class Process:
 
     def startup_state(self) -> StartupState:
         """Return what the node knows at its start: the initial topology, and its metadata on disk."""
-        first, metadata = self._cluster.map, self.machine.metadata
-        metadata.effect = self._change_metadata
-        member = self.machine.member
-        founding = self._cluster.founding
-        known_members = KnownMembers(first.cluster_id, member.address, founding, first.members)
-        if metadata.topology is not None:
-            known_members.update(metadata.topology)
-        ports = (member.primary_port, member.replica_port, member.peer_port)
-        return StartupState(self.number, founding, known_members, metadata, ports)
+        cluster, machine = self._cluster, self.machine
+        machine.metadata.effect = self._change_metadata
+        return startup_state_of(machine.member, cluster.map, cluster.founding, machine.metadata)
 
     @property
     def descriptor(self) -> NodeDescriptor:

@@ -91,7 +91,7 @@ def test_node_with_a_full_disk_goes_by_the_new_users() -> None:
 def test_nodes_that_missed_a_change_let_nobody_in() -> None:
     """One was down and starts without a network, the other is cut off and has a slow clock."""
     cluster = Cluster(5)
-    cluster.clocks[5].rate = 0.9
+    cluster.clocks[5].drift(0.9)
     cluster.run(3000)
     assert not change(cluster, 1, b"u", b"on")
     assert lets_in(cluster, 5, b"u")

@@ -156,7 +156,7 @@ def test_node_that_was_down_drops_removed_groups(seed: int) -> None:
     assert set(cluster.nodes[2].gateways) == {0, 1, 2}
     comes_to(cluster, 1)
     assert 2 in cluster.memories[2].dropped
-    assert cluster.disks[2].group(2).saved().entries == []
+    assert cluster.disks[2].group(2).entries == []
     assert read_all(cluster, 2) == {b"$1\r\nv\r\n"}
 
 

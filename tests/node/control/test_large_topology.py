@@ -12,7 +12,7 @@ from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.topology.group_changes import CreateGroup, DropGroup, ForgetGroup
 from redraft.topology.slot_migrations import BeginMigration, MigrationAccepted
 from redraft.topology.state import Place
-from tests.support.node.big_node import Clock, follow, node_of
+from tests.support.node.big_node import follow, node_of
 from tests.support.node.cluster_in_memory import Cluster, Link
 
 
@@ -37,7 +37,7 @@ def lines_of(run: Callable[[], object]) -> int:
 def test_changes_walk_no_list_of_all_groups() -> None:
     """Each takes fewer lines than there are groups: placements, slots, groups, leaders and links."""
     groups = 4000
-    node = node_of(200, groups, Clock())
+    node = node_of(200, groups)
     leaders = KnownLeaders(node.api)
     follow(node, Place(99, (7, 8, 9)))
     slot = node.topology.cluster.group(100).slots[0][0]

@@ -21,6 +21,7 @@ from redraft.node.runtime.scheduler import Scheduler
 from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.interface import Engine
 from redraft.storage.snapshot.worker import Worker
@@ -33,12 +34,6 @@ SLOTS = (3, 700, 16383)
 LEAP = 10
 """Entries between a state and the one that replaces it."""
 STEPS = 60
-
-
-class NoLog:
-    """A log without entries."""
-
-    first_index, last_index = 1, 0
 
 
 class Model:
@@ -123,7 +118,7 @@ def opened(kind: str, directory: Path) -> tuple[DiskStorage, Worker, Applier, in
     worker = Worker(threaded=False)
     states = DiskStorage(directory / "engine" / kind, registry.opener(kind), worker, memory_bytes=1 << 20)
     states.start(Scheduler(lambda: 0.0))
-    applier, header = states.open(GROUP, NoLog())  # type: ignore[arg-type]
+    applier, header = states.open(GROUP, MemoryLog())
     return states, worker, applier, header.index if header is not None else None
 
 
@@ -172,7 +167,7 @@ class Load:
             elif what < 0.5:
                 engine_of(self._applier).collect_garbage()
             elif what < 0.6:
-                self._states.stage(GROUP, NoLog())  # type: ignore[arg-type] # never used
+                self._states.stage(GROUP, MemoryLog())  # never used
         self._checkpoint()
         self._states.close()
 
@@ -195,7 +190,7 @@ class Load:
         worked(self._worker)
 
     def _replace(self) -> None:
-        staged = self._states.stage(GROUP, NoLog())  # type: ignore[arg-type]
+        staged = self._states.stage(GROUP, MemoryLog())
         for _ in range(LEAP):
             self._index += 1
             self._model.step(self._index)

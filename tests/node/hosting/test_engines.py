@@ -18,6 +18,7 @@ from redraft.raft.configuration import Configuration
 from redraft.replica.apply import Applier
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import reason_of
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores.disk_store import Write
@@ -169,7 +170,7 @@ def test_dropped_state_is_not_opened_during_its_removal(engine: str, tmp_path: P
     worker = Worker(threaded=False)
     states = DiskStorage(tmp_path / "engine", OPEN[engine], worker, memory_bytes=1 << 20)
     states.start(Scheduler(lambda: 0.0))
-    group, view = Group(1, ((0, 16383),), (1,)), NoLog()
+    group, view = Group(1, ((0, 16383),), (1,)), MemoryLog()
     applier, _header = states.open(group, view)
     applier.keyspace.engine.put(1, b"k", b"v")
     settle(applier)
@@ -196,12 +197,6 @@ def test_dropped_state_is_not_opened_during_its_removal(engine: str, tmp_path: P
     assert len(list((tmp_path / "engine" / "1").iterdir())) == 1
     states.close()
     worker.close()
-
-
-class NoLog:
-    """A log without entries."""
-
-    first_index, last_index = 1, 0
 
 
 def settle(applier: Applier) -> None:

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.stores import registry
 from tests.node.hosting.replica_storage_load import (
     GROUP,
     SLOTS,
     Model,
-    NoLog,
     engine_of,
     freeze,
     opened,
@@ -152,7 +152,7 @@ def test_state_in_an_unsynced_directory_is_not_used(
     with monkeypatch.context() as broken:
         broken.setattr("redraft.storage.snapshot.file_tree.OsFileTree.sync_directory", failing)
         with pytest.raises(OSError, match="Input/output error"):
-            states.stage(GROUP, NoLog())  # type: ignore[arg-type]
+            states.stage(GROUP, MemoryLog())
     worked(worker)
     assert [path.name for path in (tmp_path / "engine" / kind / "1").iterdir()] == ["1"]
     states.close()

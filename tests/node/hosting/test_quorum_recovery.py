@@ -29,6 +29,7 @@ from redraft.replica.crash_marker import Incident
 from redraft.replica.request_batch import encode_batch, encode_payload, mark
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier, topology_request
+from redraft.simulation.core.memory_log import MemoryLog
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import SlotOwnership
@@ -37,7 +38,6 @@ from redraft.storage.stores.btree import LOCK_BYTES
 from redraft.storage.stores.registry import opener
 from redraft.storage.wal.durable_mark import read_mark
 from redraft.storage.wal.file_system import OsFileSystem
-from redraft.storage.wal.group_log import GroupLog
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.slots import slots_in
@@ -302,20 +302,13 @@ def test_recover_refuses_a_directory_without_a_node(
 def checkpointed(path: Path, kind: str, index: int, term: int, owned: SlotOwnership | None = None) -> None:
     """Create a checkpoint of group 1 as of an entry in an engine on disk."""
     engine = DiskEngine(opener(kind)(path / "engine" / kind / "1" / "1"))
-    applier = Applier(Keyspace(engine, [1], (0, 0, 0)), NoLog())
+    applier = Applier(Keyspace(engine, [1], (0, 0, 0)), MemoryLog())
     applier.applied_index, applier.keyspace.ownership = index, owned
     engine.put(1, b"k", b"$1\r\nv\r\n")
     engine.begin_checkpoint(encode_checkpoint(applier, 1, term, Configuration((1, 2, 3)).encode()))
     engine.write_checkpoint()
     engine.finish_checkpoint()
     engine.close()
-
-
-class NoLog(GroupLog):
-    """Not used here."""
-
-    def __init__(self) -> None:
-        pass
 
 
 @pytest.mark.parametrize("kind", ["btree", "rocksdb"])

@@ -12,7 +12,8 @@ from redraft.node.requests.prefetcher import JOBS_MAX
 from redraft.node.requests.replica_prefetch import AHEAD_JOBS_MAX, SLICE_ENTRIES
 from redraft.replica.replica import Replica
 from redraft.server.monitoring.checks import Checks
-from tests.support.node.cluster_in_memory import GroupLog, RecordedRequest
+from redraft.simulation.core.memory_log import MemoryLog
+from tests.support.node.cluster_in_memory import RecordedRequest
 from tests.support.node.slow_stores import Site, SlowStore, fill
 from tests.support.server.served_cluster import ServedCluster
 
@@ -48,8 +49,8 @@ def test_small_entries_are_fetched_together_and_ahead(site: Site, monkeypatch: p
     cluster, keys = site.cluster, fill(site.client(), 4 * SLICE_ENTRIES)
     site.checkpoint()
     writes = log_backlog(site, [f"INCR {key}" for key in keys])
-    read, read_slice = [], GroupLog.slice
-    monkeypatch.setattr(GroupLog, "slice", lambda *args: read.extend(found := read_slice(*args)) or found)
+    read, read_slice = [], MemoryLog.slice
+    monkeypatch.setattr(MemoryLog, "slice", lambda *args: read.extend(found := read_slice(*args)) or found)
     cluster.stalled, rounds, jobs = True, 0, []
     cluster.settle()
     while cluster.jobs:

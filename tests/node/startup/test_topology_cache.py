@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.node.startup.topology_cache import SAVE_MS, TopologyCache
+from redraft.simulation.world.metadata import SimulatedMetadata
 from redraft.topology.changes import change_of
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.group_changes import SplitGroup
@@ -16,7 +17,7 @@ from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, EndMigration, MigrationAccepted
 from redraft.topology.state import ChangeSettings, Command, Drain, Place, Refused, apply, initial_topology
 from redraft.topology.users import ChangeUsers
-from tests.support.node.cluster_in_memory import Cluster, MetadataInMemory, member_of
+from tests.support.node.cluster_in_memory import Cluster, member_of
 
 FIRST = initial_topology(
     initial_map("c" * 40, [member_of(number) for number in (1, 2, 3)], groups=2, replication_factor=2), 2
@@ -51,7 +52,7 @@ def run_now(job, done):
 class Following(TopologyCache):
     """The cache of a node that begins with the initial topology."""
 
-    def __init__(self, memory: MetadataInMemory, node_id: int = 1, hosted: tuple[int, ...] = ()) -> None:
+    def __init__(self, memory: SimulatedMetadata, node_id: int = 1, hosted: tuple[int, ...] = ()) -> None:
         super().__init__(memory, node_id, hosted, run_now)
         self.current = FIRST
 
@@ -70,7 +71,7 @@ def test_topology_cache_delays_placements_that_do_not_concern_the_node(
     node_id: int, hosted: tuple[int, ...], at_once: bool
 ) -> None:
     """Group 2 goes from nodes 2 and 3 to node 2.  A former learner has a replica, and is in neither."""
-    memory = MetadataInMemory()
+    memory = SimulatedMetadata()
     remembering = Following(memory, node_id, hosted)
     placed = after(Place(2, (2,)))
     remembering.follow(placed)
@@ -81,7 +82,7 @@ def test_topology_cache_delays_placements_that_do_not_concern_the_node(
 
 def test_topology_cache_delays_changes_of_slots() -> None:
     """Only the newest topology is saved."""
-    memory = MetadataInMemory()
+    memory = SimulatedMetadata()
     remembering = Following(memory)
     moves = [
         MOVE,
@@ -124,7 +125,7 @@ def test_topology_cache_saves_when_the_node_stops() -> None:
 
 def test_topology_cache_retries_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node continues, for an outdated map costs only a redirect."""
-    memory = MetadataInMemory()
+    memory = SimulatedMetadata()
     remembering = Following(memory)
     remembering.follow(after(MOVE))
 
@@ -157,7 +158,7 @@ def test_topology_cache_retries_on_a_full_disk(monkeypatch: pytest.MonkeyPatch) 
 )
 def test_topology_cache_saves_other_changes_at_once(command: Command) -> None:
     """Changes of members, groups and placements, also if a change of slots is still delayed."""
-    memory = MetadataInMemory()
+    memory = SimulatedMetadata()
     remembering = Following(memory)
     remembering.follow(after(MOVE))
     changed = after(replace(MOVE, slots=((100, 199),)), command)

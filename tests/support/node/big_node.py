@@ -19,77 +19,44 @@ from redraft.commands.semantics import NEWEST
 from redraft.node.hosting.replica_storage import MemoryStorage
 from redraft.node.node import Node
 from redraft.node.startup.data_directory import DataDirectory
-from redraft.node.startup.known_members import KnownMembers
-from redraft.node.startup.startup_state import StartupState
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import LeaderClaims
 from redraft.replica.sessions import Session
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.server.ports.known_leaders import KnownLeaders
-from redraft.simulation.world.stand_ins import wire_bare_node
+from redraft.simulation.world.clock import SimulatedClock
+from redraft.simulation.world.disk_threads import SteppedWorker
+from redraft.simulation.world.event_queue import EventQueue
+from redraft.simulation.world.metadata import SimulatedMetadata
+from redraft.simulation.world.stand_ins import bare_node, startup_state_of
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.cluster_map import initial_map
 from redraft.topology.records import Topology
 from redraft.topology.slot_migrations import BeginMigration, EndMigration
 from redraft.topology.state import TOPOLOGY_GROUP, Command, Place, apply, encode_command, initial_topology
-from tests.support.node.cluster_in_memory import Disk, Link, MetadataInMemory, SteppedWorker, member_of
+from tests.support.node.cluster_in_memory import Disk, Link, member_of
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
 RUNS = 3
 PLACEMENTS = ((3, 2, 1), (1, 2, 3))
 
 
-class Forgetful(Disk):
-    """A log that is durable at once and remembers nothing."""
-
-    def flush(self) -> int:
-        return 0
-
-
-class Clock:
-    """Stands still unless told otherwise."""
-
-    def __init__(self) -> None:
-        self.ms = 1000.0
-
-    def now_ms(self) -> float:
-        return self.ms
-
-    def wall_ms(self) -> float:
-        return 1_700_000_000_000.0 + self.ms
-
-    def cpu_ms(self) -> float:
-        return 0.0
-
-    busy_ms = cpu_ms
-
-
-def node_of(nodes: int, groups: int, clock: Clock) -> Node:
-    """Node 1 of a founded cluster that has not elected anybody yet."""
+def node_of(nodes: int, groups: int) -> Node:
+    """Node 1 of a founded cluster that has not elected anybody yet.  Its clock stands still."""
     members = [member_of(number) for number in range(1, nodes + 1)]
-    first = initial_map("c", members, groups=groups, replication_factor=3)
-    founding = initial_topology(first, 3)
-    own = members[0]
-    standing = StartupState(
-        1,
-        founding,
-        KnownMembers("c", own.address, founding, members),
-        MetadataInMemory(),
-        (own.primary_port, own.replica_port, own.peer_port),
-    )
-    node = Node(
+    first, files = initial_map("c", members, groups=groups, replication_factor=3), FaultyFileSystem(1)
+    log = Disk()
+    log.flush = lambda: 0
+    return bare_node(
         Config(),
-        standing,
+        startup_state_of(members[0], first, initial_topology(first, 3), SimulatedMetadata()),
         1,
-        Forgetful(),
-        clock,
-        store=SnapshotStore(Path("/snapshots"), FaultyFileSystem(1), SteppedWorker()),
+        log,
+        SimulatedClock(EventQueue(), uptime_ms=1000.0, rate=1.0, offset_ms=0.0),
+        store=SnapshotStore(Path("/snapshots"), files, SteppedWorker(files)),
         storage=MemoryStorage(),
         rng=random.Random(1),
-        first_start=True,
     )
-    wire_bare_node(node)
-    return node
 
 
 def least(run: Callable[[], Any]) -> float:
@@ -105,7 +72,7 @@ def least(run: Callable[[], Any]) -> float:
 def held(nodes: int, groups: int) -> dict[str, float]:
     """What such a node has in memory when nobody has asked it anything."""
     tracemalloc.start()
-    node = node_of(nodes, groups, Clock())
+    node = node_of(nodes, groups)
     bytes_held = tracemalloc.get_traced_memory()[0]
     hosted = len(node.replicas)
     tracemalloc.stop()
@@ -119,11 +86,11 @@ def held(nodes: int, groups: int) -> dict[str, float]:
 
 def done(nodes: int, groups: int) -> dict[str, float]:
     """What such a node does when the topology changes, or a link breaks."""
-    node = node_of(nodes, groups, Clock())
+    node = node_of(nodes, groups)
     for peer in range(2, nodes + 1):
         node.on_link_up(peer, Link(peer))  # type: ignore[arg-type]
     node.flush()
-    found = {"start, ms": least(lambda: node_of(nodes, groups, Clock()).close())}
+    found = {"start, ms": least(lambda: node_of(nodes, groups).close())}
     slot = node.topology.cluster.groups[0].slots[0][0]
     target = node.topology.cluster.groups[-1].group_id
     begun = []

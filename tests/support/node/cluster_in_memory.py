@@ -1,43 +1,42 @@
-"""A cluster in one process: real node logic over a fake network, disk and clock, driven from a seed.
+"""Drives nodes in lockstep, in an order drawn from a seed.  Time moves only when the test says so.
 
-Links are first-in-first-out and lose what is under way when they are cut; a disk loses what was not
-synced when its node crashes.  Time moves only when the test says so.
+The nodes are assembled as the simulator's are, from its clocks, logs, files, metadata and workers.  Links are
+first-in-first-out and lose what is under way when they are cut; a crash loses what was not synced.
 """
 
 from __future__ import annotations
 
-import errno
 import math
-import os
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from redraft.base.address import Address
 from redraft.base.configuration.config import Config
+from redraft.base.histogram import Histogram
 from redraft.base.limits import TICK_MS
 from redraft.base.resp import encode_request
 from redraft.base.timing import UNKNOWN_TIMING
-from redraft.commands.semantics import NEWEST, OLDEST
+from redraft.commands.semantics import NEWEST
 from redraft.node.flush_cycle import NextFlush
 from redraft.node.hosting.replica_storage import MemoryStorage, ReplicaStorage
 from redraft.node.node import Node
 from redraft.node.runtime.questions import topology_question
-from redraft.node.startup.known_members import KnownMembers
 from redraft.node.startup.startup_state import StartupState
-from redraft.raft.entry import Entry, EntryKind, HardState
-from redraft.raft.log_view import CompactedError
 from redraft.replica.request import Request
 from redraft.replica.topology_applier import reason_of, topology_of
-from redraft.simulation.world.stand_ins import wire_bare_node
+from redraft.simulation.core.memory_log import MemoryLog
+from redraft.simulation.world.clock import SimulatedClock
+from redraft.simulation.world.disk_threads import SteppedWorker
+from redraft.simulation.world.event_queue import MS, EventQueue
+from redraft.simulation.world.metadata import SimulatedMetadata
+from redraft.simulation.world.stand_ins import bare_node, startup_state_of
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Lane, Worker
 from redraft.topology.cluster_map import Member, initial_map
-from redraft.topology.records import Topology
-from redraft.topology.role import ClusterRole
 from redraft.topology.state import Command, Join, initial_topology
 from tests.support.storage.faulty_file_system import FaultyFileSystem
 
@@ -59,93 +58,14 @@ class RecordedRequest(Request):
         self.replies = replies
 
 
-class Saved(NamedTuple):
-    """One group's log as a crash may leave it."""
-
-    entries: list[Entry]
-    hard_state: HardState
-    first_index: int
-    base_term: int
-
-
-class GroupLog:
-    """One group's log in memory, with what of it would survive a crash."""
-
-    def __init__(self, disk: Disk) -> None:
-        self._disk = disk
-        self.entries: list[Entry] = []
-        self.hard_state = HardState()
-        self.first_index = 1
-        self.base_term = 0
-
-    @property
-    def last_index(self) -> int:
-        return self.first_index + len(self.entries) - 1
-
-    @property
-    def bytes(self) -> int:
-        return sum(len(entry.data) for entry in self.entries)
-
-    def term(self, index: int) -> int:
-        if index > self.last_index:
-            return 0
-        if index < self.first_index - 1:
-            raise CompactedError(index)
-        return self.entries[index - self.first_index].term if index >= self.first_index else self.base_term
-
-    def slice(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        if low < self.first_index:
-            raise CompactedError(low)
-        taken: list[Entry] = []
-        size = 0
-        for entry in self.entries[low - self.first_index : high - self.first_index]:
-            if taken and size + len(entry.data) > bytes_max:
-                break
-            taken.append(entry)
-            size += len(entry.data)
-        return taken
-
-    def append(self, entries: Sequence[Entry]) -> None:
-        del self.entries[entries[0].index - self.first_index :]
-        self.entries.extend(entries)
-        self._disk.dirty = True
-
-    def tail_index(self, bytes_min: int) -> int:
-        index = self.last_index
-        while bytes_min > 0 and index >= self.first_index:
-            bytes_min -= len(self.entries[index - self.first_index].data)
-            index -= 1
-        return index
-
-    def configurations(self) -> list[int]:
-        return [entry.index for entry in self.entries if entry.kind == EntryKind.CONFIGURATION]
-
-    def compact(self, index: int) -> None:
-        assert self.first_index - 1 <= index <= self.last_index
-        self.base_term = self.term(index)
-        del self.entries[: index + 1 - self.first_index]
-        self.first_index = index + 1
-        self._disk.dirty = True
-
-    def restore(self, index: int, term: int) -> None:
-        self.entries.clear()
-        self.first_index, self.base_term = index + 1, term
-        self._disk.dirty = True
-
-    def saved(self) -> Saved:
-        return Saved(list(self.entries), self.hard_state, self.first_index, self.base_term)
-
-    def save(self, hard_state: HardState) -> None:
-        self.hard_state = hard_state
-        self._disk.dirty = True
-
-
 class Disk:
     """The shared log of one node; `sync` makes durable what was flushed."""
 
+    disk_bytes = live_bytes = 0
+    sync_times = Histogram
+
     def __init__(self) -> None:
-        self.groups: dict[int, GroupLog] = {}
-        self.dirty = False
+        self.groups: dict[int, MemoryLog] = {}
         self.full = False
         self.room = math.inf
         """The size of the largest entry that fits."""
@@ -154,38 +74,38 @@ class Disk:
         self.stuck = False
         """Nothing becomes durable any more."""
         self.uncached: dict[int, int] = {}
-        self._lsn = 0
-        self._durable_lsn = 0
-        self._flushed: dict[int, Saved] = {}
-        self._durable: dict[int, Saved] = {}
+        self.sequence = self.durable = 0
+        self._flushed: dict[MemoryLog, int] = {}
 
-    def group(self, gid: int) -> GroupLog:
-        return self.groups.setdefault(gid, GroupLog(self))
+    def group(self, gid: int) -> MemoryLog:
+        return self.groups.get(gid) or self.groups.setdefault(gid, MemoryLog())
 
     def has_group(self, gid: int) -> bool:
         return gid in self.groups
 
     def flush(self) -> int:
-        self._lsn += 1
-        self._flushed = {gid: log.saved() for gid, log in self.groups.items()}
-        return self._lsn
+        self.sequence += 1
+        self._flushed = {log: log.flush() for log in self.groups.values()}
+        return self.sequence
 
     @property
     def works(self) -> bool:
         """Whether something will become durable."""
-        return self._durable_lsn != self._lsn and not self.stuck
+        return self.durable != self.sequence and not self.stuck
 
     def sync(self) -> bool:
         if not self.works:
             return False
-        self._durable_lsn, self._durable = self._lsn, self._flushed
+        for log, position in self._flushed.items():
+            log.sync(position)
+        self.durable = self.sequence
         return True
 
     def take_durable(self) -> int:
-        return self._durable_lsn
+        return self.durable
 
     def progress(self) -> tuple[int, int, int]:
-        return self._durable_lsn, self._lsn, 0
+        return self.durable, self.sequence, 0
 
     def has_room(self, size: int) -> bool:
         return not self.full and size <= self.room
@@ -206,12 +126,8 @@ class Disk:
         self.uncached[group] = index
 
     def crash(self) -> None:
-        for gid, log in self.groups.items():
-            saved = self._durable.get(gid, Saved([], HardState(), 1, 0))
-            log.entries, log.hard_state = list(saved.entries), saved.hard_state
-            log.first_index, log.base_term = saved.first_index, saved.base_term
-        self._lsn = self._durable_lsn = 0
-        self._flushed = dict(self._durable)
+        self.groups = {gid: log.crash(0) for gid, log in self.groups.items()}
+        self.sequence = self.durable = 0
 
 
 class Link:
@@ -235,90 +151,6 @@ class Link:
         """Everything sent is on the network at once."""
 
 
-@dataclass
-class AdjustableClock:
-    """Time of one node: a monotonic clock that may run fast or slow, a wall clock that may be off."""
-
-    cluster: Cluster
-    offset_ms: float = 0.0
-    rate: float = 1.0
-    busy: float = 0.0
-    """The share of its core that the node uses."""
-
-    def now_ms(self) -> float:
-        return self.cluster.now * self.rate
-
-    def wall_ms(self) -> float:
-        return 1_700_000_000_000.0 + self.cluster.now + self.offset_ms
-
-    def cpu_ms(self) -> float:
-        return self.cluster.now * self.busy
-
-    busy_ms = cpu_ms
-
-
-class MetadataInMemory:
-    """What a node stores besides its log and its snapshots; durable at once."""
-
-    def __init__(self) -> None:
-        self.dropped: set[int] = set()
-        self.discarded: set[int] = set()
-        self.topology: Topology | None = None
-        self.wall_offset_ms: float | None = None
-        self.semantics = OLDEST
-        self.role = ClusterRole()
-        self.promise_ms = 0
-        self.disk_full = False
-
-    def save_promise(self, promise_ms: int) -> None:
-        self.promise_ms = promise_ms
-
-    def save_wall_offset(self, offset_ms: float) -> None:
-        self.wall_offset_ms = offset_ms
-
-    def save_role(self, role: ClusterRole) -> None:
-        self.role = role
-
-    def save_semantics(self, version: int) -> None:
-        self.semantics = version
-
-    def _check_space(self) -> None:
-        if self.disk_full:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    def mark_dropped(self, group: int) -> None:
-        self._check_space()
-        self.dropped.add(group)
-
-    def mark_discarded(self, group: int) -> None:
-        self._check_space()
-        self.discarded.add(group)
-
-    def clear_dropped(self, group: int) -> None:
-        if group in self.dropped | self.discarded:
-            self._check_space()
-            self.discarded.discard(group)
-            self.dropped.discard(group)
-
-    def save_topology(self, topology: Topology) -> None:
-        self._check_space()
-        self.topology = topology
-
-
-class SteppedWorker(Worker):
-    """A worker that a test steps.  Nobody polls it, so all share one eventfd, and none has to be closed."""
-
-    SHARED_FD = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-
-    def __init__(self) -> None:
-        super().__init__(threaded=False)
-        os.close(self._event_fd)
-        self._event_fd = self.SHARED_FD
-
-    def close(self) -> None:
-        """There is no thread to end, and the eventfd stays open."""
-
-
 def member_of(number: int) -> Member:
     """Return a node's member record."""
     return Member(
@@ -337,18 +169,21 @@ class Cluster:
     cluster_id = "in memory"
 
     def __post_init__(self) -> None:
+        self._events = EventQueue()
         self.now = 1000.0
         self.rng = random.Random(self.seed)
-        self.disks = {number: Disk() for number in range(1, self.size + 1)}
-        self.clocks = {number: AdjustableClock(self) for number in range(1, self.size + 1)}
+        self.disks: dict[int, Disk] = {}
+        self.clocks: dict[int, SimulatedClock] = {}
+        self.memories: dict[int, SimulatedMetadata] = {}
+        self.snapshot_files: dict[int, FaultyFileSystem] = {}
+        self.incarnations: dict[int, int] = {}
+        for number in range(1, self.size + 1):
+            self._add_machine(number)
         self.nodes: dict[int, Node] = {}
-        self.memories = {number: MetadataInMemory() for number in self.disks}
-        self.snapshot_files = {number: FaultyFileSystem(self.seed + number) for number in self.disks}
         self.workers: dict[int, Worker] = {}
         self.links: dict[tuple[int, int], Link] = {}
         self.cut: set[frozenset[int]] = set()
         self.paused: set[int] = set()
-        self.incarnations = dict.fromkeys(self.disks, 0)
         self.sessions = 0
         ports = [Address("127.0.0.1", 7000 + number) for number in self.disks]
         members = [member_of(number) for number in self.disks]
@@ -359,6 +194,13 @@ class Cluster:
         )
         for number in self.disks:
             self.start(number)
+
+    def _add_machine(self, number: int) -> None:
+        self.disks[number] = Disk()
+        self.clocks[number] = SimulatedClock(self._events, uptime_ms=self.now, rate=1.0, offset_ms=0.0)
+        self.memories[number] = SimulatedMetadata()
+        self.snapshot_files[number] = FaultyFileSystem(self.seed + number)
+        self.incarnations[number] = 0
 
     # ---- what happens to nodes ----
 
@@ -372,8 +214,8 @@ class Cluster:
     def boot(self, number: int) -> Node:
         """Start a node that has no links yet."""
         self.incarnations[number] += 1
-        worker = self.workers[number] = SteppedWorker()
-        node = Node(
+        worker = self.workers[number] = SteppedWorker(self.snapshot_files[number])
+        node = self.nodes[number] = bare_node(
             self.config,
             self.standing(number),
             self.incarnations[number],
@@ -382,10 +224,7 @@ class Cluster:
             store=SnapshotStore(Path("/snapshots"), self.snapshot_files[number], worker),
             storage=self.states(number, worker),
             rng=random.Random(self.rng.random()),
-            first_start=self.incarnations[number] == 1,
         )
-        wire_bare_node(node)
-        self.nodes[number] = node
         return node
 
     def states(self, _number: int, _worker: Worker) -> ReplicaStorage:
@@ -394,14 +233,8 @@ class Cluster:
 
     def standing(self, number: int) -> StartupState:
         """Return what a node knows of its cluster when it starts."""
-        member = member_of(number)
-        memory = self.memories[number]
         founding = initial_topology(self.map, self.config.replication_factor)
-        roster = KnownMembers(self.cluster_id, member.address, founding, self.map.members)
-        if memory.topology is not None:
-            roster.update(memory.topology)
-        ports = (member.primary_port, member.replica_port, member.peer_port)
-        return StartupState(number, founding, roster, memory, ports)
+        return startup_state_of(member_of(number), self.map, founding, self.memories[number])
 
     def join(self, at: int) -> int:
         """Add a node to the cluster through a member, and start it; returns its number."""
@@ -410,12 +243,8 @@ class Cluster:
         command = Join(new.hex_id, new.host, new.client_port, 0, 0, 0)
         while reason_of(reply := self.change(at, command)) is not None:
             self.run(500)
-        self.disks[number] = Disk()
-        self.clocks[number] = AdjustableClock(self)
-        self.memories[number] = MetadataInMemory()
+        self._add_machine(number)
         self.memories[number].topology = topology_of(reply)
-        self.snapshot_files[number] = FaultyFileSystem(self.seed + number)
-        self.incarnations[number] = 0
         self.start(number)
         return number
 
@@ -469,6 +298,15 @@ class Cluster:
                 self.connect(one, other)
 
     # ---- time ----
+
+    @property
+    def now(self) -> float:
+        """The true time in milliseconds, which the nodes' clocks follow to the microsecond."""
+        return self._now
+
+    @now.setter
+    def now(self, now_ms: float) -> None:
+        self._now, self._events.now_us = now_ms, math.ceil(now_ms * MS)
 
     def settle(self, until: Callable[[], bool] = lambda: False) -> None:
         """Deliver and sync until nothing is left to do or `until` holds, in an order drawn from the seed."""

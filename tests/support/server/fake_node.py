@@ -135,24 +135,6 @@ class FakeBlockedKeys:
         return bool(woken)
 
 
-class FakeClock:
-    """The clock of a fake node."""
-
-    def __init__(self, node: FakeNode) -> None:
-        self._node = node
-
-    def now_ms(self) -> float:
-        return self._node.clock_ms
-
-    def wall_ms(self) -> float:
-        return self._node.unix_ms
-
-    def cpu_ms(self) -> float:
-        return 0.0
-
-    busy_ms = cpu_ms
-
-
 class FakeReplica:
     """What transactions ask of a replica."""
 
@@ -238,7 +220,7 @@ class FakeNode:
         self.silent_ms: dict[int, float] = {}  # peers that don't answer
         self.incarnations: dict[int, int] = {}
         self.refusal: Refused | None = None
-        node_context = NodeContext(self.config, node_id, 1, FakeClock(self))
+        node_context = NodeContext(self.config, node_id, 1, self)
         self.questions = PeerQuestions(node_context, Links(self.now_ms), self)
         self.reachability = Reachability(node_context, Links(self.now_ms), self, self)
         self.transactions: Any = NoTransactions()
@@ -262,7 +244,7 @@ class FakeNode:
         self.awake_replicas = self.replicas
         self.topology_commands: list[Command] = []
         self.blocked_keys = FakeBlockedKeys(self)
-        alone = NodeContext(self.config, node_id, 1, FakeClock(self)), Links(self.now_ms)
+        alone = NodeContext(self.config, node_id, 1, self), Links(self.now_ms)
         self.reservations = Reservations(*alone)
         self.change_feed = ChangeFeed(alone[0], {}, alone[1], self)
         self.saves = Saves(alone[0], lambda: True)
@@ -275,9 +257,6 @@ class FakeNode:
 
     def unlinked(self, _peers: object) -> set[int]:
         return set()
-
-    def running_ms(self) -> float:
-        return self.clock_ms
 
     def is_silent(self, peer: int) -> bool:
         return peer in self.silent_ms
@@ -503,8 +482,8 @@ class FakeNode:
     def now_ms(self) -> float:
         return self.clock_ms
 
-    def request_clock_ms(self) -> float:
-        return self.clock_ms
+    request_clock_ms = running_ms = now_ms
+    cpu_ms = busy_ms = float
 
     def status(self) -> dict[str, Any]:
         return {"node": self.node_id, "groups": []}

@@ -3,7 +3,6 @@
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
-from redraft.base.histogram import Histogram
 from redraft.server.monitoring.exposition import render
 from redraft.server.monitoring.metrics import all_metrics
 from redraft.server.monitoring.observer import Observer
@@ -24,25 +23,12 @@ def samples_of(text):
     return dict(pairs)
 
 
-class LogFigures:
-    """What an observer reads of the log, for a disk in memory."""
-
-    disk_bytes = live_bytes = 0
-    sync_times = Histogram
-    sequence = property(lambda self: self._disk._lsn)
-
-    def __init__(self, disk):
-        self._disk = disk
-
-
 class WatchedCluster(ServedCluster):
     def __init__(self, **settings):
         self.observers = {}
         super().__init__(**settings)
         for number, node in self.cluster.nodes.items():
-            self.observers[number] = Observer(
-                node, self.fronts[number], LogFigures(self.cluster.disks[number])
-            )
+            self.observers[number] = Observer(node, self.fronts[number], self.cluster.disks[number])
             self.observers[number].checks.note_applied_log()
 
     def overview(self, node=1):
