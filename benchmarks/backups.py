@@ -15,8 +15,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,12 +24,12 @@ import pyrage
 from rich.table import Table
 
 from benchmarks import machine
-from benchmarks.compare import numbers
 from benchmarks.fill import Data, key, noise
-from benchmarks.large_data import LATE_S, cpu_s, wait_until_idle
-from benchmarks.load import HOST, LoadError
+from benchmarks.load import LoadError
+from benchmarks.options import dir_option, json_option, numbers
 from benchmarks.results import write_json
 from benchmarks.standby import measure_standby
+from benchmarks.systems import LATE_S, Redraft
 from redraft.accel.payload import encode_string
 from redraft.commands.rdb.compact_encodings import write_listpack
 from redraft.commands.rdb.payload import add_footer
@@ -38,8 +37,7 @@ from redraft.storage.archive.locations import delete_files, location_of
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.tools.transfer.records import KeyRecord
 from redraft.tools.transfer.values import have_same_value
-from tests.support.backup.founding import founders
-from tests.support.cluster.harness import ROOT, Cluster, connect
+from tests.support.cluster.harness import ROOT
 from tests.support.object_store import SeaweedFS
 
 FOLDER, BUCKET, ENCRYPTED = DESTINATIONS = ("folder", "bucket", "encrypted bucket")
@@ -70,36 +68,33 @@ Costs = dict[tuple[str, str], list[Cost]]
 """This maps a command and a destination to the cost in each round."""
 
 
-def run_command(cluster: Cluster, *words: str) -> Cost:
-    command = [sys.executable, "-m", "redraft", *words, "--at", f"{HOST}:{cluster.nodes[0].port}"]
+def run_command(cluster: Redraft, *words: str) -> Cost:
     ended = subprocess.run(
-        [sys.executable, "-c", LAUNCHER, *command], cwd=ROOT, capture_output=True, text=True, check=False
+        [sys.executable, "-c", LAUNCHER, *cluster.tool(*words)],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     if ended.returncode:
         raise LoadError(ended.stderr)
     return Cost(*map(float, ended.stdout.split()))
 
 
-@contextmanager
-def new_node(parent: Path, engine: str) -> Iterator[Cluster]:
-    with (
-        tempfile.TemporaryDirectory(dir=parent) as directory,
-        Cluster(Path(directory), size=1, groups=3, settings={"REDRAFT_ENGINE": engine}) as cluster,
-    ):
-        yield cluster
+def new_node(parent: Path, engine: str) -> Redraft:
+    return Redraft(parent, "--engine", engine, "--groups", "3", "--controller", "no", size=1)
 
 
 def start_from(parent: Path, backup: str, nodes: int, flags: list[str], data: Keys) -> Cost:
     """Start a new cluster from a backup, and wait until every node serves all groups."""
-    with tempfile.TemporaryDirectory(dir=parent) as directory, ExitStack() as stack:
-        cluster, began = founders(Path(directory), backup, *flags, size=nodes), time.monotonic()
-        stack.callback(cluster.discard)
-        for node in cluster.nodes:
-            node.process.start()
-        cluster.wait_ready(timeout_s=LATE_S)
-        seconds, processes = time.monotonic() - began, [node.process for node in cluster.nodes]
-        peak_bytes = max(machine.peak_resident_bytes(each.pid) for each in processes)
-        cost = Cost(seconds, max(map(cpu_s, processes)), peak_bytes / 1e6)
+    began = time.monotonic()
+    flags = ["--restore-from", backup, "--controller", "no", *flags]
+    with Redraft(parent, *flags, size=nodes, timeout_s=LATE_S) as cluster:
+        seconds, cpu_s = (
+            time.monotonic() - began,
+            max(machine.cpu_s(node.process.pid) for node in cluster.nodes),
+        )
+        cost = Cost(seconds, cpu_s, cluster.peak_resident_bytes() / 1e6)
         check_keys(cluster, data)
         return cost
 
@@ -120,8 +115,8 @@ class Keys(Data):
         return KeyRecord(0, key(number), expires_at_ms, add_footer(type_ + encode_string(value)))
 
 
-def check_keys(cluster: Cluster, data: Keys) -> None:
-    with connect(cluster.nodes[0].port) as client:
+def check_keys(cluster: Redraft, data: Keys) -> None:
+    with cluster.client() as client:
         if client.dbsize() != data.keys:
             raise LoadError("The number of loaded keys is wrong.")
         for each in map(data.record, data.sample(CHECKED_KEYS)):
@@ -145,7 +140,7 @@ def measure(
             with new_node(parent, engine) if number else nullcontext(source) as target:
                 costs["import", FOLDER].append(run_command(target, "import", str(rdb)))
                 check_keys(target, data)
-            wait_until_idle(source.nodes[0].process)
+            source.wait_until_idle()
             first = number % len(destinations)
             for name in destinations[first:] + destinations[:first]:
                 place = store.new_url() if store and name != FOLDER else str(parent / "backup")
@@ -204,8 +199,8 @@ def table_of(rows: dict[str, dict[str, float]]) -> Table:
 @click.option("--engine", default="rocksdb", show_default=True)
 @click.option("--nodes", default="1", show_default=True, callback=numbers, help="The new clusters' sizes.")
 @click.option("--rounds", type=click.IntRange(min=1), default=3, show_default=True)
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
+@json_option
+@dir_option
 def main(
     *,
     standby: bool,
@@ -217,11 +212,11 @@ def main(
     nodes: list[int],
     rounds: int,
     json_path: Path | None,
-    parent: Path | None,
+    parent: Path,
 ) -> None:
     """Measure backups, restores and imports; this needs twelve times the data in free disk space."""
     console = machine.console()
-    parent = (parent or Path(tempfile.gettempdir())).resolve()
+    parent = parent.resolve()
     facts = machine.facts(parent)
     machine.show(console, facts)
     for name in [each for each in os.environ if each.startswith(("AWS_", "REDRAFT_"))]:

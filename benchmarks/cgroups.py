@@ -41,7 +41,7 @@ class MemoryLimits:
         for path in self._made:
             path.rmdir()
 
-    def launcher(self, _node: int = 0) -> list[str]:
+    def launcher(self) -> list[str]:
         """Return the words that make a command run in a new cgroup; none if the limit is 0."""
         if not self.limit_bytes:
             return []

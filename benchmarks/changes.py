@@ -11,7 +11,6 @@ import re
 import selectors
 import socket
 import statistics
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Sequence
@@ -28,7 +27,8 @@ import hiredis
 from benchmarks.etcd_grpc import RECEIVE_BYTES, EtcdWatch, EtcdWriter
 from benchmarks.fill import key
 from benchmarks.load import HOST, LoadError
-from benchmarks.systems import Etcd, Redraft, System
+from benchmarks.options import dir_option
+from benchmarks.systems import Etcd, OneGroup, System
 
 KEYS = 100_000
 VALUE = b"<%+010d>" + b"x" * 52
@@ -149,7 +149,7 @@ def _read(watch: StreamWatch | EtcdWatch, results: Connection) -> None:
 def measure(system: System, load: Load, prefix: bytes, seconds: float) -> list[float]:
     """Return the writes per second.  With a reader, add its rate and the delay's p50 and p99 in ms."""
     writer, watcher = (EtcdWriter, EtcdWatch) if isinstance(system, Etcd) else (RespWriter, StreamWatch)
-    port, processes = system.port(0), get_context("fork")
+    port, processes = system.port, get_context("fork")
     with ExitStack() as stack:
         watch = watcher(stack.enter_context(_connect(port)), prefix) if prefix else None
         if has_reader := watch is not None and key(0).startswith(prefix):
@@ -177,12 +177,9 @@ def measure(system: System, load: Load, prefix: bytes, seconds: float) -> list[f
 @click.option("--only", type=click.Choice(["redraft", "etcd"]), help="Measure one system.")
 @click.option("--seconds", default=3.0, help="For each row and round.")
 @click.option("--rounds", default=3, help="The table has their medians.")
-@click.option("--groups", default=1, help="With more than one, redraft's clients use the first node.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), default=tempfile.gettempdir())
-def main(
-    *, loads: list[str], only: str | None, seconds: float, rounds: int, groups: int, parent: Path
-) -> None:
-    systems = {"redraft": Redraft(parent, groups=groups), "etcd": Etcd(parent)}
+@dir_option
+def main(*, loads: list[str], only: str | None, seconds: float, rounds: int, parent: Path) -> None:
+    systems = {"redraft": OneGroup(parent), "etcd": Etcd(parent)}
     rows = list(product([only] if only else systems, PREFIXES))
     click.echo("| Load | System | Watched | Writes/s | Changes read/s | p50, ms | p99, ms |")
     click.echo("| --- " * 7 + "|")

@@ -11,7 +11,6 @@ import re
 import shutil
 import socket
 import statistics
-import tempfile
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
@@ -28,10 +27,10 @@ from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.command_calls import CALLS, FIRST, LEFT_OUT, ROWS, Row, Sample, calls_in
-from benchmarks.compare import before_option
 from benchmarks.load import HOST, LoadError
+from benchmarks.options import dir_option, json_option
 from benchmarks.results import write_json
-from benchmarks.systems import Kvrocks, Redis, Redraft, SpeaksRedis
+from benchmarks.systems import Kvrocks, OneGroup, Redis, System
 from redraft.base.resp import encode_request
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.table.all_commands import find_row
@@ -74,18 +73,15 @@ def has_data(reply: object) -> bool:
 class Server:
     """A running system, with one connection to it."""
 
-    def __init__(self, system: SpeaksRedis, stack: ExitStack) -> None:
+    def __init__(self, system: System, stack: ExitStack) -> None:
         stack.enter_context(system)
         self.name = system.name
-        self._connect(system, stack)
+        self._pid = system.nodes[0].process.pid
+        self._socket = stack.enter_context(socket.create_connection((HOST, system.port), TIMEOUT_S))
+        self._reader = hiredis.Reader()
         self._intact: tuple[Sample, bool] | None = None
         """The sample that the server holds unchanged, and whether it has the OTHER keys too."""
         self.commands = {each[0].lower() for each in self.call("COMMAND")}
-
-    def _connect(self, system: SpeaksRedis, stack: ExitStack) -> None:
-        self._pid = system.processes[0].pid
-        self._socket = stack.enter_context(socket.create_connection((HOST, system.port(0)), TIMEOUT_S))
-        self._reader = hiredis.Reader()
 
     def call(self, text: str) -> Any:
         return self.ask(encoded([text]))[0]
@@ -127,7 +123,7 @@ class Server:
             if time.monotonic() > give_up_s:
                 raise LoadError(f"{self.name} stays busy without requests")
             time.sleep(0.0002)
-        return machine.precise_cpu_s(self._pid)
+        return machine.cpu_s(self._pid)
 
     def _check(self, row: Row, replies: list[Any]) -> None:
         if row.sample.keys < CALLS and not self.call("EXISTS key:0"):
@@ -169,30 +165,28 @@ class Cost:
     peer_us: float | None
 
     def ratio(self, name: str) -> float | None:
-        return self.ours_us[name] / self.peer_us if self.peer_us and name in self.ours_us else None
+        return self.ours_us[name] / self.peer_us if self.peer_us else None
 
 
 def cost_of(row: Row, ours: list[Server], peers: list[Server], rounds: int, pipeline: int) -> Cost:
     name = command_of(row).name.partition(b"|")[0]
-    ours_us = {each.name: each.measure(row, rounds, pipeline) for each in ours if name in each.commands}
+    ours_us = {each.name: each.measure(row, rounds, pipeline) for each in ours}
     peer = next((each for each in peers if name in each.commands), None)
     return Cost(str(row), ours_us, peer and peer.name, peer and peer.measure(row, rounds, pipeline))
 
 
-def installed_peers(parent: Path) -> list[SpeaksRedis]:
+def installed_peers(parent: Path) -> list[System]:
     """Return the peers on the PATH, in order of preference."""
-    peers: list[SpeaksRedis] = []
+    peers: list[System] = []
     for found in filter(None, map(redis_server.find, redis_server.KINDS)):
-        peer = Redis(parent, str(found))
+        peer = Redis(parent, name=str(found))
         peer.program = (found.path, *Redis.program[1:])
         peers.append(peer)
     return [*peers, Kvrocks(parent)] if shutil.which("kvrocks") else peers
 
 
-def single_node(parent: Path, engine: str, before: Path | None = None, flags: Sequence[str] = ()) -> Redraft:
-    system = Redraft(parent, flags=("--engine", engine, *flags), before=before)
-    system.name, system.nodes = f"{engine}, before" if before else engine, 1
-    return system
+def single_node(parent: Path, engine: str) -> System:
+    return OneGroup(parent, "--engine", engine, name=engine, size=1)
 
 
 def costs_table(costs: list[Cost], names: list[str]) -> Table:
@@ -203,7 +197,7 @@ def costs_table(costs: list[Cost], names: list[str]) -> Table:
             for name, us in cost.ours_us.items()
         }
         peer = f"{cost.peer_us:.1f} {cost.peer}" if cost.peer else "-"
-        table.add_row(escape(cost.row), *(cells.get(name, "-") for name in names), peer)
+        table.add_row(escape(cost.row), *(cells[name] for name in names), peer)
     return table
 
 
@@ -227,27 +221,19 @@ def summary_table(costs: list[Cost], names: list[str]) -> Table:
 @click.option("--only", default="", help="Measure only the rows that match this regular expression.")
 @click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="The fastest counts.")
 @click.option("--pipeline", type=click.IntRange(1, CALLS), default=CALLS, help="Calls sent together.")
-@before_option
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
+@json_option
+@dir_option
 def main(
-    engines: list[str],
-    only: str,
-    rounds: int,
-    pipeline: int,
-    before: Path | None,
-    json_path: Path | None,
-    parent: Path | None,
+    engines: list[str], only: str, rounds: int, pipeline: int, json_path: Path | None, parent: Path
 ) -> None:
     """Measure the CPU time of every data command beside Redis; loads only 127.0.0.1."""
     if not (rows := [row for row in ROWS if re.search(only, str(row))]):
         raise click.UsageError(f"No row matches {only}.")
-    console, parent = machine.console(), parent or Path(tempfile.gettempdir())
+    console = machine.console()
     facts = machine.facts(parent)
     machine.show(console, facts)
     with ExitStack() as stack:
-        checkouts = (before, None) if before else (None,)
-        ours = [Server(single_node(parent, engine, each), stack) for engine in engines for each in checkouts]
+        ours = [Server(single_node(parent, engine), stack) for engine in engines]
         peers = [Server(each, stack) for each in installed_peers(parent)]
         costs = [
             cost_of(row, ours, peers, rounds, pipeline)

@@ -13,11 +13,9 @@ from __future__ import annotations
 import random
 import shlex
 import statistics
-import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -26,16 +24,12 @@ import click
 import redis
 
 from benchmarks import machine
-from benchmarks.cgroups import CpuQuotas
-from benchmarks.fill import fill_at_once
 from benchmarks.load import GRACE_S, LoadError, Route, divided_load
-from benchmarks.paired import LOOPBACK, Contender, Valkey
+from benchmarks.options import dir_option, json_option
 from benchmarks.results import write_json
-from benchmarks.slow_machines import SlowCluster
+from benchmarks.systems import Redraft, System, Valkey
 from benchmarks.workloads import RATE_LIMITER
-from tests.support import resources
 from tests.support.cluster.harness import connect
-from tests.support.cluster.wait import wait_until
 
 RATIO_MIN: Final = 0.03
 WAIT_S_MAX: Final = 1.0
@@ -45,9 +39,6 @@ COMMANDS_MAX, BYTES_MAX = 20_000, 16 << 20
 """What all clients of a case may have in flight together."""
 BESIDE_CLIENTS: Final = 5
 BYSTANDER_PAUSE_S: Final = 0.05
-FILL_VALUE_BYTES: Final = 20_000
-AFTER_FILL_S: Final = 60.0
-"""The time that the controller and the compactions get after a fill."""
 ANY, SAME, DATA = "__rand_int__", "__rand_1st__", "__data__"
 RELEASE_LOCK: Final = (
     "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) end return 0"
@@ -89,8 +80,8 @@ KINDS: Final = {
     "transfer script": f'EVAL "{TRANSFER}" 2 u:{ANY} u:{ANY}',
 }
 """The commands that a client sends together.  A change to this table changes what every seed draws."""
-LAYOUTS: Final = {"new": (3, ""), "full": (3, "--engine rocksdb"), "spread": (5, "")}
-"""The number of nodes, and their flags."""
+LAYOUTS: Final = {"new": 3, "spread": 5}
+"""The number of nodes."""
 
 
 @dataclass(frozen=True)
@@ -155,33 +146,10 @@ def measure(case: Case, routes: Sequence[Route], seconds: int) -> dict[str, Any]
             return {"rps": 0.0, "wait_s": longest_s, "error": str(error).strip()[-100:]}
 
 
-@contextmanager
-def cluster_of(
-    layout: str, flags: str, megabytes: int, checkout: Path | None, parent: Path
-) -> Iterator[SlowCluster]:
-    """Start a cluster whose nodes have no CPU quota, and spread or fill it."""
-    nodes, own_flags = LAYOUTS[layout]
-    words = shlex.split(f"{own_flags} {flags}")
-    with SlowCluster(parent, CpuQuotas(0, parent), nodes, 1, checkout, *words) as cluster:
-        if layout == "spread":
-            cluster.spread()
-        if layout == "full":
-            fill_at_once([cluster.port()], megabytes * 1_000_000 // FILL_VALUE_BYTES, FILL_VALUE_BYTES)
-            time.sleep(AFTER_FILL_S)
-        click.echo(f"{layout}: {nodes} nodes, groups with more than one slot: {len(cluster.leaders())}")
-        yield cluster
-
-
-def recover(system: Contender, *, keeps_data: bool = False) -> None:
-    """Wait until a system takes a write to many slots, or has deleted all keys."""
-    words = ["MSET", *range(200)] if keeps_data else ["FLUSHALL"]
+def empty(system: System) -> None:
+    """Delete all keys, as soon as a system has recovered from a load."""
     with system.client() as client:
-        wait_until(
-            lambda: client.execute_command(*words),
-            timeout_s=2 * GRACE_S,
-            what=f"{system.name} recovers",
-            expected=(redis.RedisError,),
-        )
+        system.wait_until(client.flushall, f"{system.name} recovers", redis.RedisError)
 
 
 def seeds_in(text: str) -> list[int]:
@@ -194,52 +162,43 @@ def seeds_in(text: str) -> list[int]:
 @click.option("--seeds", type=seeds_in, default="1-40", show_default=True, metavar="FROM-TO,...")
 @click.option("--seconds", default=2, show_default=True, help="The length of each measurement.")
 @click.option("--layout", "layouts", type=click.Choice(list(LAYOUTS)), multiple=True, help="Default: all.")
-@click.option("--megabytes", default=4000, show_default=True, help="Of other data in the full cluster.")
 @click.option("--shape", "changes", multiple=True, metavar="NAME=VALUE", help="Replace what was drawn.")
-@click.option("--flags", default="", help="For every node, such as '--groups 12'.")
-@click.option("--checkout", type=Path, help="Run the server of another checkout, built in place.")
-@click.option("--json", "json_path", type=Path, help="Write everything measured there.")
-@click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="For the data.")
+@json_option
+@dir_option
 def main(
     *,
     seeds: list[int],
     seconds: int,
     layouts: tuple[str, ...],
-    megabytes: int,
     changes: tuple[str, ...],
-    flags: str,
-    checkout: Path | None,
     json_path: Path | None,
     parent: Path,
 ) -> None:
-    """Run each seed's load on a new, a full and a spread cluster, and print its ratio to Valkey."""
+    """Run each seed's load on a new and a spread cluster, and print its ratio to Valkey."""
     pairs = (change.partition("=") for change in changes)
     shape = {name: int(value) if value.isdigit() else value for name, _, value in pairs}
     cases = {seed: replace(draw(seed), **shape) for seed in seeds}
     machine.show(machine.console(), facts := machine.facts(parent))
-    resources.raise_open_files()
-    parameters = {"seconds": seconds, "megabytes": megabytes, "flags": flags, "checkout": str(checkout or "")}
     rows: list[dict[str, Any]] = []
     valkey_rps = {}
-    with Valkey(parent, LOOPBACK) as peer:
+    with Valkey(parent) as peer:
         for seed, case in cases.items():
             valkey_rps[seed] = rate_of(case, peer.routes(), seconds)
-            recover(peer)
+            empty(peer)
     for layout in layouts or LAYOUTS:
-        with cluster_of(layout, flags, megabytes, checkout, parent) as cluster:
+        with Redraft(parent, size=LAYOUTS[layout]) as cluster:
+            if layout == "spread":
+                cluster.administer("slots", "spread")
+            click.echo(f"{layout}: groups with more than one slot: {len(cluster.leaders())}")
             for seed, case in cases.items():
-                row = {
-                    "layout": layout,
-                    "seed": seed,
-                    **asdict(case),
-                    **measure(case, cluster.entrances, seconds),
-                }
-                recover(cluster, keeps_data=layout == "full")
+                row = {"layout": layout, "seed": seed, **asdict(case)}
+                row |= measure(case, cluster.entrances(), seconds)
+                empty(cluster)
                 row["valkey_rps"] = valkey_rps[seed]
                 row["ratio"] = max(row["rps"] / row["valkey_rps"], FAILED_RATIO)
                 row["is_cliff"] = row["ratio"] < RATIO_MIN or row["wait_s"] > WAIT_S_MAX
                 rows.append(row)
-                write_json(json_path, {"machine": facts, "parameters": parameters, "results": rows})
+                write_json(json_path, {"machine": facts, "parameters": {"seconds": seconds}, "results": rows})
                 figures = "{rps:7.0f}/s {valkey_rps:7.0f}/s {ratio:6.3f} {wait_s:5.1f} s".format_map(row)
                 click.echo(f"{seed:5} {figures} {'cliff' * row['is_cliff']:5} {case} {row['error']}".rstrip())
         own = rows[-len(cases) :]

@@ -29,11 +29,10 @@ from benchmarks import machine, paced
 from benchmarks.backup_sources import FILES, FORMATS, KVROCKS, KvrocksSource, RedraftSource, Source
 from benchmarks.backups import BUCKET, FOLDER, WARM_UP_BYTES
 from benchmarks.fill import key
-from benchmarks.large_data import expect, wait_until_idle
-from benchmarks.load import HOST
+from benchmarks.load import HOST, expect
+from benchmarks.options import dir_option, json_option
 from benchmarks.results import write_json
 from redraft.storage.archive.locations import location_of
-from redraft.topology.slots import SLOTS
 from tests.support.cluster.harness import ROOT
 from tests.support.cluster.processes import STOP_S
 from tests.support.cluster.wait import DeadlineError
@@ -125,12 +124,12 @@ class Run:
         began = time.monotonic()
         with (
             tempfile.TemporaryDirectory(dir=self._scratch) as directory,
-            source.serve(Path(directory), backup) as (process, port),
+            source.serve(Path(directory), backup) as copy,
         ):
             machine.sync_files(Path(directory))
             seconds = time.monotonic() - began
-            source.check_copy(port)
-            return {"s": seconds, "peak MB": machine.peak_resident_bytes(process.pid) / 1e6}
+            source.check_copy(copy)
+            return {"s": seconds, "peak MB": copy.peak_resident_bytes() / 1e6}
 
     def _latency(self, source: Source, format_: str | None = None, parent: str = "") -> dict[str, float]:
         """Load the server for one window, during a backup in this format if one is given."""
@@ -157,7 +156,7 @@ class Run:
         """Wait for compactions, and empty the page cache."""
         source.restart_if_dead()
         try:
-            wait_until_idle(source.process, self._plan.settle)
+            source.system.wait_until_idle(self._plan.settle)
         except DeadlineError:
             click.echo(f"The server is still busy after {self._plan.settle:g} s.")
         for directory in (source.directory, self._scratch):
@@ -222,11 +221,11 @@ def clients(source: Source, rate: float) -> Iterator[dict[str, subprocess.Popen[
     shares = {"GET": (source.keys - first, [f"--first={first}", "--reads=1"]), "SET": (first, [])}
     with ExitStack() as stack:
         for name, (keys, flags) in shares.items():
-            load = paced.start_writer(f"0-{SLOTS - 1}", rate / 2, keys, source.size, *flags)
+            load = paced.start_writer(rate / 2, keys, source.size, *flags)
             loads[name] = stack.enter_context(load)
             stack.callback(load.kill)
         for load in loads.values():
-            paced.aim(load, [f"{HOST}:{source.port}"])
+            paced.aim(load, [f"{HOST}:{source.system.port}"])
         time.sleep(WARM_UP_S)
         yield loads
 
@@ -254,11 +253,11 @@ def choices(flag: str, name: str, values: tuple[str, ...]) -> Any:
 @click.option("--seconds", default=20.0, help="The longest window for a latency.")
 @click.option("--settle", default=60.0, help="The longest wait for compactions, in seconds.")
 @click.option("--keep", is_flag=True, help="Leave the loaded servers' data for a later run.")
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
-def main(json_path: Path | None, parent: Path | None, **options: Any) -> None:
+@json_option
+@dir_option
+def main(json_path: Path | None, parent: Path, **options: Any) -> None:
     """Measure backups of keys and of files; this needs three times the data in free disk space."""
-    plan, parent = Plan(**options), (parent or Path(tempfile.gettempdir())).resolve()
+    plan, parent = Plan(**options), parent.resolve()
     needed = ["weed"] * (BUCKET in plan.destinations) + ["kvrocks", "rclone"] * (KVROCKS in plan.formats)
     if missing := [each for each in needed if not shutil.which(each)]:
         raise click.ClickException(f"These programs are not on the PATH: {', '.join(missing)}.")

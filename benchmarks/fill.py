@@ -10,6 +10,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
+from typing import Any
 
 from benchmarks.load import HOST, LoadError
 from redraft.accel.scan import key_slot
@@ -100,7 +101,7 @@ def fill_etcd(port: int, count: int, size: int) -> None:
     connection.close()
 
 
-def ask_etcd(connection: http.client.HTTPConnection, path: str, body: object) -> dict[str, object]:
+def ask_etcd(connection: http.client.HTTPConnection, path: str, body: object) -> dict[str, Any]:
     """One request to etcd's JSON gateway."""
     connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
     answer = connection.getresponse()

@@ -16,12 +16,9 @@ from typing import Final
 
 import click
 
-from benchmarks.cgroups import CpuQuotas
 from benchmarks.load import HOST
-from benchmarks.slow_machines import SlowCluster
+from benchmarks.systems import Redraft
 from redraft.base.resp import encode_request
-from tests.support import resources
-from tests.support.cluster.harness import connect
 
 TIMEOUT_S: Final = 2
 QUEUES: Final = [f"queue:{number}" for number in range(5)]
@@ -74,17 +71,14 @@ class Workers:
 @click.option("--command", type=click.Choice(list(COMMANDS)), default="brpop")
 @click.option("--jobs", "rate", type=click.IntRange(1), default=2, help="Per second.")
 @click.option("--seconds", default=10)
-@click.option("--checkout", type=Path, help="Run the server of another checkout, built in place.")
-def main(*, nodes: int, count: int, command: str, rate: int, seconds: int, checkout: Path | None) -> None:
+def main(*, nodes: int, count: int, command: str, rate: int, seconds: int) -> None:
     """Run workers that wait two seconds on five untagged queues.  Fail on an error or a missing job."""
-    resources.raise_open_files()
     wait, push = COMMANDS[command]
     with ExitStack() as stack:
-        quotas = stack.enter_context(CpuQuotas(0, None))
-        cluster = stack.enter_context(SlowCluster(Path(tempfile.gettempdir()), quotas, nodes, 1, checkout))
-        cluster.spread()
-        ports, workers = [each.port for each in cluster.entrances], Workers(wait)
-        with connect(ports[0]) as client:
+        cluster = stack.enter_context(Redraft(Path(tempfile.gettempdir()), size=nodes))
+        cluster.administer("slots", "spread")
+        ports, workers = [each.port for each in cluster.nodes], Workers(wait)
+        with cluster.client() as client:
             for queue in QUEUES if command == "xreadgroup" else ():
                 client.xgroup_create(queue, "g", mkstream=True)
         producer, began_s = stack.enter_context(socket.create_connection((HOST, ports[0]))), time.monotonic()
@@ -92,12 +86,12 @@ def main(*, nodes: int, count: int, command: str, rate: int, seconds: int, check
             workers.add(stack.enter_context(socket.create_connection((HOST, ports[number % nodes]))))
             workers.run_until(began_s + TIMEOUT_S * number / count)
         workers.run_until(time.monotonic() + TIMEOUT_S)
-        workers.nulls, cpu_s, began_s = 0, sum(cluster.cpu_s()), time.monotonic()
+        workers.nulls, cpu_s, began_s = 0, cluster.cpu_s(), time.monotonic()
         for number in range(1, rate * seconds + 1):
             _send(producer, push)
             workers.run_until(began_s + number / rate)
         workers.run_until(time.monotonic() + TIMEOUT_S)
-        cpu_s = sum(cluster.cpu_s()) - cpu_s
+        cpu_s = cluster.cpu_s() - cpu_s
     click.echo(f"{workers.nulls} timeouts, at {1000 * cpu_s / max(workers.nulls, 1):.2f} ms of CPU time each")
     if delays_ms := [1000 * each for each in workers.delays_s]:
         click.echo(f"{len(delays_ms)} jobs, after {median(delays_ms):.0f} ms (at most {max(delays_ms):.0f})")

@@ -13,7 +13,6 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -23,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 import redis
@@ -30,16 +30,12 @@ from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.cgroups import MemoryLimits
-from benchmarks.compare import numbers
 from benchmarks.dataset import SORTED_SET, STREAM, TIMEOUT_S, Dataset, send_all
-from benchmarks.load import HOST, LoadError
+from benchmarks.load import HOST, expect
+from benchmarks.options import json_option, numbers
 from benchmarks.results import write_json
-from benchmarks.systems import Kvrocks
-from tests.support import resources
-from tests.support.cluster.harness import ROOT, connect
-from tests.support.cluster.machines import Machine
-from tests.support.cluster.ports import free_client_port
-from tests.support.cluster.processes import Process
+from benchmarks.systems import LATE_S, Kvrocks, Redraft, System
+from tests.support.cluster.harness import ROOT
 from tests.support.cluster.wait import wait_until
 
 SAMPLED_KEYS = 300_000
@@ -49,9 +45,6 @@ RELOADED_KEYS = 100_000
 PIPELINE = 32
 PAGE = 1000
 PROBE_S = 0.05
-LATE_S = 3600.0
-IDLE_CORES = 0.1
-"""A server that uses less than this has finished its compactions."""
 
 
 class Rows(UserDict[str, dict[str, float]]):
@@ -66,38 +59,20 @@ class Rows(UserDict[str, dict[str, float]]):
         self._path.write_text(json.dumps(self.data))
 
 
-def cpu_s(process: Process) -> float:
-    return resources.usage(process.pid).cpu_s
-
-
-def wait_until_idle(process: Process, timeout_s: float = LATE_S) -> None:
-    used = [float("-inf")]
-
-    def is_idle() -> bool:
-        used.append(cpu_s(process))
-        return used[-1] - used[-2] < IDLE_CORES
-
-    wait_until(is_idle, timeout_s=timeout_s, what=f"{process.name} is idle", poll_s=1.0)
-
-
-def expect(what: str, found: object, expected: object) -> None:
-    if found != expected:
-        raise LoadError(f"{what}: found {found}, but expected {expected}.")
-
-
 class Server:
     """The steps that are the same for both systems.  Each adds a row to `rows`."""
 
-    def __init__(self, process: Process, port: int, directory: Path, data: Dataset, rows: Rows) -> None:
-        self._process, self._port, self._directory = process, port, directory
+    def __init__(self, system: System, data: Dataset, rows: Rows) -> None:
+        self._system, self._port, self._directory = system, system.port, system.nodes[0].directory
+        self._process = system.nodes[0].process
         self._data, self._rows = data, rows
-        self.client = partial(connect, port, timeout_s=TIMEOUT_S, protocol=2)
+        self.client = partial(system.client, timeout_s=TIMEOUT_S, protocol=2)
 
     @contextmanager
     def step(self, name: str, keys: int, *, is_probed: bool = True) -> Iterator[None]:
         """Measure a block.  Its CPU time includes the compactions that follow, but its duration doesn't."""
         process, ended = self._process, threading.Event()
-        began, used_s = time.monotonic(), cpu_s(process) if process.running else 0
+        began, used_s = time.monotonic(), machine.cpu_s(process.pid) if process.running else 0
         with ThreadPoolExecutor(1) as pool:
             probe = pool.submit(self._longest_wait_s, ended) if is_probed else None
             try:
@@ -105,11 +80,11 @@ class Server:
             finally:
                 ended.set()
         took_s = time.monotonic() - began
-        wait_until_idle(process)
+        self._system.wait_until_idle()
         row = {
             "s": took_s,
             "keys/s": keys / took_s,
-            "CPU us/key": (cpu_s(process) - used_s) / keys * 1e6,
+            "CPU us/key": (machine.cpu_s(process.pid) - used_s) / keys * 1e6,
             "peak MB": machine.peak_resident_bytes(process.pid) / 1e6,
             "disk GB": machine.disk_bytes(self._directory) / 1e9,
         }
@@ -199,53 +174,38 @@ class Server:
         with self.step("new replica", self._data.keys, is_probed=False):
             wait_until(has_all, timeout_s=LATE_S, what="a copy", poll_s=0.2, expected=(redis.RedisError,))
 
-    def back_up(self, launcher: list[str], backup: Path) -> None:
+    def back_up(self, command: list[str]) -> None:
         """Take a backup.  There is no other client, for whom it would slow down."""
-        command = [*launcher, sys.executable, "-m", "redraft", "backup", str(backup)]
         with self.step("backup", self._data.keys, is_probed=False):
-            subprocess.run([*command, f"--at={HOST}:{self._port}"], cwd=ROOT, check=True)
+            subprocess.run(command, cwd=ROOT, check=True)
 
 
-@contextmanager
-def running(directory: Path, number: int, limits: MemoryLimits, *flags: str) -> Iterator[Machine]:
-    """Run a node.  It keeps its data, and the port that it had in an earlier run."""
-    if not (port := directory / f"port-{number}").exists():
-        port.write_text(str(free_client_port(1)))
+def kept_node(directory: Path, *flags: str, **options: Any) -> Redraft:
+    """Return a `rocksdb` node that keeps its data for a later run."""
     flags += ("--engine", "rocksdb")
-    with Machine(directory, int(port.read_text()), *flags, number=number, launcher=limits.launcher()) as node:
-        yield node
-        node.process.check()
+    return Redraft(directory, *flags, size=1, keeps_data=True, timeout_s=LATE_S, **options)
 
 
-def start(node: Machine) -> int:
-    """Start a node, and return the number of keys once it serves all of them."""
-
-    def count() -> list[int]:
-        node.process.check()
-        with node.client() as client:
-            return [client.dbsize()]
-
-    node.start(None)
-    return wait_until(count, timeout_s=LATE_S, what="a start", poll_s=0.1, expected=(redis.RedisError,))[0]
+def start(node: Redraft, keys: int) -> None:
+    """Start a node, which must have so many keys."""
+    node.start()
+    expect("The keys after the start", node.ask(node.nodes[0], "DBSIZE"), keys)
 
 
 def measure_loaded(directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows, *, copies: bool) -> None:
-    with running(directory, 0, limits) as node:
-        server = Server(node.process, node.node.port, node.directory, data, rows)
-        start(node)
+    with kept_node(directory / "loaded", limits=limits, spare=1) as node:
+        server = Server(node, data, rows)
         if "load" not in rows:
             server.load()
         if "cold reads" not in rows:
-            server.use(lambda: expect("The keys after the restart", start(node), data.all_keys))
+            server.use(partial(start, node, data.all_keys))
         if "scan" not in rows:
             server.scan()
-        server.back_up(limits.launcher(), directory / "backup")
+        server.back_up([*limits.launcher(), *node.tool("backup", str(directory / "backup"))])
         if copies:
-            with running(directory, 1, limits, "--join", f"{HOST}:{node.node.port}") as new:
-                start(new)
-                server.copy(lambda: sum(each.keys for each in new.report().groups) >= data.all_keys)
-            shutil.rmtree(new.directory)
-    shutil.rmtree(node.directory)
+            new = node.join(1)
+            node.wait_until_all_serve()
+            server.copy(lambda: sum(each.keys for each in node.report(new).groups) >= data.all_keys)
 
 
 def measure_redraft(
@@ -254,32 +214,35 @@ def measure_redraft(
     """Take the steps that `rows` lacks."""
     if "backup" not in rows:
         measure_loaded(directory, data, limits, rows, copies=copies)
-    with running(directory, 2, limits, "--restore-from", str(directory / "backup")) as node:
-        server = Server(node.process, node.node.port, node.directory, data, rows)
+    shutil.rmtree(directory / "loaded", ignore_errors=True)
+    backup, restored = directory / "backup", directory / "restored"
+    if "restore" not in rows:
+        shutil.rmtree(restored, ignore_errors=True)
+    with kept_node(restored, "--restore-from", str(backup), limits=limits).stopped() as node:
+        server = Server(node, data, rows)
         if "restore" in rows:
-            start(node)
+            node.start()
         else:
-            shutil.rmtree(node.directory, ignore_errors=True)
-            machine.drop_page_cache(directory / "backup")
+            machine.drop_page_cache(backup)
             with server.step("restore", data.keys, is_probed=False):
-                expect("The restored keys", start(node), data.all_keys)
+                start(node, data.all_keys)
         is_resumed = "compare every item" in rows
         if not is_resumed:
             server.compare()
         server.delete_half(is_counted=True, is_resumed=is_resumed)
-    shutil.rmtree(node.directory)
-    shutil.rmtree(directory / "backup")
+    shutil.rmtree(restored)
+    shutil.rmtree(backup)
 
 
 def measure_kvrocks(directory: Path, data: Dataset, limits: MemoryLimits, rows: Rows) -> None:
     flags = ("--rocksdb.block_cache_size", str(limits.limit_bytes // 5_000_000 or 4096))
-    with Kvrocks(directory, flags, limits.launcher()) as old:
-        server = Server(old.processes[0], old.port(0), old.directory, data, rows)
+    with Kvrocks(directory, *flags, limits=limits) as old:
+        server = Server(old, data, rows)
         server.load()
-        server.use(old.again)
+        server.use(old.start)
         server.scan()
-        with Kvrocks(directory, flags, limits.launcher()) as new, connect(new.port(0)) as replica:
-            replica.execute_command("SLAVEOF", HOST, old.port(0))
+        with Kvrocks(directory, *flags, limits=limits) as new, new.client() as replica:
+            replica.execute_command("SLAVEOF", HOST, old.port)
             server.copy(lambda: replica.xlen(STREAM) == len(data.members))
         server.delete_half(is_counted=False)
 
@@ -303,7 +266,7 @@ def table_of(title: str, rows: Rows) -> Table:
     "--small", default=10_000_000, show_default=True, help="More keys get no replica and no Kvrocks."
 )
 @click.option("--kvrocks/--no-kvrocks", default=True, show_default=True)
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
+@json_option
 @click.option(
     "--dir", "parent", type=click.Path(path_type=Path), help="For the data, of a run that can resume."
 )

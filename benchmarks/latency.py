@@ -17,20 +17,11 @@ from rich.table import Table
 
 from benchmarks import machine, paced
 from benchmarks.fill import fill_redis
-from benchmarks.load import HOST, LoadError, Rate
-from benchmarks.paired import (
-    PEER,
-    Contender,
-    DefaultCluster,
-    Plan,
-    chosen,
-    plan_options,
-    run_rounds,
-    side_by_side,
-)
+from benchmarks.load import LoadError, Rate
+from benchmarks.paired import Plan, chosen, plan_options, run_rounds, side_by_side
 from benchmarks.results import Results, write_json
+from benchmarks.systems import PEER, System
 from benchmarks.workloads import KEYS, VALUE_BYTES
-from redraft.topology.slots import SLOTS
 
 
 @dataclass(frozen=True)
@@ -46,12 +37,9 @@ COMMANDS: Final = (Command("GET", 1), Command("SET", 0))
 """GET comes first, because it expects the values of the fill."""
 
 
-def measure(system: Contender, command: Command, rate: float, seconds: int) -> Rate:
-    ports = [system.port(0)]
-    if isinstance(system, DefaultCluster):
-        ports = [each.node.port for each in system.machines]
-    with paced.start_writer(f"0-{SLOTS - 1}", rate, KEYS, VALUE_BYTES, f"--reads={command.reads}") as load:
-        paced.aim(load, [f"{HOST}:{port}" for port in ports])
+def measure(system: System, command: Command, rate: float, seconds: int) -> Rate:
+    with paced.start_writer(rate, KEYS, VALUE_BYTES, f"--reads={command.reads}") as load:
+        paced.aim(load, [f"{each.host}:{each.port}" for each in system.entrances()])
         time.sleep(seconds)
         seen = json.loads(paced.tell(load, ""))
     if seen["errors"] or seen["wrong"]:
@@ -72,7 +60,7 @@ def main(rate: float, **options: Any) -> None:
     commands = chosen(plan, COMMANDS)
     with side_by_side(plan) as systems:
         for system in systems:
-            fill_redis(system.port(0), KEYS, VALUE_BYTES, is_random=True)
+            fill_redis(system.port, KEYS, VALUE_BYTES, is_random=True)
         for command in commands:
             loads = {system.name: partial(measure, system, command, rate) for system in systems}
             run_rounds(plan, results, command, loads)

@@ -1,13 +1,11 @@
-"""One measurement: redis-benchmark, valkey-benchmark or wrk against our own servers, always bounded.
+"""One measurement: valkey-benchmark or wrk against our own servers, always bounded.
 
-All are single-threaded here, count only whole answers, and a run in which anything was answered
+Both are single-threaded here, count only whole answers, and a run in which anything was answered
 with an error is no measurement: it raises.
 """
 
 from __future__ import annotations
 
-import csv
-import io
 import json
 import subprocess
 from collections.abc import Sequence
@@ -16,16 +14,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 HOST = "127.0.0.1"
-# The first, short run of a case, which finds how many requests take the time wanted.
-PILOT_PER_SLOT = 40
-PILOT_CONNECTIONS_MAX = 50
-PILOT_MIN = 200
-PILOT_MAX = 20_000
-REQUESTS_MAX = 5_000_000
-WRITTEN_BYTES_MAX = (
-    96 << 20
-)  # of values by one run: a log that is not compacted keeps all of them, three times
-ETCD_CONNECTIONS_MAX = 1_000
 GRACE_S = 60.0
 ETCD_SCRIPT = Path(__file__).with_name("etcd.lua")
 
@@ -34,19 +22,9 @@ class LoadError(Exception):
     """The load generator failed, or met an error reply; says which and what it printed."""
 
 
-@dataclass(frozen=True)
-class Case:
-    """SET or GET, of values of `size` bytes, by so many connections with `pipeline` in flight each."""
-
-    command: str
-    connections: int
-    pipeline: int
-    size: int
-
-    def __str__(self) -> str:
-        pipelines = f", pipelines of {self.pipeline}" if self.pipeline > 1 else ""
-        clients = f"{self.connections:,} clients" if self.connections > 1 else "one client"
-        return f"{self.command.upper()} of {self.size:,} B, {clients}{pipelines}"
+def expect(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        raise LoadError(f"{what}: found {found}, but expected {expected}.")
 
 
 @dataclass(frozen=True)
@@ -57,8 +35,6 @@ class Rate:
     p50_ms: float
     p99_ms: float
     requests: int
-    cpu_us: float = 0.0
-    """Of all server processes for one request; 0: not measured."""
 
 
 @dataclass(frozen=True)
@@ -68,48 +44,6 @@ class Route:
     port: int
     host: str = HOST
     launcher: tuple[str, ...] = ()
-
-
-def keyspace(size: int) -> int:
-    """How many keys are loaded and asked for, by value size: as many as memory on three nodes allows."""
-    return 100_000 if size <= 1_024 else 10_000
-
-
-def redis_requests(case: Case, rps: float, seconds: float) -> int:
-    """How many requests take about `seconds` at `rps`, within the limits of time and disk."""
-    most = min(REQUESTS_MAX, WRITTEN_BYTES_MAX // case.size if case.command == "set" else REQUESTS_MAX)
-    least = 4 * case.connections * case.pipeline
-    return max(least, min(most, int(rps * seconds)))
-
-
-def pilot_requests(case: Case) -> int:
-    """How many requests a first, short run makes, which only finds the rate."""
-    return max(
-        PILOT_MIN,
-        min(PILOT_MAX, PILOT_PER_SLOT * case.pipeline * min(case.connections, PILOT_CONNECTIONS_MAX)),
-    )
-
-
-def redis_load(port: int, case: Case, requests: int) -> Rate:
-    """Run redis-benchmark once."""
-    arguments = {
-        "-h": HOST,
-        "-p": port,
-        "-t": case.command,
-        "-c": case.connections,
-        "-P": case.pipeline,
-        "-d": case.size,
-        "-r": keyspace(case.size),
-        "-n": requests,
-    }
-    flat = [str(part) for pair in arguments.items() for part in pair]
-    said = _run(["redis-benchmark", *flat, "--csv"], GRACE_S)
-    for row in csv.DictReader(io.StringIO(said)):
-        if row["test"].lower().startswith(case.command):
-            return Rate(
-                float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), requests
-            )
-    raise LoadError(f"redis-benchmark said nothing of {case}: {said}")
 
 
 def timed_load(
@@ -162,17 +96,13 @@ def divided_load(
     )
 
 
-def etcd_load(port: int, case: Case, seconds: float) -> Rate:
-    """Run wrk with etcd.lua once: as many requests in flight as connections times pipeline, up to a limit."""
-    connections = min(ETCD_CONNECTIONS_MAX, case.connections * case.pipeline)
-    command = ["wrk", "-t1", f"-c{connections}", f"-d{max(1, round(seconds))}s", "--timeout", "20s"]
-    script = ["-s", str(ETCD_SCRIPT), f"http://{HOST}:{port}", "--"]
-    said = _run(
-        [*command, *script, case.command, str(case.size), str(keyspace(case.size))], seconds + GRACE_S
-    )
+def etcd_load(port: int, command: str, clients: int, keys: int, size: int, seconds: int) -> Rate:
+    """Run wrk with etcd.lua once.  `command` is `set` or `get`."""
+    wrk = ["wrk", "-t1", f"-c{clients}", f"-d{seconds}s", "--timeout", "20s", "-s", str(ETCD_SCRIPT)]
+    said = _run([*wrk, f"http://{HOST}:{port}", "--", command, str(size), str(keys)], seconds + GRACE_S)
     result = json.loads(said.splitlines()[-1])
     if result["errors"]:
-        raise LoadError(f"etcd answered {result['errors']} requests of {case} with errors")
+        raise LoadError(f"etcd answered {result['errors']} requests to {command} with errors")
     return Rate(result["rps"], result["p50_ms"], result["p99_ms"], result["requests"])
 
 

@@ -24,23 +24,15 @@ DISTURBED_LOAD = 0.3  # load average per core above which other programs spoil t
 WIDTH = 150
 
 
-def precise_cpu_s(pid: int) -> float:
+def cpu_s(pid: int) -> float:
     """Return the CPU time of a process and its threads by its clock, which is not rounded to ticks."""
     return time.clock_gettime(~pid << 3 | 2)  # the id that clock_getcpuclockid(3) returns on Linux
 
 
-def written_bytes(pid: int) -> int:
-    """Return how much a process has written to disk."""
-    return _number_in(Path(f"/proc/{pid}/io"), "write_bytes")
-
-
 def peak_resident_bytes(pid: int) -> int:
     """Return the most memory that a process has had."""
-    return _number_in(Path(f"/proc/{pid}/status"), "VmHWM") * 1024
-
-
-def _number_in(path: Path, name: str) -> int:
-    return next(int(line.split()[1]) for line in path.read_text().splitlines() if line.startswith(f"{name}:"))
+    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) * 1024
 
 
 def stolen_s() -> float:

@@ -7,7 +7,7 @@ milliseconds, what errors came, when the failed requests were due, and which key
 that was acknowledged.  A SET that has failed may take effect at any time, so its value is right too.
 
 Each line of standard input lists the addresses to use from then on, and an empty line ends the load.  The
-line `pause` stops it until the next addresses.  The line `report` prints and forgets what it has seen so far.
+line `report` prints and forgets what it has seen so far.
 """
 
 from __future__ import annotations
@@ -30,8 +30,6 @@ import click
 import hiredis
 
 from benchmarks.fill import key, noise
-from redraft.accel.scan import key_slot
-from redraft.topology.slots import SLOTS, parse_ranges, slots_in
 from tests.support.cluster.harness import connect
 
 GRACE_S = 20.0
@@ -114,7 +112,6 @@ class Load:
         """Maps keys to the versions of their failed SETs."""
         self._addresses: list[tuple[str, int]] = []
         self._connections: dict[int, Connection] = {}
-        self._sending: asyncio.Task[None] | None = None
         self._next_versions = count(FIRST_VERSION)
         self.rows: list[tuple[float, float]] = []
         self.errors: Counter[str] = Counter()
@@ -147,18 +144,17 @@ class Load:
 
     async def run(self, connection_count: int, rate: float) -> None:
         """Send requests to the addresses that standard input names, until it names none."""
+        sending: asyncio.Task[None] | None = None
         while words := (await asyncio.to_thread(sys.stdin.readline)).split():
             if words == ["report"]:
                 await self._wait_for_replies()
                 click.echo(self.take_report())
-                continue
-            if words == ["pause"]:
-                self._pause()
             else:
                 await self._move(words, connection_count)
-                self._sending = self._sending or asyncio.create_task(self._send_forever(rate))
-            click.echo("ready")
-        self._pause()
+                sending = sending or asyncio.create_task(self._send_forever(rate))
+                click.echo("ready")
+        if sending is not None and not sending.cancel():
+            sending.result()
         for each in self._connections.values():
             await self._close_when_answered(each)
 
@@ -169,11 +165,6 @@ class Load:
         for each in seen.values():
             each.clear()
         return report
-
-    def _pause(self) -> None:
-        sending, self._sending = self._sending, None
-        if sending is not None and not sending.cancel():
-            sending.result()
 
     async def _wait_for_replies(self) -> None:
         """Wait for the requests that are due by now, so that a report lacks none of the slowest."""
@@ -238,16 +229,9 @@ class Load:
                     self._check(number, value)
 
 
-def numbers_of(slots: set[int], keys: int, first: int = 0) -> Sequence[int]:
-    """Return the numbers of so many keys of these slots, from `first` on."""
-    if len(slots) == SLOTS:
-        return range(first, first + keys)
-    return list(islice((number for number in count(first) if key_slot(key(number)) in slots), keys))
-
-
-def start_writer(slots: str, rate: float, keys: int, size: int, *more: str) -> subprocess.Popen[bytes]:
+def start_writer(rate: float, keys: int, size: int, *more: str) -> subprocess.Popen[bytes]:
     """Run this module, which waits for `aim`."""
-    flags = {"slots": slots, "rate": rate, "keys": keys, "size": size}
+    flags = {"rate": rate, "keys": keys, "size": size}
     words = [word for name, value in flags.items() for word in (f"--{name}", str(value))]
     command = [sys.executable, "-m", "benchmarks.paced", *words, *more]
     return subprocess.Popen(
@@ -284,7 +268,6 @@ def summary(times: list[float]) -> dict[str, float]:
 
 
 @click.command()
-@click.option("--slots", required=True, help="Slots of the keys.")
 @click.option("--keys", default=20_000)
 @click.option("--first", default=0, help="The lowest number of a key.")
 @click.option("--size", default=64)
@@ -292,12 +275,10 @@ def summary(times: list[float]) -> dict[str, float]:
 @click.option("--reads", default=0.0, help="The part of them that are GETs.")
 @click.option("--skewed", is_flag=True, help="Choose keys by Zipf's law, not uniformly.")
 @click.option("--connections", default=25)
-def main(
-    slots: str, keys: int, first: int, size: int, rate: float, reads: float, skewed: bool, connections: int
-) -> None:
+def main(keys: int, first: int, size: int, rate: float, reads: float, skewed: bool, connections: int) -> None:
     """Send requests, and say how it went."""
     gc.disable()  # its pauses are not the server's
-    load = Load(numbers_of(slots_in(parse_ranges(slots)), keys, first), size, reads, is_skewed=skewed)
+    load = Load(range(first, first + keys), size, reads, is_skewed=skewed)
     # With epoll, timers are rounded up to milliseconds, and that delay would count as latency.
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
         runner.run(load.run(connections, rate))

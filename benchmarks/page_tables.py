@@ -12,9 +12,10 @@ from statistics import geometric_mean, median
 from typing import Any, Final, NamedTuple
 
 from benchmarks.drawn import RATIO_MIN
-from benchmarks.paired import DEFAULT, LOCAL, PEER
+from benchmarks.paired import LOCAL
 from benchmarks.results import short_rate
-from benchmarks.uncached import ENGINES, KVROCKS
+from benchmarks.systems import DEFAULT, KVROCKS, PEER
+from benchmarks.uncached import ENGINES
 
 Document = dict[str, Any]
 Table = list[list[str]]

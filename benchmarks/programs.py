@@ -23,19 +23,10 @@ from typing import Any, Final
 import click
 
 from benchmarks.load import GRACE_S, LoadError, Rate, Route
-from benchmarks.paired import (
-    PEER,
-    Contender,
-    Plan,
-    chosen,
-    open_zones,
-    plan_options,
-    report,
-    run_rounds,
-    side_by_side,
-    zone_options,
-)
+from benchmarks.paired import Plan, chosen, plan_options, report, run_rounds, side_by_side
 from benchmarks.results import Results
+from benchmarks.systems import PEER, System
+from benchmarks.zones import open_zones, zone_options
 from tests.support.cluster.harness import ROOT
 from tests.support.cluster.processes import Process
 from tests.support.polling import readable
@@ -52,39 +43,23 @@ class Program:
     name: str
     producer: str
     worker: str
-    key: str = ""
-    """The key that all instances use most.  `benchmarks.placement` looks for its leader."""
-    can_wait: bool = False
-    """Whether the program can send WAIT on the connections that it writes to."""
 
     def __str__(self) -> str:
         return self.name
 
 
 PROGRAMS: Final = (
-    Program(
-        "BullMQ",
-        "node benchmarks/jobs/bullmq.js produce",
-        "node benchmarks/jobs/bullmq.js work",
-        "bull:jobs:wait",
-    ),
+    Program("BullMQ", "node benchmarks/jobs/bullmq.js produce", "node benchmarks/jobs/bullmq.js work"),
     Program(
         "Celery",
         "python -m benchmarks.jobs.with_celery",
         "python -m celery -A benchmarks.jobs.with_celery worker --pool solo --hostname worker{instance}",
-        "celery",
     ),
-    Program(
-        "RQ",
-        "python -m benchmarks.jobs.with_rq produce",
-        "python -m benchmarks.jobs.with_rq work",
-        "rq:queue:default",
-    ),
+    Program("RQ", "python -m benchmarks.jobs.with_rq produce", "python -m benchmarks.jobs.with_rq work"),
     Program(
         "Dramatiq",
         "python -m benchmarks.jobs.with_dramatiq",
         "python -m dramatiq benchmarks.jobs.with_dramatiq --processes 1",
-        "dramatiq:default",
     ),
     Program(
         "taskiq",
@@ -123,16 +98,13 @@ class Running:
             self._order(self._window)
             idle -= {worker for _, worker in self._collect(POLL_S)}
 
-    def count_jobs(self, seconds: float) -> tuple[list[int], list[int]]:
-        """Order jobs for so long.  Of those that ended, return how many each instance added and did."""
-        added, done = [0] * len(self._orders), [0] * len(self._done)
-        end_s = time.perf_counter() + seconds
+    def count_jobs(self, seconds: float) -> int:
+        """Order jobs for so long, and return how many have ended."""
+        count, end_s = 0, time.perf_counter() + seconds
         while (left_s := end_s - time.perf_counter()) > 0:
             self._order(self._window)
-            for producer, worker in self._collect(min(left_s, POLL_S)):
-                added[producer] += 1
-                done[worker] += 1
-        return added, done
+            count += len(self._collect(min(left_s, POLL_S)))
+        return count
 
     def drain(self) -> int:
         """Wait for the jobs that were ordered, and return their number."""
@@ -144,7 +116,7 @@ class Running:
     def measure(self, seconds: int) -> Rate:
         """Order jobs for so long, and wait for the last of them."""
         start = time.perf_counter()
-        finished = sum(self.count_jobs(seconds)[1]) + self.drain()
+        finished = self.count_jobs(seconds) + self.drain()
         return Rate(finished / (time.perf_counter() - start), 0.0, 0.0, finished)
 
     def _order(self, window: int) -> None:
@@ -184,13 +156,8 @@ class Running:
 
 
 @contextmanager
-def running(
-    program: Program, system: Contender, routes: Sequence[Route], queue: str = ""
-) -> Iterator[Running]:
-    """Start an instance of a program for each route, and let them do their first jobs.
-
-    BullMQ and Celery use a `queue` of that name instead of their usual one.
-    """
+def running(program: Program, system: System, routes: Sequence[Route]) -> Iterator[Running]:
+    """Start an instance of a program for each route, and let them do their first jobs."""
     processes, orders, done = [], [], []
     with ExitStack() as stack:
         for instance, route in enumerate(routes):
@@ -201,20 +168,15 @@ def running(
                 "REDIS_URL": f"redis://{route.host}:{route.port}",
                 "JOBS_INSTANCE": str(instance),
                 "JOBS_PIPES": str(directory),
-                "JOBS_QUEUE": queue,
-                "JOBS_AFTER_WRITES": system.after_writes,
                 "NODE_PATH": str(ROOT / "tests/programs/node/node_modules"),
             }
             for role, line in (("worker", program.worker), ("producer", program.producer)):
-                if words := line.format(instance=instance).split():
-                    command = [
-                        *route.launcher,
-                        *(sys.executable if word == "python" else word for word in words),
-                    ]
-                    name = f"{program}'s {role} {instance}"
-                    processes.append(Process(name, command, directory / role, environment))
-                    processes[-1].start()
-                    stack.callback(_kill_with_children, processes[-1])
+                words = line.format(instance=instance).split()
+                command = [*route.launcher, *(sys.executable if word == "python" else word for word in words)]
+                process = Process(f"{program}'s {role} {instance}", command, directory / role, environment)
+                process.start()
+                stack.callback(_kill_with_children, process)
+                processes.append(process)
         started = Running(processes, orders, done)
         started.warm_up()
         yield started

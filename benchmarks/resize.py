@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import shutil
 import statistics
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -30,19 +29,17 @@ from typing import Any
 import click
 from rich.table import Column, Table
 
-from benchmarks import drawn, machine
+from benchmarks import machine
 from benchmarks.cgroups import MemoryLimits
 from benchmarks.fill import fill_at_once, fill_redis
-from benchmarks.load import Route
+from benchmarks.options import dir_option, json_option
 from benchmarks.paced import start_writer
-from benchmarks.paired import open_zones, zone_options
-from benchmarks.resize_clients import Clients, drawn_rate
+from benchmarks.resize_clients import Clients
 from benchmarks.results import write_json
-from benchmarks.systems import settings_of_checkout
-from benchmarks.zoned_cluster import INSTALLED, NODES_MAX, ZONES, ZonedCluster, ask, wide_groups
+from benchmarks.zoned_cluster import INSTALLED, NODES_MAX, ZonedCluster, ask, wide_groups
+from benchmarks.zones import ZONES, open_zones, zone_options
 from redraft.storage.stores.registry import STORES
-from tests.support import resources
-from tests.support.cluster.harness import Node, connect
+from tests.support.cluster.harness import Node
 
 STEPS = ("wipe", "snapshot", "grow", "lose", "shrink")
 GRACE_S, SLOWEST_BYTES_PER_S = 300, 1_000_000
@@ -59,8 +56,6 @@ FILL_RATE = 50
 """The paced requests per second during the fill."""
 SHARE_MIN = 0.2
 """A node has its share once it stores this part of what the average node does."""
-DRAWN_S = 2
-MEASURED_DATABASE = 2
 BASELINE_TRIES = 5
 STOLEN_PERCENT_MAX = 3.0
 KILLED_SHARES = 0.25, 0.9
@@ -100,7 +95,6 @@ class Plan:
     rest_s: float
     kill_s: float
     burst_every_s: float
-    drawn_loads: int
     seed: int
 
     @property
@@ -119,8 +113,6 @@ class Drill:
         self._clients: Clients
         self._kills_leaders = False
         self.rows: list[dict[str, Any]] = []
-        self.rates: dict[str, list[float]] = {}
-        """The rates of the drawn loads, by the state of the cluster."""
 
     def run(self, upgraded: dict[str, str] | None) -> None:
         """Take the steps.  `upgraded` has the settings with which the nodes restart first, if they do."""
@@ -134,15 +126,13 @@ class Drill:
         ):
             self._step("after the fill", self._settle)
             self._baseline()
-            self._measure_drawn_loads("settled")
             if upgraded is not None:
                 self._step("upgrade", partial(self._upgrade, upgraded))
                 self._step("after the upgrade", self._settle)
-                self._measure_drawn_loads("upgraded")
             for name in plan.steps:
                 getattr(self, f"_{name}")()
         self._step("compare digests", partial(self._cluster.administer, "digest"), has_clients=False)
-        with connect(self._at.port, host=self._at.host) as client:
+        with self._cluster.client() as client:
             if missing := plan.keys + SPARE_KEYS - client.dbsize():
                 self._problems.append(f"{missing} keys are missing.")
         if plan.kill_s and not self._clients.kills:
@@ -150,7 +140,7 @@ class Drill:
 
     @contextmanager
     def _paced(self, rate: float, keys: int, flag: str) -> Iterator[None]:
-        with start_writer("0-16383", rate, keys, self._plan.size, "--reads=0.5", flag) as writer:
+        with start_writer(rate, keys, self._plan.size, "--reads=0.5", flag) as writer:
             try:
                 self._clients = Clients(writer, self._problems)
                 self._aim()
@@ -160,7 +150,7 @@ class Drill:
                 writer.kill()
 
     def _aim(self, without: Node | None = None) -> None:
-        self._clients.aim(routes_of(self._cluster, without))
+        self._clients.aim(self._cluster.entrances(without))
 
     # ---- the steps ----
 
@@ -184,16 +174,6 @@ class Drill:
                 break
         self._problems.append(f"The settled cluster is not calm: p99 is {row['p99_ms']:.0f} ms.")
 
-    def _measure_drawn_loads(self, state: str) -> None:
-        if self._plan.drawn_loads:
-            self._clients.aim([])
-            # Keys of earlier loads would be cold, which none are on the empty cluster.
-            database = MEASURED_DATABASE + len(self.rates)
-            self.rates[state] = drawn_rates(self._cluster, self._plan, database, self._problems)
-            self._publish(self)
-            self._aim()
-            self._wait_for_rest("the drawn loads")
-
     def _upgrade(self, settings: dict[str, str]) -> None:
         """Follow the manual, and end with the first node, which is most likely to lead."""
         cluster = self._cluster
@@ -203,7 +183,7 @@ class Drill:
             cluster.administer(*ping, "safe-to-stop", at=node.number)
             self._aim(without=node)
             cluster.stop(node, kill=False)
-            cluster.restart(node)
+            cluster.start(node)
             cluster.administer(*ping, "node", at=node.number)
             self._aim()
         cluster.administer("upgrade", "finish")
@@ -215,6 +195,7 @@ class Drill:
             self._aim(without=node)
             cluster.destroy(node)
             cluster.join(node.number)
+            cluster.wait_until_all_serve()
             self._aim()
 
         def is_refilled() -> bool:
@@ -243,7 +224,7 @@ class Drill:
 
         def catch_up() -> None:
             logged = len(node.process.log.read_text())
-            cluster.restart(node)
+            cluster.start(node)
             cluster.administer(
                 "ping", "--wait", f"{cluster.timeout_s:.0f}", "--check", "node", at=node.number
             )
@@ -257,7 +238,9 @@ class Drill:
 
     def _grow(self) -> None:
         def join() -> None:
-            self._cluster.join(*range(ZONES, NODES_MAX))
+            for number in range(ZONES, NODES_MAX):
+                self._cluster.join(number)
+            self._cluster.wait_until_all_serve()
             self._aim()
 
         def all_have_a_share() -> bool:
@@ -308,12 +291,12 @@ class Drill:
             (node for node in cluster.living if node is not spared and is_sending(cluster.status(node))), None
         )
         if victim is not None:
-            self._clients.aim_bursts(routes_of(cluster, without=victim))
+            self._clients.aim_bursts(cluster.entrances(without=victim))
             began = time.monotonic()
             cluster.stop(victim)
             self._aim()
             time.sleep(DOWN_S)
-            cluster.restart(victim)
+            cluster.start(victim)
             self._aim()
             kills.append((began, time.monotonic()))
 
@@ -342,7 +325,7 @@ class Drill:
             "stored_bytes": cluster.stored_bytes(),
             "disk_bytes": [machine.disk_bytes(node.directory) for node in cluster.living],
             "peak_disk_bytes": [peaks[number] for number in sorted(peaks)],
-            "peak_bytes": max(machine.peak_resident_bytes(node.process.pid) for node in cluster.living),
+            "peak_bytes": cluster.peak_resident_bytes(),
             "kills": len(clients.kills) - kills,
             **{name: count - before[name] for name, count in cluster.copies().items()},
             **(clients.latencies(began, ended) if has_clients else {}),
@@ -379,21 +362,9 @@ class Drill:
         return unfinished_at
 
 
-def routes_of(cluster: ZonedCluster, without: Node | None = None) -> list[Route]:
-    return [cluster.route(node) for node in cluster.living if node is not without]
-
-
 def has_elder(cluster: ZonedCluster, node: Node) -> bool:
     """Return whether an earlier node of the same zone is running."""
     return node.number >= ZONES and cluster.nodes[node.number - ZONES].living
-
-
-def drawn_rates(cluster: ZonedCluster, plan: Plan, database: int, problems: list[str]) -> list[float]:
-    rates = []
-    for seed in range(plan.seed, plan.seed + plan.drawn_loads):
-        rates.append(drawn_rate(seed, drawn.draw(seed), routes_of(cluster), DRAWN_S, database, problems))
-        cluster.wait_until_applied()  # A load leaves pipelines behind, which would slow the next ones down.
-    return rates
 
 
 def is_sending(status: Any) -> bool:
@@ -431,14 +402,10 @@ def steps_in(text: str) -> tuple[str, ...]:
     return tuple(name for name in STEPS if name in names)
 
 
-def settings_of(checkout: Path | None, *changes: str) -> dict[str, str]:
-    """Return the environment of nodes that run a checkout's code, with settings such as `engine=hash`."""
-    pairs = (change.partition("=") for change in ("controller=yes", *changes))
-    settings = {f"REDRAFT_{name.upper().replace('-', '_')}": value for name, _, value in pairs}
-    return settings | (settings_of_checkout(checkout) if checkout else {})
-
-
-BUILT = click.Path(exists=True, file_okay=False, path_type=Path)
+def settings_of(*changes: str) -> dict[str, str]:
+    """Return the environment for settings such as `engine=hash`."""
+    pairs = (change.partition("=") for change in changes)
+    return {f"REDRAFT_{name.upper().replace('-', '_')}": value for name, _, value in pairs}
 
 
 @click.command(context_settings={"show_default": True})
@@ -452,7 +419,6 @@ BUILT = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.option("--cgroup", type=Path, help="The parent of the nodes' cgroups.")
 @click.option("--rate", default=500.0, help="Paced requests in a second; half of them are SETs.")
 @click.option("--burst-every", "burst_every_s", default=15.0, help="Seconds between bursts; 0: none.")
-@click.option("--drawn", "drawn_loads", default=0, help="Compare so many drawn loads with an empty cluster.")
 @click.option("--seed", default=1, help="That of the first drawn load.")
 @click.option("--calm", "calm_s", default=30.0, help="Seconds of load before the first change.")
 @click.option("--calm-ms", default=50.0, help="The highest p99 of a settled cluster.")
@@ -465,13 +431,15 @@ BUILT = click.Path(exists=True, file_okay=False, path_type=Path)
     metavar="SECONDS",
     help="Kill a sending leader at most this often.",
 )
-@click.option("--checkout", type=BUILT, help="Run the server of another checkout, built in place.")
-@click.option("--upgrade-from", type=BUILT, help="Start with the server of this checkout, and upgrade.")
+@click.option(
+    "--upgrade-from",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Start with the server of this checkout, built in place, and upgrade.",
+)
 @click.option("--set", "changes", multiple=True, metavar="NAME=VALUE", help="A setting of the nodes.")
-@click.option("--set-old", "old_changes", multiple=True, metavar="NAME=VALUE", help="One until the upgrade.")
 @click.option("--logs", type=Path, help="Keep the nodes' logs in this directory.")
-@click.option("--json", "json_path", type=Path, help="Write everything measured there, after each step.")
-@click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="For the data.")
+@json_option
+@dir_option
 def main(
     *,
     engine: str,
@@ -480,10 +448,8 @@ def main(
     loopback: bool,
     rtt_ms: float,
     sync_ms: float,
-    checkout: Path | None,
     upgrade_from: Path | None,
     changes: tuple[str, ...],
-    old_changes: tuple[str, ...],
     logs: Path | None,
     json_path: Path | None,
     parent: Path,
@@ -492,47 +458,34 @@ def main(
     """Time to repair, grow and shrink a cluster under load; needs six times the data in free disk space."""
     plan, console, facts = Plan(**options), machine.console(), machine.facts(parent)
     machine.show(console, facts)
-    resources.raise_open_files()
-    changes = (f"engine={engine}", *changes)
-    settings = settings_of(checkout, *changes)
-    first_settings = settings_of(upgrade_from, *changes, *old_changes) if upgrade_from else settings
+    first_settings = settings = settings_of(f"engine={engine}", *changes)
+    if upgrade_from:
+        first_settings = settings | {"PYTHONPATH": str(upgrade_from.resolve())}
     parameters = asdict(plan) | {"memory": memory, "first_settings": first_settings, "settings": settings}
     problems: list[str] = []
 
     def publish(drill: Drill) -> None:
-        rates = {"empty": empty_rates, **drill.rates} if empty_rates else {}
-        means = {state: statistics.geometric_mean(each) for state, each in rates.items()}
         console.print(table_of(drill.rows))
-        for state, mean in means.items():
-            click.echo(
-                f"Drawn loads, {state}: {mean:.0f}/s, {mean / means['empty']:.2f} of the empty cluster's"
-            )
         for problem in problems:
             click.echo(problem)
-        results = {"results": drill.rows, "drawn_rates": rates, "drawn_means": means, "problems": problems}
+        results = {"results": drill.rows, "problems": problems}
         write_json(json_path, {"machine": facts, "parameters": parameters, **results})
 
-    @contextmanager
-    def new_cluster(settings: dict[str, str]) -> Iterator[ZonedCluster]:
-        timeout_s = GRACE_S + plan.keys * plan.size / SLOWEST_BYTES_PER_S
-        with ExitStack() as stack:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
-            if logs is not None:
-                only_logs = shutil.ignore_patterns("machine-?")
-                stack.callback(shutil.copytree, directory, logs, ignore=only_logs, dirs_exist_ok=True)
-            limits = stack.enter_context(MemoryLimits(memory * 1_000_000, cgroup))
-            yield ZonedCluster(directory, zones, limits, settings, stack, timeout_s=timeout_s)
-
-    with open_zones(loopback, rtt_ms, sync_ms) as zones:
+    with ExitStack() as stack:
+        zones = stack.enter_context(open_zones(loopback, rtt_ms, sync_ms))
         console.print(zones.name, highlight=False)
         parameters["network"] = zones.name
-        empty_rates = []
-        if plan.drawn_loads:
-            with new_cluster(settings) as empty:
-                empty_rates = drawn_rates(empty, plan, MEASURED_DATABASE, problems)
-        with new_cluster(first_settings) as cluster:
-            drill = Drill(cluster, plan, publish, problems)
-            drill.run(settings if upgrade_from else None)
+        limits = stack.enter_context(MemoryLimits(memory * 1_000_000, cgroup))
+        timeout_s = GRACE_S + plan.keys * plan.size / SLOWEST_BYTES_PER_S
+        cluster = ZonedCluster(
+            parent, zones=zones, limits=limits, settings=first_settings, timeout_s=timeout_s
+        )
+        stack.enter_context(cluster)
+        if logs is not None:
+            only_logs = shutil.ignore_patterns("node-?", "port")
+            stack.callback(shutil.copytree, cluster.directory, logs, ignore=only_logs, dirs_exist_ok=True)
+        drill = Drill(cluster, plan, publish, problems)
+        drill.run(settings if upgrade_from else None)
     if problems:
         publish(drill)
         raise click.ClickException("The run has failed, for the reasons above.")

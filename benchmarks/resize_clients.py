@@ -43,11 +43,8 @@ class Clients:
         """When each node that had clients was killed, and when they were back."""
 
     def aim(self, routes: Sequence[Route]) -> None:
-        """Move all clients to these nodes, or pause them if there are none."""
-        if routes:
-            aim(self._writer, (f"{route.host}:{route.port}" for route in routes))
-        else:
-            tell(self._writer, "pause")
+        """Move all clients to these nodes."""
+        aim(self._writer, (f"{route.host}:{route.port}" for route in routes))
         self.aim_bursts(routes)
 
     def aim_bursts(self, routes: Sequence[Route]) -> None:
@@ -80,7 +77,10 @@ class Clients:
         case = drawn.draw(seed)
         case = replace(case, keys=min(case.keys, BURST_BYTES_MAX // case.size))
         self._burst_edges.append(time.monotonic())
-        drawn_rate(seed, case, routes, BURST_S, BURST_DATABASE, self._problems)
+        try:
+            drawn.rate_of(case, routes, BURST_S, BURST_DATABASE)
+        except LoadError as error:
+            self._problems.append(f"The load of seed {seed}, {case}, failed: {str(error).strip()[-200:]}")
         self._burst_edges.append(time.monotonic())
 
     def latencies(self, began: float, ended: float) -> dict[str, Any]:
@@ -110,14 +110,3 @@ class Clients:
             self._problems.append(f"{unexplained} requests failed, and not around a kill: {seen['errors']}")
         if seen["wrong"]:
             self._problems.append(f"{len(seen['wrong'])} values are wrong, such as {seen['wrong'][:9]}")
-
-
-def drawn_rate(
-    seed: int, case: drawn.Case, routes: Sequence[Route], seconds: int, database: int, problems: list[str]
-) -> float:
-    """Return the rate of a case, which is at least 1.  An error is added to `problems`."""
-    try:
-        return max(1, drawn.rate_of(case, routes, seconds, database))
-    except LoadError as error:
-        problems.append(f"The load of seed {seed}, {case}, failed: {str(error).strip()[-200:]}")
-        return 1

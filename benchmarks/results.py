@@ -56,15 +56,6 @@ class Results:
         rates = [rate.rps for rate in self.rates[case].get(system, [])]
         return (max(rates) - min(rates)) / statistics.median(rates) if rates else 0.0
 
-    def table(self, title: str) -> Table:
-        table = Table(title=title, title_justify="left", header_style="bold")
-        table.add_column("case")
-        for system in self.systems:
-            table.add_column(system, justify="right")
-        for case in self.rates:
-            table.add_row(str(case), *(self._cell(case, system) for system in self.systems))
-        return table
-
     def ratio_table(self, title: str) -> Table:
         """The base's rate and the other systems' ratios, then their geometric mean and the lowest."""
         others = [system for system in self.systems if system != self.base]
@@ -81,17 +72,6 @@ class Results:
         for name, summary in (("geometric mean", statistics.geometric_mean), ("lowest", min)):
             table.add_row(name, "", *(f"{summary(self.ratios(each)):.2f}" for each in others), style="bold")
         return table
-
-    def _cell(self, case: Case, system: str) -> str:
-        rps = self.median(case, system)
-        if rps is None:
-            return "-"
-        p99 = statistics.median(rate.p99_ms for rate in self.rates[case][system])
-        ratio = self.ratio(case, system)
-        shown = f"[bold]{ratio:.2f}[/]  " if ratio is not None and system != self.base else ""
-        cpu_us = statistics.median(rate.cpu_us for rate in self.rates[case][system])
-        cpu = f"\nCPU {cpu_us:.1f} us" if cpu_us else ""
-        return f"{shown}{short_rate(rps)}\n[dim]p99 {p99:.1f} ms ±{self.spread(case, system) / 2:.0%}{cpu}[/]"
 
     def document(self, machine: dict[str, str], parameters: dict[str, object]) -> dict[str, object]:
         rows = [

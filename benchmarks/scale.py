@@ -9,18 +9,18 @@ from __future__ import annotations
 import random
 import tempfile
 import time
-import tracemalloc
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import click
 from rich.table import Table
 
 from benchmarks import machine
-from benchmarks.chatter import heartbeats, reports
+from benchmarks.options import dir_option, json_option
 from benchmarks.results import write_json
+from redraft.node.balancer.facts import ClusterFacts, GroupFacts, NodeFacts
+from redraft.node.balancer.policy import make_plan
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.topology.cluster_map import ClusterMap
 from redraft.topology.map_builder import build_map
 from redraft.topology.records import (
@@ -29,19 +29,15 @@ from redraft.topology.records import (
     GroupRecord,
     NodeRecord,
     Topology,
-    decode_topology,
     encode_topology,
 )
-from redraft.topology.slot_migrations import BeginMigration, MigrationAccepted
 from redraft.topology.slots import contiguous_ranges
-from redraft.topology.state import Place, Remove, apply
-from tests.support.node.big_node import done, held, saved, session_bytes
+from redraft.topology.state import Remove, apply
+from tests.support.node.big_node import done, held, least, saved
 from tests.support.server.fake_node import FakeNode
 from tests.support.server.harness import Client, Site, request
 
 RUNS = 3
-SESSIONS = 10_000
-CLIENTS = 200
 
 
 def topology_of(nodes: int, groups: int) -> Topology:
@@ -68,36 +64,29 @@ def topology_of(nodes: int, groups: int) -> Topology:
 
 def measured(nodes: int, groups: int, parent: Path) -> dict[str, float]:
     """Milliseconds and bytes, by what they are of."""
-    found: dict[str, float] = {}
-
-    def timed(name: str, run: Callable[[], Any]) -> Any:
-        best = float("inf")
-        for _ in range(RUNS):
-            begun = time.thread_time()
-            result = run()
-            best = min(best, time.thread_time() - begun)
-        found[name] = best * 1000
-        return result
-
     topology = topology_of(nodes, groups)
-    encoded = timed("encode the topology, ms", lambda: encode_topology(topology))
-    found["the topology, bytes"] = len(encoded)
-    timed("decode it, ms", lambda: decode_topology(encoded))
-    cluster = timed("make the map of it, ms", lambda: build_map(topology, "c", {}))
-    first = topology.groups[0].slots[0][0]
-    moving, _ = timed(
-        "apply BeginMigration, ms", lambda: apply(topology, BeginMigration(((first, first),), 1, 2), 9)
-    )
-    timed("apply Moved, ms", lambda: apply(moving, MigrationAccepted(9), 10))
-    timed("apply Place, ms", lambda: apply(topology, Place(1, (1, 2, 3)), 9))
-    timed("apply Remove, ms", lambda: apply(topology, Remove(1), 9))
-    found |= asked(cluster)
-    found |= crowd(cluster)
+    found = {
+        "the topology, bytes": float(len(encode_topology(topology))),
+        "apply Remove, ms": least(lambda: apply(topology, Remove(1), 9)),
+        "make a plan, ms": planning_ms(topology),
+    }
+    found |= asked(build_map(topology, "c", {}))
     with tempfile.TemporaryDirectory(dir=parent) as directory:
         found |= saved(topology, Path(directory))
-    found |= held(nodes, groups) | done(nodes, groups) | heartbeats(nodes) | reports(topology)
-    found["a session (origin and group), bytes"] = session_bytes(SESSIONS)
-    return found
+    return found | held(nodes, groups) | done(nodes, groups)
+
+
+def planning_ms(topology: Topology) -> float:
+    """What a plan of the controller costs the topology group's leader."""
+    facts = ClusterFacts(
+        topology,
+        {node.node_id: NodeFacts(node.node_id, 0.0, 0.1) for node in topology.nodes},
+        {
+            group.group_id: GroupFacts(group.group_id, group.voters[0], 10_000.0, 1e6, 100.0)
+            for group in topology.groups
+        },
+    )
+    return least(lambda: make_plan(facts, Thresholds()))
 
 
 def asked(cluster: ClusterMap) -> dict[str, float]:
@@ -127,36 +116,6 @@ def questions(cluster: ClusterMap, words: bytes) -> dict[str, float]:
     return found
 
 
-def crowd(cluster: ClusterMap) -> dict[str, float]:
-    """What many clients of one node cost: idle, and when all ask CLUSTER SLOTS at once after a change."""
-    node = FakeNode(contexts={})
-    node.map, node.group_of_slot = cluster, cluster.group_of_slot
-    node.led_by = {group.group_id: group.voters[0] for group in cluster.groups}
-    with Site(node) as site:
-        tracemalloc.start()
-        clients = [site.client(site.front.primary_port) for _ in range(CLIENTS)]
-        size = tracemalloc.get_traced_memory()[0] / CLIENTS
-        tracemalloc.stop()
-        for client in clients:
-            client.sock.sendall(request("CLUSTER", "SLOTS"))
-        turns = []
-        while (
-            any(each.connection.blocked_on or each.connection.output.waiting for each in clients) or not turns
-        ):
-            begun = time.thread_time()
-            site.reactor.cycle()
-            turns.append(time.thread_time() - begun)
-            for client in clients:
-                with suppress(BlockingIOError):
-                    while client.sock.recv(1 << 22):
-                        pass
-    return {
-        "a connection (both ends' objects), bytes": size,
-        f"CLUSTER SLOTS of {CLIENTS} clients at once, ms": sum(turns) * 1000,
-        f"CLUSTER SLOTS of {CLIENTS} clients at once, the longest turn, ms": max(turns) * 1000,
-    }
-
-
 def question(site: Site, client: Client, words: bytes) -> tuple[list[float], int]:
     """Ask; returns the seconds that each turn of the loop took, and the size of the reply."""
     turns, received = [], 0
@@ -173,12 +132,11 @@ def question(site: Site, client: Client, words: bytes) -> tuple[list[float], int
 
 @click.command()
 @click.option("--sizes", default="3x3,10x100,100x1000,100x10000", show_default=True, help="NODESxGROUPS.")
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
-@click.option("--dir", "parent", type=click.Path(path_type=Path), help="For the data; default: temporary.")
-def main(sizes: str, json_path: Path | None, parent: Path | None) -> None:
+@json_option
+@dir_option
+def main(sizes: str, json_path: Path | None, parent: Path) -> None:
     """What a cluster's size costs one node."""
     console = machine.console()
-    parent = parent or Path(tempfile.gettempdir())
     facts = machine.facts(parent)
     machine.show(console, facts)
     results = {}
@@ -192,9 +150,7 @@ def main(sizes: str, json_path: Path | None, parent: Path | None) -> None:
         table.add_column(size, justify="right")
     for name in next(iter(results.values())):
         figures = (each[name] for each in results.values())
-        table.add_row(
-            name, *(f"{each:.2f}" if name.endswith(("ms", "%")) else f"{each:,.0f}" for each in figures)
-        )
+        table.add_row(name, *(f"{each:.2f}" if name.endswith("ms") else f"{each:,.0f}" for each in figures))
     write_json(json_path, {"machine": facts, "results": results})
     console.print(table)
 

@@ -10,7 +10,6 @@ import os
 import random
 import socket
 import statistics
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -28,10 +27,10 @@ import numpy as np
 from rich.table import Table
 
 from benchmarks import machine
-from benchmarks.compare import numbers
 from benchmarks.load import HOST, LoadError, timed_load
+from benchmarks.options import dir_option, json_option, numbers
 from benchmarks.results import write_json
-from benchmarks.systems import Redraft
+from benchmarks.systems import OneGroup
 from tests.support import resources
 from tests.support.cluster.harness import connect
 
@@ -168,10 +167,9 @@ def compare(figures: Figures, name: str, baseline: str, pairs: list[tuple[float,
     figures[f"{name}, ratio"] = statistics.median(ours / theirs for ours, theirs in pairs)
 
 
-def measure_indexing(system: Redraft, size: int, rounds: int) -> Figures:
+def measure_indexing(system: OneGroup, size: int, rounds: int) -> Figures:
     """Load the documents, and build their index between two measurements of writes."""
-    assert system.cluster is not None
-    port, ports, figures = system.port(0), [node.port for node in system.cluster.nodes], Figures()
+    port, ports, figures = system.port, [node.port for node in system.nodes], Figures()
     write(port, pipelines(range(size)))
     with watched(port, figures, "plain writes"):
         plain = write_rate(port, size, rounds)
@@ -257,29 +255,23 @@ def measure_vectors(port: int, size: int, rounds: int, seconds: int) -> Figures:
     "--sizes", default="10000,100000,1000000", show_default=True, callback=numbers, help="Documents."
 )
 @click.option("--nodes", default=3, show_default=True)
-@click.option("--groups", default=1, show_default=True)
 @click.option("--rounds", default=3, show_default=True)
 @click.option("--seconds", default=2, show_default=True, help="The length of a round of queries.")
-@click.option("--json", "json_path", type=Path, help="Write everything measured there.")
-@click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="For the data.")
+@json_option
+@dir_option
 def main(
-    sizes: list[int], nodes: int, groups: int, rounds: int, seconds: int, json_path: Path | None, parent: Path
+    sizes: list[int], nodes: int, rounds: int, seconds: int, json_path: Path | None, parent: Path
 ) -> None:
     """Writes, rebuilds, memory and queries of a search index; loads only 127.0.0.1."""
     console, facts, results = machine.console(), machine.facts(parent), {}
     machine.show(console, facts)
-    parameters = {"nodes": nodes, "groups": groups, "rounds": rounds, "seconds": seconds}
+    parameters = {"nodes": nodes, "rounds": rounds, "seconds": seconds}
     for size in sizes:
-        system = Redraft(parent, groups=groups)
-        system.nodes = nodes
-        with console.status(f"{size:,} documents"), system:
+        with console.status(f"{size:,} documents"), OneGroup(parent, size=nodes) as system:
             results[size] = measure_indexing(system, size, rounds)
-            results[size] |= measure_queries(system.port(0), size, rounds, seconds)
-            results[size] |= measure_vectors(system.port(0), size, rounds, seconds)
-            assert system.cluster is not None
-            results[size] |= measure_phrases(
-                [node.port for node in system.cluster.nodes], size, rounds, seconds
-            )
+            results[size] |= measure_queries(system.port, size, rounds, seconds)
+            results[size] |= measure_vectors(system.port, size, rounds, seconds)
+            results[size] |= measure_phrases([node.port for node in system.nodes], size, rounds, seconds)
         write_json(json_path, {"machine": facts, "parameters": parameters, "results": results})
     table = Table("documents", *(f"{size:,}" for size in results))
     for name in sorted(results[sizes[0]], key=lambda name: name.startswith("longest")):

@@ -10,7 +10,6 @@ import gc
 import random
 import select
 import socket
-import tempfile
 import time
 from collections import Counter, deque
 from concurrent.futures import ThreadPoolExecutor
@@ -23,10 +22,10 @@ import hiredis
 
 from benchmarks import machine
 from benchmarks.load import HOST
+from benchmarks.options import dir_option, json_option
 from benchmarks.paced import GRACE_S, summary
-from benchmarks.paired import LOOPBACK, DefaultCluster
 from benchmarks.results import write_json
-from tests.support.cluster.harness import connect
+from benchmarks.systems import Redraft
 
 CONNECTIONS_PER_NODE: Final = 8
 LATE_S: Final = 0.001
@@ -101,21 +100,21 @@ class Sessions:
 class Report:
     """Measures the cluster at the end of each period, and prints a line."""
 
-    def __init__(self, cluster: DefaultCluster) -> None:
+    def __init__(self, cluster: Redraft) -> None:
         self._cluster = cluster
         self._began_s = time.monotonic()
-        self._before = self._began_s, sum(cluster.cpu_s())
+        self._before = self._began_s, cluster.cpu_s()
 
     def row(self, times_ms: list[float]) -> dict[str, float]:
         cluster, (before_s, cpu_before_s) = self._cluster, self._before
-        now_s, cpu_s = self._before = time.monotonic(), sum(cluster.cpu_s())
-        with connect(cluster.port()) as client:
+        now_s, cpu_s = self._before = time.monotonic(), cluster.cpu_s()
+        with cluster.client() as client:
             stored = client.info("keyspace").get("db0", {"keys": 0})["keys"]
         row = summary(times_ms) | {
             "seconds": now_s - self._began_s,
             "cores": (cpu_s - cpu_before_s) / (now_s - before_s),
             "keys": stored,
-            "disk_mb": machine.disk_bytes(cluster.directory) / cluster.nodes / 1e6,
+            "disk_mb": machine.disk_bytes(cluster.directory) / len(cluster.nodes) / 1e6,
             "memory_mb": cluster.resident_bytes() / 1e6,
         }
         click.echo(
@@ -134,10 +133,8 @@ class Report:
 @click.option("--seconds", type=click.IntRange(1), default=1200)
 @click.option("--period", type=click.IntRange(1), default=60, help="The seconds between two lines.")
 @click.option("--engine", default="rocksdb")
-@click.option("--flags", default="", help="More flags for every node.")
-@click.option("--checkout", type=Path, help="Run the server of another checkout, built in place.")
-@click.option("--dir", "parent", type=Path, default=tempfile.gettempdir(), help="Where to put the data.")
-@click.option("--json", "json_path", type=Path, help="Save the results in this file.")
+@dir_option
+@json_option
 def main(
     *,
     rate: int,
@@ -147,17 +144,15 @@ def main(
     seconds: int,
     period: int,
     engine: str,
-    flags: str,
-    checkout: Path | None,
     parent: Path,
     json_path: Path | None,
 ) -> None:
     """Run a session store on three nodes, with clients at each.  Fail on an error or a missing session."""
-    facts, words = machine.facts(parent), ["--engine", engine, *flags.split()]
+    facts = machine.facts(parent)
     gc.disable()  # Its pauses would count as the server's.
     with ExitStack() as stack:
-        cluster = stack.enter_context(DefaultCluster(parent, LOOPBACK, flags=words, checkout=checkout))
-        ports = [each.node.port for each in cluster.machines] * CONNECTIONS_PER_NODE
+        cluster = stack.enter_context(Redraft(parent, "--engine", engine))
+        ports = [node.port for node in cluster.nodes] * CONNECTIONS_PER_NODE
         sockets = [stack.enter_context(socket.create_connection((HOST, port))) for port in ports]
         beside, report, pending = stack.enter_context(ThreadPoolExecutor(1)), Report(cluster), []
         sessions = Sessions(sockets, rate, reads, ttl, size)
@@ -167,7 +162,7 @@ def main(
                 times_ms += sessions.finish()
             pending.append(beside.submit(report.row, times_ms))
         rows = [each.result() for each in pending]
-    parameters = {"rate": rate, "reads": reads, "ttl": ttl, "size": size, "flags": words}
+    parameters = {"rate": rate, "reads": reads, "ttl": ttl, "size": size, "engine": engine}
     write_json(json_path, {"machine": facts, "parameters": parameters, "results": rows})
     if sessions.errors:
         raise click.ClickException(f"The errors are {dict(sessions.errors)}")

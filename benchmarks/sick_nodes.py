@@ -29,13 +29,13 @@ import redis
 
 from benchmarks import machine
 from benchmarks.load import Route
-from benchmarks.paired import LOCAL_READS, LOOPBACK, DefaultCluster, Zones, open_zones, zone_options
+from benchmarks.options import json_option
 from benchmarks.results import write_json
-from benchmarks.systems import NODES, START_S
+from benchmarks.systems import LOCAL_READS, NODES, Redraft
+from benchmarks.zones import LOOPBACK, Zones, open_zones, zone_options
 from redraft.commands.errors import LEADER_WENT_SILENT
 from tests.support.cluster.harness import connect
 from tests.support.cluster.namespaces import ip
-from tests.support.cluster.wait import wait_until
 
 FLAGS: Final = ("--engine", "rocksdb", "--memory-budget", "32mb", "--groups", "1", "--controller", "no")
 KEYS, VALUE_BYTES = 6000, 10_000
@@ -49,8 +49,9 @@ RUNNING_S, STOPPED_S = 0.005, 0.195
 class Patient:
     """The node in one zone.  Each method makes it sick for `seconds`."""
 
-    def __init__(self, cluster: DefaultCluster, zone: int, switches: Path, seconds: float) -> None:
+    def __init__(self, cluster: Redraft, zone: int, switches: Path, seconds: float) -> None:
         self._cluster, self._zone, self._switches, self._seconds = cluster, zone, switches, seconds
+        self._node = cluster.nodes[zone]
 
     def hang(self, kind: str) -> None:
         switch = self._switches / str(self._zone) / kind
@@ -62,19 +63,18 @@ class Patient:
         end_s = time.monotonic() + self._seconds
         while time.monotonic() < end_s:
             for number, duration_s in ((signal.SIGSTOP, STOPPED_S), (signal.SIGCONT, RUNNING_S)):
-                os.kill(self._cluster.processes[self._zone].pid, number)
+                os.kill(self._node.process.pid, number)
                 time.sleep(duration_s)
 
     def pause(self) -> None:
-        os.kill(self._cluster.processes[self._zone].pid, signal.SIGSTOP)
+        os.kill(self._node.process.pid, signal.SIGSTOP)
         time.sleep(self._seconds)
-        os.kill(self._cluster.processes[self._zone].pid, signal.SIGCONT)
+        os.kill(self._node.process.pid, signal.SIGCONT)
 
     def kill(self) -> None:
-        patient = self._cluster.machines[self._zone]
-        patient.kill()
+        self._node.process.kill()
         time.sleep(self._seconds)
-        patient.start(None)
+        self._cluster.launch(self._node)
 
     def cut_off(self) -> None:
         ip(f"link set link{self._zone} down")
@@ -115,10 +115,10 @@ def with_hung_disks(zones: Zones) -> Iterator[tuple[Zones, Path]]:
         yield replace(zones, members=tuple(members)), Path(folder)
 
 
-def has_lease(cluster: DefaultCluster, zone: int) -> bool:
+def has_lease(cluster: Redraft, zone: int) -> bool:
     """Return whether the node in a zone leads the group, or holds a read lease."""
-    (group,) = cluster.machines[cluster.leader_of("counter")].report().groups
-    return cluster.machines[zone].report().node in {group.leader, *group.lease_holders}
+    (group,) = cluster.report(cluster.leader_of("counter")).groups
+    return cluster.report(cluster.nodes[zone]).node in {group.leader, *group.lease_holders}
 
 
 def use(route: Route, is_over: threading.Event, waits_s: list[float], errors: list[str]) -> None:
@@ -143,19 +143,19 @@ def read(route: Route, has_read: threading.Event, is_over: threading.Event) -> N
 
 
 def measure(
-    cluster: DefaultCluster, zone: int, make_sick: Callable[[], None], *, has_reader: bool
+    cluster: Redraft, zone: int, make_sick: Callable[[], None], *, has_reader: bool
 ) -> tuple[list[float], list[str]]:
     """Return the waits and the errors of the clients outside a zone."""
     is_over, waits_s, errors = threading.Event(), list[float](), list[str]()
-    routes = [cluster.route(other) for other in range(NODES) if other != zone]
+    routes = cluster.entrances(without=cluster.nodes[zone])
     with ThreadPoolExecutor() as threads:
         clients = [threads.submit(use, route, is_over, waits_s, errors) for route in routes]
         try:
             if has_reader:
                 has_read = threading.Event()
-                clients.append(threads.submit(read, cluster.route(zone), has_read, is_over))
-                wait_until(has_read.is_set, timeout_s=START_S, what="a read")
-                wait_until(partial(has_lease, cluster, zone), timeout_s=START_S, what="a lease")
+                clients.append(threads.submit(read, cluster.route(cluster.nodes[zone]), has_read, is_over))
+                cluster.wait_until(has_read.is_set, "a read")
+                cluster.wait_until(partial(has_lease, cluster, zone), "a lease")
             make_sick()
         finally:
             is_over.set()
@@ -168,7 +168,7 @@ def measure(
 @click.argument("names", nargs=-1, type=click.Choice([*SICKNESSES, *FAILURES]))
 @click.option("--seconds", default=10.0, type=click.FloatRange(1), show_default=True, help="Of each row.")
 @click.option("--local-reads", is_flag=True, help="Set read_mode to local.")
-@click.option("--json", "json_path", type=Path, help="Write the longest waits there.")
+@json_option
 @zone_options
 def main(
     names: tuple[str, ...], seconds: float, local_reads: bool, json_path: Path | None, **network: Any
@@ -179,7 +179,7 @@ def main(
             raise click.ClickException("This benchmark needs zones.")
         with (
             with_hung_disks(plain) as (zones, switches),
-            DefaultCluster(switches, zones, flags=FLAGS + LOCAL_READS * local_reads) as cluster,
+            Redraft(switches, *FLAGS, *LOCAL_READS * local_reads, zones=zones) as cluster,
         ):
             with cluster.client() as client:
                 for first in range(0, KEYS, 50):
@@ -189,7 +189,7 @@ def main(
             for name in names or SICKNESSES:
                 for offset, role in enumerate(("the leader", "a follower")):
                     cluster.pin_leaders(spread=True)
-                    zone = (cluster.leader_of("counter") + offset) % NODES
+                    zone = (cluster.leader_of("counter").number + offset) % NODES
                     patient = Patient(cluster, zone, switches, seconds)
                     make_sick = partial((SICKNESSES | FAILURES)[name], patient)
                     waits_s, errors = measure(cluster, zone, make_sick, has_reader=local_reads)

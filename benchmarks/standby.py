@@ -17,9 +17,9 @@ from pathlib import Path
 import redis
 
 from benchmarks.fill import Data, fill_at_once
-from benchmarks.large_data import wait_until_idle
-from benchmarks.load import HOST, LoadError, timed_load
-from tests.support.cluster.harness import ROOT, Cluster, connect
+from benchmarks.load import LoadError, timed_load
+from benchmarks.systems import Redraft
+from tests.support.cluster.harness import ROOT
 
 CONNECTIONS = 4
 PIPELINES = {"plain": 1, "pipelined": 16}
@@ -34,24 +34,13 @@ WAIT_S_MAX = 900.0
 class Pair(ExitStack):
     """Runs the follower between two clusters of one node."""
 
-    def __init__(self, source: Cluster, standby: Cluster, directory: Path) -> None:
+    def __init__(self, source: Redraft, standby: Redraft, directory: Path) -> None:
         super().__init__()
-        self._ports = source.nodes[0].port, standby.nodes[0].port
-        self._source, self._standby = (self.enter_context(connect(port)) for port in self._ports)
-        self._directory = directory
+        self._primary, self._target, self._directory = source, standby, directory
+        self._source, self._standby = (self.enter_context(each.client()) for each in (source, standby))
 
     def command(self, name: str) -> list[str]:
-        source, standby = (f"{HOST}:{port}" for port in self._ports)
-        return [
-            sys.executable,
-            "-m",
-            "redraft",
-            "standby",
-            name,
-            source,
-            f"--at={standby}",
-            f"--work-dir={self._directory}",
-        ]
+        return self._target.tool("standby", name, self._primary.address(0), f"--work-dir={self._directory}")
 
     def start(self) -> None:
         self.follower = self.enter_context(
@@ -72,7 +61,7 @@ class Pair(ExitStack):
 
     def rate(self, pipeline: int, limit: float = 0, seconds: int = LOAD_S) -> float:
         options = f"-c 50 -P {pipeline} -r 100000 --rps {round(limit)}".split()
-        return timed_load(self._ports[0], options, ["SET", "load:__rand_int__", "v" * 64], seconds).rps
+        return timed_load(self._primary.port, options, ["SET", "load:__rand_int__", "v" * 64], seconds).rps
 
     def steady_rate(self, pipeline: int, highest: float) -> float:
         low, high, best = 0.0, highest, 0.0
@@ -104,9 +93,9 @@ class Pair(ExitStack):
         }
 
 
-def measure_standby(source: Cluster, standby: Cluster, directory: Path, data: Data) -> dict[str, float]:
-    fill_at_once([source.nodes[0].port] * CONNECTIONS, data.keys, data.size)
-    wait_until_idle(source.nodes[0].process)
+def measure_standby(source: Redraft, standby: Redraft, directory: Path, data: Data) -> dict[str, float]:
+    fill_at_once([source.port] * CONNECTIONS, data.keys, data.size)
+    source.wait_until_idle()
     with Pair(source, standby, directory) as pair:
         highest = {name: pair.rate(pipeline) for name, pipeline in PIPELINES.items()}
         pair.start()

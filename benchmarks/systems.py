@@ -1,8 +1,7 @@
-"""What is compared: each system as it is started, filled, asked and stopped; one file, so that it is fair.
+"""The systems that are measured.  Every benchmark starts and stops its servers here, so that it is fair.
 
-Every system has its data in a fresh directory of the same file system, is started by the same
-harness and asked at a port of 127.0.0.1.  Three redraft nodes and three etcd nodes sync every write
-before they acknowledge it; redis-server is one node.
+`System` owns the directories, ports and processes.  A subclass gives a node's command line, and says when the
+node serves.  Nodes take the zones in turn, so the first zone has the first node, which is Valkey's primary.
 """
 
 from __future__ import annotations
@@ -10,327 +9,505 @@ from __future__ import annotations
 import http.client
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from types import TracebackType
-from typing import Self
+from typing import Any, Final, Self
 
+import click
+import msgspec
 import redis
+from redis.crc import key_slot
 
-from benchmarks.fill import ask_etcd, fill_etcd, fill_redis
-from benchmarks.load import (
-    HOST,
-    Case,
-    LoadError,
-    Rate,
-    etcd_load,
-    keyspace,
-    pilot_requests,
-    redis_load,
-    redis_requests,
-)
+from benchmarks import machine
+from benchmarks.cgroups import MemoryLimits
+from benchmarks.fill import ask_etcd
+from benchmarks.load import HOST, LoadError, Route
+from benchmarks.zones import LOOPBACK, Zones
+from redraft.tools.status import Report
 from tests.support import resources
-from tests.support.cluster.harness import Cluster, connect, redraft_command
-from tests.support.cluster.ports import free_ports
+from tests.support.certificates import Authority
+from tests.support.cluster.harness import PROBES, ROOT, Node, connect, server_environment
+from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.processes import Process
 from tests.support.cluster.wait import wait_until
 
-START_S = 60.0
-NODES = 3
-ETCD_QUOTA_BYTES = 8 << 30
+NODES: Final = 3
+TIMEOUT_S: Final = 300.0
+LATE_S: Final = 3600.0
+"""The timeout for work on large data."""
+POLL_S: Final = 0.05
+NO_ANSWER: Final = (redis.RedisError, OSError, http.client.HTTPException, LoadError)
+IDLE_CORES: Final = 0.1
+"""A node that uses less than this has finished its background work."""
+PEER, DEFAULT, KVROCKS = "Valkey", "redraft", "Kvrocks"
+APPEND_ONLY: Final = ("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0")
+LOCAL_READS: Final = ("--read-mode", "local")
+WAIT_FOR_MAJORITY: Final = "WAIT 1 0"
+"""A replica with `appendfsync always` syncs before it sends anything, so this waits for a second disk.
+
+WAITAOF would stall a single writer.  The replica reports the offset that it had synced when it was asked,
+and reports again only a second later, or when another client makes the primary ask.
+"""
+ETCD_QUOTA_BYTES: Final = 8 << 30
 
 
 class System(ABC):
-    """One system; a context manager that starts it in a fresh directory and removes all afterwards."""
+    """A context manager that starts `size` nodes in a new directory below `parent`, and removes them again.
+
+    With `keeps_data`, they use `parent` itself, and continue with the data and ports of an earlier run.
+    `spare` is the number of nodes that may be added.  `timeout_s` limits every wait for the nodes.
+    """
 
     name: str
-    nodes: int
+    after_writes = ""
+    """The command that clients must send to make their writes durable."""
+    poll_s = POLL_S
 
-    def __init__(self, parent: Path) -> None:
-        self._parent = parent
-        self.directory = parent
-        self._rates: dict[Case, float] = {}
+    def __init__(
+        self,
+        parent: Path,
+        *flags: str,
+        name: str = "",
+        size: int = 1,
+        spare: int = 0,
+        zones: Zones = LOOPBACK,
+        limits: MemoryLimits | None = None,
+        keeps_data: bool = False,
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
+        self.name = name or self.name
+        self.directory = self._parent = parent
+        self._flags, self._size, self._size_max = flags, size, size + spare
+        self.zones, self._limits, self._keeps_data, self.timeout_s = zones, limits, keeps_data, timeout_s
+        self.nodes: list[Node] = []
+        self._launchers: dict[int, list[str]] = {}
+        """The words that put each node into its zone and its cgroup, which it keeps when it restarts."""
+
+    @abstractmethod
+    def _command(self, node: Node) -> list[object]:
+        """Return a node's command line."""
+
+    def _environment(self) -> Mapping[str, str]:
+        return os.environ
+
+    def _serves(self, node: Node) -> bool:
+        """Return whether a node has loaded its data and answers.  Raises one of NO_ANSWER."""
+        return bool(self.ask(node, "PING"))
+
+    # ---- starting and stopping ----
 
     def __enter__(self) -> Self:
-        self.directory = Path(tempfile.mkdtemp(prefix=f"{self.name.split()[0]}-", dir=self._parent))
-        try:
-            self._start()
-        except BaseException as error:
-            self.__exit__(type(error), error, None)
-            raise
+        with ExitStack() as stack:
+            stack.enter_context(self.stopped())
+            self.start()
+            self._running = stack.pop_all()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        for process in self.processes:
-            process.discard()
-            if isinstance(error, Exception):
-                error.add_note(f"{process.name} said at the end:\n{process.tail()}")
-        shutil.rmtree(self.directory, ignore_errors=True)
+    def __exit__(self, *raised: Any) -> None:
+        self._running.__exit__(*raised)
 
-    @abstractmethod
-    def _start(self) -> None:
-        """Start it and wait until it serves."""
+    @contextmanager
+    def stopped(self) -> Iterator[Self]:
+        """Like the system's own `with` block, but leave the start to the caller, who can then time it."""
+        resources.raise_open_files()
+        if not self._keeps_data:
+            self.directory = Path(tempfile.mkdtemp(prefix=f"{type(self).__name__}-", dir=self._parent))
+        self.directory.mkdir(exist_ok=True)
+        if not (port_file := self.directory / "port").exists():
+            port_file.write_text(str(free_client_port(2 * self._size_max, HOST)))
+        self._first_port = int(port_file.read_text())
+        self.nodes = list(map(self._new_node, range(self._size)))
+        try:
+            yield self
+            self.check()
+        except Exception as error:
+            for node in self.nodes:
+                error.add_note(f"{node.process.name} said at the end:\n{node.process.tail()}")
+            raise
+        finally:
+            for node in self.nodes:
+                node.process.discard()
+            if not self._keeps_data:
+                shutil.rmtree(self.directory, ignore_errors=True)
+
+    def _new_node(self, number: int) -> Node:
+        directory, zone = self.directory / f"node-{number}", self.zones.of(number)
+        self._launchers[number] = [*(self._limits.launcher() if self._limits else ()), *zone.server]
+        process = Process(f"{self.name}, node {number}", [], directory.with_suffix(".log"), {})
+        return Node(number, self._first_port + number, directory, process, host=zone.host)
+
+    def _second_port(self, node: Node) -> int:
+        """Return a node's port for TLS, or for etcd's peers."""
+        return node.port + self._size_max
+
+    def _tls_files(self) -> tuple[Path, Path]:
+        """Return a new certificate with its key, and its CA's."""
+        authority = Authority(Path(tempfile.mkdtemp(dir=self.directory), "tls"))
+        return authority.issue(), authority.file
+
+    def launch(self, node: Node) -> None:
+        """Start a node on its directory, in its zone and within its memory limit, and don't wait for it."""
+        node.directory.mkdir(exist_ok=True)
+        node.process.command = [*self._launchers[node.number], *map(str, self._command(node)), *self._flags]
+        node.process.environment = dict(self._environment())
+        node.process.start()
+
+    def start(self, *nodes: Node) -> None:
+        """Start these nodes, or all that are down, and wait until every running node serves."""
+        for node in nodes or [each for each in self.nodes if not each.living]:
+            self.launch(node)
+        self.wait_until_all_serve()
+
+    def kill(self) -> None:
+        for node in self.living:
+            node.process.kill()
+
+    def check(self) -> None:
+        """Raise if a node has exited by itself, or has met a bug."""
+        for node in self.nodes:
+            node.process.check()
+            if "Traceback (most recent call last)" in (tail := node.process.tail()):
+                raise click.ClickException(tail)
+
+    def wait_until(self, condition: Callable[[], object], what: str, *expected: type[Exception]) -> None:
+        """Wait for a condition, and fail at once if a node exits."""
+
+        def holds() -> object:
+            for node in self.nodes:
+                node.process.check()
+            return condition()
+
+        wait_until(holds, timeout_s=self.timeout_s, what=what, poll_s=self.poll_s, expected=expected)
+
+    def wait_until_all_serve(self) -> None:
+        self.wait_until(lambda: all(map(self._serves, self.living)), f"{self.name} serves", *NO_ANSWER)
+
+    # ---- clients ----
 
     @property
-    @abstractmethod
-    def processes(self) -> Sequence[Process]:
-        """Its server processes."""
+    def living(self) -> list[Node]:
+        return [node for node in self.nodes if node.living]
 
-    def cpu_s(self) -> list[float]:
-        """What each of them has used so far."""
-        return [resources.usage(process.pid).cpu_s for process in self.processes]
+    @property
+    def port(self) -> int:
+        """The port for clients that all use one node."""
+        return self.nodes[0].port
+
+    def route(self, node: Node, zone: int | None = None, *, tls: bool = False) -> Route:
+        """Return how the clients in a node's own zone, or in another, reach it."""
+        launcher = self.zones.of(node.number if zone is None else zone).client
+        return Route(self._second_port(node) if tls else node.port, node.host, launcher)
+
+    def routes(self, *, tls: bool = False) -> list[Route]:
+        """Return a route for each zone.  On loopback, that is one route to the first node."""
+        return [self.route(node, tls=tls) for node in self.nodes[: len(self.zones.members)]]
+
+    def entrances(self, without: Node | None = None) -> list[Route]:
+        """Return a route to each node that takes writes."""
+        return [self.route(node) for node in self.living if node is not without]
+
+    def client(self, **options: Any) -> redis.Redis:
+        """Return a client of the first node."""
+        return connect(self.nodes[0].port, host=self.nodes[0].host, **options)
+
+    @staticmethod
+    def ask(node: Node, *words: object) -> Any:
+        """Send one command.  The RESP3 handshake of redis-py 8 would add to a server's count of errors."""
+        with connect(node.port, host=node.host, protocol=2) as client:
+            return client.execute_command(*words)
+
+    # ---- what the nodes use ----
+
+    def cpu_s(self) -> float:
+        """Return the CPU time of all running nodes since their start."""
+        return sum(machine.cpu_s(node.process.pid) for node in self.living)
 
     def resident_bytes(self) -> float:
         """Return the memory of the average node."""
-        return sum(resources.usage(process.pid).resident_bytes for process in self.processes) / self.nodes
+        return sum(resources.usage(node.process.pid).resident_bytes for node in self.living) / len(
+            self.living
+        )
 
-    @abstractmethod
-    def port(self, turn: int) -> int:
-        """The port to load; `turn` counts up, so that "any node" can be each in turn."""
+    def peak_resident_bytes(self) -> int:
+        """Return the most memory that any running node has had."""
+        return max(machine.peak_resident_bytes(node.process.pid) for node in self.living)
 
-    @abstractmethod
-    def fill(self, count: int, size: int) -> None:
-        """Load all keys."""
+    def wait_until_idle(self, timeout_s: float = LATE_S, sample_s: float = 1.0) -> None:
+        """Wait for the end of background work such as compactions.  Raises DeadlineError."""
+        used_s = [float("-inf")]
 
-    def pilot(self, case: Case, turn: int = 0) -> None:  # noqa: B027 - wrk runs for a time, it needs none
-        """Find out how many requests a run of `case` needs; `measure` does it where nobody did."""
+        def is_idle() -> bool:
+            used_s.append(self.cpu_s())
+            return used_s[-1] - used_s[-2] < IDLE_CORES * sample_s * len(self.living)
 
-    @abstractmethod
-    def measure(self, case: Case, seconds: float, turn: int = 0) -> Rate:
-        """Run one case for about so long."""
-
-
-class SpeaksRedis(System):
-    def fill(self, count: int, size: int) -> None:
-        fill_redis(self.port(0), count, size)
-
-    def pilot(self, case: Case, turn: int = 0) -> None:
-        if case not in self._rates:
-            self._rates[case] = redis_load(self.port(turn), case, pilot_requests(case)).rps
-
-    def measure(self, case: Case, seconds: float, turn: int = 0) -> Rate:
-        self.pilot(case, turn)
-        port, used_s = self.port(turn), sum(self.cpu_s())
-        rate = redis_load(port, case, redis_requests(case, self._rates[case], seconds))
-        self._rates[case] = rate.rps
-        return replace(rate, cpu_us=(sum(self.cpu_s()) - used_s) / rate.requests * 1e6)
+        wait_until(is_idle, timeout_s=timeout_s, what=f"{self.name} is idle", poll_s=sample_s)
 
 
-class Redis(SpeaksRedis):
-    """Debian's redis-server, one node: without persistence, or with the flags given."""
+class Redis(System):
+    """One server without persistence, unless its flags say otherwise."""
 
-    nodes = 1
+    name = "Redis"
     program: Sequence[str] = ("redis-server", "--save", "")
 
-    def __init__(self, parent: Path, name: str = "redis-server", flags: Sequence[str] = ()) -> None:
-        super().__init__(parent)
-        self.name = name
-        self._flags = flags
-        self._process: Process | None = None
-        self._port = 0
-
-    def _start(self) -> None:
-        (self._port,) = free_ports(1)
-        where = ["--port", str(self._port), "--bind", HOST, "--dir", str(self.directory)]
-        command = [*self.program, *where, *self._flags]
-        self._process = Process(self.name, command, self.directory / "log", os.environ)
-        self.again()
-
-    def kill(self) -> None:
-        self.processes[0].kill()
-
-    def again(self) -> None:
-        """Start the process on its directory, and wait until it has loaded what is there."""
-        assert self._process is not None
-        self._process.start()
-        wait_until(self._answers, timeout_s=START_S, what=self.name, expected=(redis.RedisError, OSError))
-
-    def _answers(self) -> bool:
-        assert self._process is not None
-        self._process.check()
-        with connect(self._port, host=HOST) as client:
-            return bool(client.ping())
-
-    @property
-    def processes(self) -> Sequence[Process]:
-        return [self._process] if self._process else []
-
-    def port(self, turn: int) -> int:  # noqa: ARG002 - there is one node
-        return self._port
+    def _command(self, node: Node) -> list[object]:
+        return [*self.program, "--bind", node.host, "--port", node.port, "--dir", node.directory]
 
 
 class Kvrocks(Redis):
     """One Kvrocks, which does not sync.  It keeps no old log, so that a new replica gets its files."""
 
+    name = KVROCKS
     program = ("kvrocks", "--rocksdb.wal_ttl_seconds", "0", "--rocksdb.wal_size_limit_mb", "0")
 
-    def __init__(self, parent: Path, flags: Sequence[str] = (), launcher: Sequence[str] = ()) -> None:
-        super().__init__(parent, "Kvrocks", flags)
-        self.program = (*launcher, *self.program)
+
+class DurableValkey(Redis):
+    """Servers that sync every write."""
+
+    program = (
+        *("valkey-server", "--save", "", *APPEND_ONLY, "--appendfsync", "always"),
+        *("--repl-diskless-sync-delay", "0", "--protected-mode", "no"),
+    )
 
 
-def settings_of_checkout(checkout: Path) -> dict[str, str]:
-    """The environment in which nodes run the code of another checkout."""
-    # Without a safe path, Python would find the package of the current directory first.
-    return {"PYTHONPATH": str(checkout.resolve()), "PYTHONSAFEPATH": "1"}
+class Valkey(DurableValkey):
+    """A primary, which also has a TLS port, and its replicas."""
+
+    def __init__(self, parent: Path, zones: Zones = LOOPBACK, replicas: int = 0) -> None:
+        name = f"{PEER}, {replicas} replicas" if replicas else PEER
+        super().__init__(parent, name=name, size=1 + replicas, zones=zones)
+        self.after_writes = WAIT_FOR_MAJORITY if replicas else ""
+
+    def _command(self, node: Node) -> list[object]:
+        if node.number:
+            return [*super()._command(node), "--replicaof", self.nodes[0].host, self.port]
+        certificate, authority = self._tls_files()
+        tls = ["--tls-port", self._second_port(node), "--tls-auth-clients", "no"]
+        tls += [
+            "--tls-ca-cert-file",
+            authority,
+            "--tls-cert-file",
+            certificate,
+            "--tls-key-file",
+            certificate,
+        ]
+        return [*super()._command(node), *tls]
+
+    def _serves(self, node: Node) -> bool:
+        """A replica counts once it has synced a write of the primary."""
+        with self.client(single_connection_client=True) as client:
+            client.set("ready", "yes")
+            return client.execute_command("WAITAOF", 1, node.number, 1500) >= [1, node.number]
+
+    def routes(self, *, tls: bool = False) -> list[Route]:
+        return [self.route(self.nodes[0], zone, tls=tls) for zone in range(len(self.zones.members))]
+
+    def entrances(self, without: Node | None = None) -> list[Route]:
+        return super().entrances(without)[:1]
 
 
-class Redraft(SpeaksRedis):
-    """Three redraft nodes: asked at the leader of their one group, or with several groups at any node.
+class ValkeyCluster(DurableValkey):
+    """Each machine has a primary and replicas of two other primaries.  The first nodes are the primaries."""
 
-    `before` is another checkout, whose code the nodes run.
-    """
+    name = f"{PEER} Cluster"
+    poll_s = 0.2
+    COPIES: Final = 3
 
-    nodes = NODES
+    def __init__(self, parent: Path, machines: int) -> None:
+        super().__init__(parent, "--cluster-enabled", "yes", size=self.COPIES * machines)
+        self._machines = machines
 
-    def __init__(
-        self, parent: Path, *, groups: int = 1, flags: Sequence[str] = (), before: Path | None = None
-    ) -> None:
-        super().__init__(parent)
-        self.groups = groups
-        self.name = "redraft leader" if groups == 1 else "redraft any node"
-        self._settings: dict[str, str] = {}
-        if before is not None:
-            self.name += ", before"
-            self._settings = settings_of_checkout(before)
-        self._flags = flags
-        self.cluster: Cluster | None = None
+    def start(self, *nodes: Node) -> None:
+        super().start(*nodes)
+        create = ["valkey-cli", "--cluster", "create", *(f"{node.host}:{node.port}" for node in self.nodes)]
+        create += ["--cluster-replicas", str(self.COPIES - 1), "--cluster-yes"]
+        subprocess.run(create, capture_output=True, timeout=self.timeout_s, check=True)
+        self.wait_until(lambda: all(map(self._has_joined, self.nodes)), "the cluster is formed", *NO_ANSWER)
 
-    def _start(self) -> None:
-        command = redraft_command("--groups", str(self.groups), "--log-level", "debug", *self._flags)
-        self.cluster = Cluster(self.directory, size=self.nodes, command=command, settings=self._settings)
-        self.again()
+    def _has_joined(self, node: Node) -> bool:
+        is_linked = node.number < self._machines or self.ask(node, "INFO").get("master_link_status") == "up"
+        return is_linked and self.ask(node, "CLUSTER INFO")["cluster_state"] == "ok"
 
-    def kill(self) -> None:
-        assert self.cluster is not None
-        self.cluster.kill_all()
-
-    def again(self) -> None:
-        """Start the nodes on their directories, and wait until they serve."""
-        assert self.cluster is not None
-        self.cluster.start()
-
-    @property
-    def processes(self) -> Sequence[Process]:
-        return [node.process for node in self.cluster.nodes] if self.cluster else []
-
-    def port(self, turn: int) -> int:
-        assert self.cluster is not None
-        if self.groups == 1:
-            return self.cluster.leader_of("key").port
-        return self.cluster.nodes[turn % self.nodes].port
+    def entrances(self, without: Node | None = None) -> list[Route]:
+        return super().entrances(without)[: self._machines]
 
 
 class Etcd(System):
-    """Three etcd nodes through their JSON gateway, asked at the leader."""
+    """Three etcd nodes, whose clients use the leader."""
 
     name = "etcd leader"
-    nodes = NODES
 
     def __init__(self, parent: Path) -> None:
-        super().__init__(parent)
-        self._processes: list[Process] = []
-        self._ports: list[int] = []
+        super().__init__(parent, size=NODES)
 
-    def _start(self) -> None:
-        ports = free_ports(2 * self.nodes)
-        self._processes = []
-        self._ports, peers = ports[: self.nodes], ports[self.nodes :]
-        members = ",".join(f"n{number}=http://{HOST}:{port}" for number, port in enumerate(peers))
-        for number, (client, peer) in enumerate(zip(self._ports, peers, strict=True)):
-            flags = {
-                "name": f"n{number}",
-                "data-dir": str(self.directory / f"n{number}"),
-                "listen-client-urls": f"http://{HOST}:{client}",
-                "advertise-client-urls": f"http://{HOST}:{client}",
-                "listen-peer-urls": f"http://{HOST}:{peer}",
-                "initial-advertise-peer-urls": f"http://{HOST}:{peer}",
-                "initial-cluster": members,
-                "initial-cluster-state": "new",
-                "quota-backend-bytes": str(ETCD_QUOTA_BYTES),
-                "log-level": "error",
-            }
-            command = ["etcd", *(f"--{name}={value}" for name, value in flags.items())]
-            self._processes.append(
-                Process(f"etcd {number}", command, self.directory / f"{number}.log", os.environ)
-            )
-        for process in self._processes:
-            process.start()
-        wait_until(lambda: self._leader() is not None, timeout_s=START_S, what="etcd elects a leader")
+    def _command(self, node: Node) -> list[object]:
+        peers = {f"n{each.number}": f"http://{each.host}:{self._second_port(each)}" for each in self.nodes}
+        name, for_clients = f"n{node.number}", f"http://{node.host}:{node.port}"
+        flags = {
+            "name": name,
+            "data-dir": node.directory,
+            "listen-client-urls": for_clients,
+            "advertise-client-urls": for_clients,
+            "listen-peer-urls": peers[name],
+            "initial-advertise-peer-urls": peers[name],
+            "initial-cluster": ",".join(map("=".join, peers.items())),
+            "initial-cluster-state": "new",
+            "quota-backend-bytes": ETCD_QUOTA_BYTES,
+            "log-level": "error",
+        }
+        return ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
 
-    def _leader(self) -> int | None:
-        for process, port in zip(self._processes, self._ports, strict=True):
-            process.check()
-            connection = http.client.HTTPConnection(HOST, port, timeout=5)
-            try:
-                status = ask_etcd(connection, "/v3/maintenance/status", {})
-            except (OSError, http.client.HTTPException, LoadError):
-                continue
-            finally:
-                connection.close()
-            header = status["header"]
-            assert isinstance(header, dict)
-            if status.get("leader") == header.get("member_id"):
-                return port
-        return None
+    def _serves(self, node: Node) -> bool:
+        return self._status(node).get("leader", "0") != "0"
+
+    @staticmethod
+    def _status(node: Node) -> dict[str, Any]:
+        with closing(http.client.HTTPConnection(node.host, node.port, timeout=5)) as connection:
+            return ask_etcd(connection, "/v3/maintenance/status", {})
 
     @property
-    def processes(self) -> Sequence[Process]:
-        return self._processes
-
-    def port(self, turn: int) -> int:  # noqa: ARG002 - always the leader
-        leader = self._leader()
-        if leader is None:
-            raise LoadError("etcd has no leader")
-        return leader
-
-    def fill(self, count: int, size: int) -> None:
-        fill_etcd(self.port(0), count, size)
-
-    def measure(self, case: Case, seconds: float, turn: int = 0) -> Rate:
-        return etcd_load(self.port(turn), case, seconds)
+    def port(self) -> int:
+        for node in self.nodes:
+            if (status := self._status(node)).get("leader") == status["header"]["member_id"]:
+                return node.port
+        raise LoadError("etcd has no leader")
 
 
-def make(name: str, parent: Path) -> System:
-    """Return a system by the name it has on the command line."""
-    if name == "redis":
-        return Redis(parent)
-    if name == "redis-fsync":
-        return Redis(parent, "redis-server fsync", ["--appendonly", "yes", "--appendfsync", "always"])
-    if name == "leader":
-        return Redraft(parent)
-    if name == "any":
-        return Redraft(parent, groups=3)
-    assert name == "etcd", name
-    return Etcd(parent)
+class Redraft(System):
+    """Nodes with the default settings, but for the flags and for `settings`, which is their environment."""
+
+    name = DEFAULT
+
+    def __init__(
+        self,
+        parent: Path,
+        *flags: str,
+        size: int = NODES,
+        settings: Mapping[str, str] | None = None,
+        tls: bool = False,
+        **options: Any,
+    ) -> None:
+        super().__init__(parent, *flags, size=size, **options)
+        self.settings = settings or {}
+        """What a node gets at its next start."""
+        self._has_tls = tls
+        self._secret = os.urandom(16).hex()
+        self._joiners: set[int] = set()
+
+    def _command(self, node: Node) -> list[object]:
+        command: list[object] = [sys.executable, "-P", "-m", "redraft", "server"]
+        command += ["--listen", self.address(node.number), "--dir", node.directory]
+        if node.number in self._joiners:
+            command += ["--join", self.address(0)]
+        elif self._size > 1:
+            command += ["--cluster", ",".join(map(self.address, range(self._size)))]
+        if self._has_tls:
+            certificate, authority = self._tls_files()
+            command += ["--tls-port", self._second_port(node), "--tls-auth-clients", "no"]
+            command += ["--tls-cert-file", certificate, "--tls-ca-cert-file", authority]
+        return command
+
+    def _environment(self) -> Mapping[str, str]:
+        settings = {"REDRAFT_CONTROLLER": "yes", **self.settings}
+        if self.zones is not LOOPBACK:
+            settings |= {"REDRAFT_CLUSTER_SECRET": self._secret, "REDRAFT_PROTECTED_MODE": "no"}
+        return server_environment(settings)
+
+    def _serves(self, node: Node) -> bool:
+        """DBSIZE is a linearizable read of every group."""
+        return self.report(node).ready and self.ask(node, "DBSIZE") >= 0
+
+    def address(self, number: int) -> str:
+        return f"{self.zones.of(number).host}:{self._first_port + number}"
+
+    def join(self, number: int) -> Node:
+        """Start a new node, and don't wait for it.  It may take the number of one that has left."""
+        assert number < self._size_max
+        node = self._new_node(number)
+        self.nodes[number : number + 1] = [node]
+        self._joiners.add(number)
+        self.launch(node)
+        return node
+
+    def tool(self, *words: str, at: int = 0) -> list[str]:
+        """Return the command line for a subcommand of this checkout's `redraft`."""
+        return [sys.executable, "-m", "redraft", *words, "--at", self.address(at)]
+
+    def administer(self, *words: str, at: int = 0, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """Run such a subcommand to its end."""
+        with (
+            tempfile.TemporaryFile("w+") as output,
+            subprocess.Popen(
+                self.tool(*words, at=at), cwd=ROOT, env=server_environment(), stdout=output, stderr=output
+            ) as running,
+        ):
+
+            def has_ended() -> bool:
+                meanwhile()
+                return running.poll() is not None
+
+            try:  # The subcommand may make a node exit, which `self.wait_until` would report.
+                wait_until(has_ended, timeout_s=self.timeout_s, what=" ".join(words), poll_s=self.poll_s)
+            finally:
+                running.kill()
+            if running.returncode:
+                output.seek(0)
+                raise click.ClickException(f"redraft {' '.join(words)}: {output.read()}")
+
+    def report(self, node: Node | None = None) -> Report:
+        """Return the status of a node, by default the first."""
+        return msgspec.json.decode(self.ask(node or self.nodes[0], "REDRAFT", "STATUS"), type=Report)
+
+    def leaders(self) -> dict[int, int | None]:
+        """Return the node ID of the leader of each group that has more than one slot."""
+        groups = self.report().groups
+        return {each.id: each.leader for each in groups if any(low < high for low, high in each.slots)}
+
+    def leader_of(self, key: str) -> Node:
+        slot, report = key_slot(key.encode()), self.report()
+        (leader,) = (each.leader for each in report.groups for low, high in each.slots if low <= slot <= high)
+        if not leader:
+            raise LoadError(f"{key} has no leader")
+        (address,) = (row.address for row in report.nodes if row.id == leader)
+        return next(node for node in self.nodes if self.address(node.number) == address)
+
+    def pin_leaders(self, *, spread: bool = False) -> None:
+        """Draw the leaders to the first node, unless they are to stay spread, and stop the controller."""
+
+        def is_settled() -> bool:
+            report = self.report()
+            if report.migrations or any(each.reconfiguring for each in report.groups):
+                return False
+            if any(each.sick or not each.alive for each in report.nodes):
+                return False
+            if spread:
+                return all(each.leader == each.voters[0] for each in report.groups)
+            return set(self.leaders().values()) == {report.node}
+
+        def attract() -> bool:
+            pipeline = client.pipeline(transaction=False)
+            for key in PROBES * 10:
+                pipeline.delete(key)
+            pipeline.execute()
+            return is_settled()
+
+        with self.client() as client:
+            self.wait_until(attract, "the leaders are in place", *NO_ANSWER)
+        for node in self.nodes:
+            self.ask(node, "CONFIG", "SET", "controller", "no")
+        self.wait_until(is_settled, "the controller's last change ends", *NO_ANSWER)
 
 
-NAMES = ("redis", "redis-fsync", "leader", "any", "etcd")
+class OneGroup(Redraft):
+    """Nodes without a controller, whose clients use the leader of the only group."""
 
+    def __init__(self, parent: Path, *flags: str, **options: Any) -> None:
+        super().__init__(parent, "--groups", "1", "--controller", "no", *flags, **options)
 
-def in_turn(names: Sequence[str], rounds: int, parent: Path, before: Path | None) -> list[tuple[int, System]]:
-    """Return (round, system) for these systems; with `before`, for redraft from that checkout too."""
-    systems = [make(name, parent) for name in names]
-    if before is not None:
-        systems += [
-            Redraft(parent, groups=each.groups, before=before)
-            for each in systems
-            if isinstance(each, Redraft)
-        ]
-    return rotated(systems, rounds)
-
-
-def rotated(systems: Sequence[System], rounds: int) -> list[tuple[int, System]]:
-    """Return (round, system) for all systems in each round; each round begins with another one."""
-    count = len(systems)
-    return [(number, systems[(number + at) % count]) for number in range(rounds) for at in range(count)]
-
-
-def prepare(system: System, size: int) -> None:
-    """Load the keyspace that cases with values of `size` bytes ask for."""
-    system.fill(keyspace(size), size)
+    @property
+    def port(self) -> int:
+        return self.leader_of("key").port

@@ -9,39 +9,32 @@ during each row, and the table also has that client's latency and the row's rate
 
 from __future__ import annotations
 
-import os
 import random
 import shutil
 import statistics
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
-import redis
 from rich.table import Table
 
 from benchmarks import machine
 from benchmarks.cgroups import MemoryLimits
 from benchmarks.dataset import TIMEOUT_S, Batch, send_all
-from benchmarks.large_data import LATE_S, expect, wait_until_idle
-from benchmarks.load import HOST, counted_load
+from benchmarks.load import counted_load, expect
+from benchmarks.options import json_option
 from benchmarks.results import short_rate, write_json
-from benchmarks.systems import Kvrocks, settings_of_checkout
+from benchmarks.systems import KVROCKS, LATE_S, Kvrocks, Redraft, System
 from tests.support.cluster.harness import connect
-from tests.support.cluster.machines import Machine
-from tests.support.cluster.ports import free_client_port
-from tests.support.cluster.processes import Process
-from tests.support.cluster.wait import wait_until
 
-KVROCKS = "Kvrocks"
 ENGINES = ("rocksdb", "btree")
 MEMBERS = 300
 SMALL_PER_LARGE = 100
@@ -103,15 +96,6 @@ class Plan:
     only: tuple[str, ...]
 
 
-class System(NamedTuple):
-    engine: str
-    checkout: Path | None = None
-
-    @property
-    def name(self) -> str:
-        return self.engine + ", before" * bool(self.checkout)
-
-
 def creations(collections: int) -> Iterator[Batch]:
     """Yield the commands that store the data, which is the same every time and can't be compressed."""
     rng = random.Random(0)
@@ -134,46 +118,27 @@ def creations(collections: int) -> Iterator[Batch]:
 
 
 @contextmanager
-def serving(system: System, home: Path, cache: int, launcher: Sequence[str]) -> Iterator[tuple[Process, int]]:
-    """Run a server on the data in `home`, at the port that it had before, and kill it at the end."""
-    if not (port_file := home / "port").exists():
-        port_file.write_text(str(free_client_port(1)))
-    port = int(port_file.read_text())
-    if system.engine == KVROCKS:
-        flags = f"--bind {HOST} --port {port} --workers 1 --rocksdb.block_cache_size {cache}".split()
-        command = [*launcher, *Kvrocks.program, *flags, "--dir", str(home / "data")]
-        process = Process(KVROCKS, command, home / "log", os.environ)
+def serving(name: str, home: Path, cache: int, limits: MemoryLimits | None = None) -> Iterator[System]:
+    """Run Kvrocks or a node with an engine on the data in `home`, and yield it once it is idle."""
+    if name == KVROCKS:
+        kind, flags = Kvrocks, f"--workers 1 --rocksdb.block_cache_size {cache}"
     else:
-        flags = [f"--engine={system.engine}", f"--memory-budget={cache}mb"]
-        settings = settings_of_checkout(system.checkout) if system.checkout else None
-        node = Machine(home, port, *flags, launcher=launcher, settings=settings)
-        process = node.process
-        process.command = node.command
-
-    def answers() -> bool:
-        process.check()
-        with connect(port, protocol=2) as client:
-            return bool(client.set(HOT_KEY, 1))
-
-    process.start()
-    try:
-        wait_until(answers, timeout_s=LATE_S, what="a start", poll_s=0.1, expected=(redis.RedisError,))
-        wait_until_idle(process)
-        yield process, port
-        process.check()
-    finally:
-        process.discard()
+        kind, flags = Redraft, f"--engine {name} --memory-budget {cache}mb"
+    with kind(home, *flags.split(), size=1, limits=limits, keeps_data=True, timeout_s=LATE_S) as system:
+        system.ask(system.nodes[0], "SET", HOT_KEY, 1)
+        system.wait_until_idle()
+        yield system
 
 
-def loaded(system: System, directory: Path, plan: Plan) -> Path:
+def loaded(name: str, directory: Path, plan: Plan) -> Path:
     """Return the directory with a system's data, which is loaded unless an earlier run has left it."""
-    home = directory / f"{system.name.replace(', ', '-')}-{plan.collections}-{plan.cache}"
-    if not home.exists():
+    home = directory / f"{name}-{plan.collections}-{plan.cache}"
+    if not (home / "node-0").exists():
         shutil.rmtree(unfinished := directory / "loading", ignore_errors=True)
-        unfinished.mkdir()
-        with serving(system, unfinished, plan.cache, ()) as (process, port):
-            send_all(port, creations(plan.collections))
-            wait_until_idle(process)
+        with serving(name, unfinished, plan.cache) as system:
+            send_all(system.port, creations(plan.collections))
+            system.wait_until_idle()
+        shutil.rmtree(home, ignore_errors=True)
         unfinished.rename(home)
     return home
 
@@ -208,40 +173,38 @@ def probe(port: int, ended: threading.Event) -> Figures:
     return {"p50_ms": statistics.median(waits_ms), "p99_ms": sorted(waits_ms)[len(waits_ms) * 99 // 100]}
 
 
-def measure_row(
-    process: Process, port: int, work: Callable[[], tuple[int, float]], *, probes: bool
-) -> Figures:
-    ended, used_s = threading.Event(), machine.precise_cpu_s(process.pid)
+def measure_row(system: System, work: Callable[[], tuple[int, float]], *, probes: bool) -> Figures:
+    ended, used_s = threading.Event(), system.cpu_s()
     with ThreadPoolExecutor(1) as pool:
-        latencies = pool.submit(probe, port, ended) if probes else None
+        latencies = pool.submit(probe, system.port, ended) if probes else None
         try:
             count, seconds = work()
         finally:
             ended.set()
-    figures = {"cpu_us": (machine.precise_cpu_s(process.pid) - used_s) / count * 1e6, "rps": count / seconds}
+    figures = {"cpu_us": (system.cpu_s() - used_s) / count * 1e6, "rps": count / seconds}
     return figures | (latencies.result() if latencies else {})
 
 
-def measure(system: System, directory: Path, plan: Plan, limits: MemoryLimits) -> dict[str, Figures]:
+def measure(server: str, directory: Path, plan: Plan, limits: MemoryLimits) -> dict[str, Figures]:
     """Measure the rows on a copy of a system's data."""
     shutil.rmtree(home := directory / "running", ignore_errors=True)
-    shutil.copytree(loaded(system, directory, plan), home)
+    shutil.copytree(loaded(server, directory, plan), home)
     # A cap counts only the pages that its own processes have brought into the page cache.
     machine.sync_files(home, evicts=bool(plan.memory))
     small, rows = plan.collections * SMALL_PER_LARGE, {}
-    with serving(system, home, plan.cache, limits.launcher()) as (process, port):
+    with serving(server, home, plan.cache, limits) as system:
         works = {
-            name: partial(send_row, port, command, keys, plan.requests)
+            name: partial(send_row, system.port, command, keys, plan.requests)
             for commands, keys in ((SMALL_ROWS, small), (LARGE_ROWS, plan.collections))
             for name, command in commands.items()
         }
-        works[SCAN] = partial(scan, port, 2 * small + 5 * plan.collections + 1)
+        works[SCAN] = partial(scan, system.port, 2 * small + 5 * plan.collections + 1)
         for name, work in works.items():
             if not plan.only or any(each in name for each in plan.only):
                 if not plan.memory:
                     machine.fill_page_cache(home)
-                rows[name] = measure_row(process, port, work, probes=bool(plan.memory))
-                click.echo(f"{system.name}, {name}: {rows[name]['cpu_us']:.1f} µs", err=True)
+                rows[name] = measure_row(system, work, probes=bool(plan.memory))
+                click.echo(f"{server}, {name}: {rows[name]['cpu_us']:.1f} µs", err=True)
     shutil.rmtree(home)
     return rows
 
@@ -277,15 +240,13 @@ def table_of(results: dict[str, dict[str, Figures]], *, is_capped: bool) -> Tabl
 @click.option("--requests", type=click.IntRange(400), default=20_000, help="For each row.")
 @click.option("--only", multiple=True, help="Only rows with this text in their names; repeatable.")
 @click.option("--engine", "engines", type=click.Choice(ENGINES), multiple=True, default=ENGINES)
-@click.option("--before", type=click.Path(exists=True, path_type=Path), help="Also measure this checkout.")
 @click.option("--kvrocks/--no-kvrocks", default=True)
-@click.option("--json", "json_path", type=click.Path(path_type=Path), help="Write everything measured there.")
+@json_option
 @click.option("--dir", "parent", type=click.Path(path_type=Path), help="Keep the data there for later runs.")
 def main(
     *,
     cgroup: Path | None,
     engines: tuple[str, ...],
-    before: Path | None,
     kvrocks: bool,
     json_path: Path | None,
     parent: Path | None,
@@ -293,8 +254,6 @@ def main(
 ) -> None:
     """Measure commands on uncached data; this needs valkey-benchmark, and root for a memory cap."""
     plan, console = Plan(**options), machine.console()
-    checkouts = [before, None] if before else [None]
-    systems = [System(engine, each) for engine in engines for each in checkouts] + [System(KVROCKS)] * kvrocks
     with (
         nullcontext(parent) if parent else tempfile.TemporaryDirectory() as home,
         MemoryLimits(plan.memory * 1_000_000, cgroup) as limits,
@@ -302,7 +261,7 @@ def main(
         (directory := Path(home, "uncached").resolve()).mkdir(parents=True, exist_ok=True)
         facts = machine.facts(directory)
         machine.show(console, facts)
-        results = {system.name: measure(system, directory, plan, limits) for system in systems}
+        results = {name: measure(name, directory, plan, limits) for name in (*engines, *[KVROCKS] * kvrocks)}
     console.print(table_of(results, is_capped=bool(plan.memory)))
     write_json(json_path, {"machine": facts, "parameters": asdict(plan), "results": results})
 

@@ -14,23 +14,12 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.load import Case, Rate, divided_load
-from benchmarks.paired import (
-    LOOPBACK,
-    PEER,
-    Contender,
-    Plan,
-    Valkey,
-    chosen,
-    open_zones,
-    plan_options,
-    report,
-    run_rounds,
-    side_by_side,
-    zone_options,
-)
+from benchmarks.fill import fill_etcd
+from benchmarks.load import Rate, divided_load, etcd_load
+from benchmarks.paired import Plan, chosen, plan_options, report, run_rounds, side_by_side
 from benchmarks.results import Results
-from benchmarks.systems import Etcd
+from benchmarks.systems import PEER, Etcd, System, Valkey
+from benchmarks.zones import LOOPBACK, open_zones, zone_options
 
 KEYS: Final = 100_000
 VALUE_BYTES: Final = 64
@@ -63,11 +52,9 @@ class Workload:
         return self.name
 
     @property
-    def for_etcd(self) -> Case | None:
-        """The same load for etcd, which can only set and get single keys."""
-        if self.commands not in (SET, GET) or self.options or self.pipeline > 1:
-            return None
-        return Case("set" if self.writes else "get", self.clients, 1, VALUE_BYTES)
+    def suits_etcd(self) -> bool:
+        """Whether etcd can run it, which can only set and get single keys."""
+        return self.commands in (SET, GET) and not self.options and self.pipeline == 1
 
 
 EVERYDAY: Final = (
@@ -101,24 +88,9 @@ EVERYDAY: Final = (
     Workload("Leaderboard", "ZINCRBY board 1 p:__rand_int__ ; ZREVRANGE board 0 9 WITHSCORES"),
     Workload("PUBLISH", "PUBLISH news __data__", writes=False),
 )
-MORE: Final = (
-    Workload(
-        "Reliable queue, 8 workers",
-        "LPUSH pending __data__ ; BRPOPLPUSH pending working 1 ; LREM working 1 __data__",
-        clients=8,
-    ),
-    Workload("Capped list", "LPUSH recent __data__ ; LTRIM recent 0 999 ; LRANGE recent 0 9"),
-    Workload("Unique visitors", "PFADD visitors __rand_int__ ; SETBIT active 7 1"),
-    Workload(
-        "PING, GET by TLS, user, database 1",
-        f"PING ; {GET}",
-        f"--tls --insecure {USER} --dbnum 1",
-        writes=False,
-    ),
-)
 
 
-def measure(system: Contender, workload: Workload, seconds: int) -> Rate:
+def measure(system: System, workload: Workload, seconds: int) -> Rate:
     """Run a workload once.  If Valkey has replicas, an uncounted WAIT follows the writes."""
     options = ["-d", str(VALUE_BYTES), "-r", str(KEYS), *workload.options.split()]
     load = partial(divided_load, system.routes(tls="--tls" in options), workload.clients)
@@ -129,7 +101,12 @@ def measure(system: Contender, workload: Workload, seconds: int) -> Rate:
     return replace(rate, rps=rate.rps * commands / (commands + 1))
 
 
-def prepare(system: Contender) -> None:
+def measure_etcd(etcd: Etcd, workload: Workload, seconds: int) -> Rate:
+    command = "set" if workload.writes else "get"
+    return etcd_load(etcd.port, command, workload.clients, KEYS, VALUE_BYTES, seconds)
+
+
+def prepare(system: System) -> None:
     """Create the restricted user, and the keys of databases 0 and 1."""
     for database in (0, 1):
         with system.client(db=database) as client:
@@ -144,7 +121,6 @@ def prepare(system: Contender) -> None:
 @click.command()
 @plan_options
 @zone_options
-@click.option("--more", is_flag=True, help="Four other workloads instead.")
 @click.option(
     "--replicas/--no-replicas",
     default=None,
@@ -153,7 +129,6 @@ def prepare(system: Contender) -> None:
 @click.option("--etcd", "with_etcd", is_flag=True, help="Also etcd, and only the rows that it can run.")
 def main(
     *,
-    more: bool,
     replicas: bool | None,
     with_etcd: bool,
     loopback: bool,
@@ -163,11 +138,9 @@ def main(
 ) -> None:
     """Everyday workloads, as ratios to a durable Valkey; loads only its own servers."""
     plan, results = Plan(**options), Results(PEER)
-    if with_etcd and (more or not loopback):
-        raise click.UsageError("--etcd needs --loopback, and can't run the workloads of --more.")
-    workloads = chosen(
-        plan, [each for each in (MORE if more else EVERYDAY) if each.for_etcd or not with_etcd]
-    )
+    if with_etcd and not loopback:
+        raise click.UsageError("--etcd needs --loopback.")
+    workloads = chosen(plan, [each for each in EVERYDAY if each.suits_etcd or not with_etcd])
     with open_zones(loopback, rtt_ms, sync_ms) as zones, ExitStack() as stack:
         if replicas is None:
             replicas = zones is not LOOPBACK
@@ -176,11 +149,11 @@ def main(
         for system in systems:
             prepare(system)
         if etcd := stack.enter_context(Etcd(plan.parent)) if with_etcd else None:
-            etcd.fill(KEYS, VALUE_BYTES)
+            fill_etcd(etcd.port, KEYS, VALUE_BYTES)
         for workload in workloads:
             loads = {system.name: partial(measure, system, workload) for system in systems}
-            if etcd and workload.for_etcd:
-                loads[etcd.name] = partial(etcd.measure, workload.for_etcd)
+            if etcd:
+                loads[etcd.name] = partial(measure_etcd, etcd, workload)
             run_rounds(plan, results, workload, loads)
         report(plan, results, zones)
 

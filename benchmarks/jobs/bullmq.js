@@ -7,10 +7,9 @@ const server = new URL(process.env.REDIS_URL);
 const connection = { host: server.hostname, port: Number(server.port) };
 const payload = process.env.JOBS_INSTANCE.repeat(64);
 const pipes = process.env.JOBS_PIPES;
-const name = process.env.JOBS_QUEUE || "jobs";
 
 async function produce() {
-  const queue = new Queue(name, { connection });
+  const queue = new Queue("jobs", { connection });
   for await (const orders of fs.createReadStream(`${pipes}/orders`)) {
     for (const _ of orders) await queue.add("job", { payload });
   }
@@ -18,7 +17,7 @@ async function produce() {
 
 function work() {
   const done = fs.openSync(`${pipes}/done`, "w");
-  new Worker(name, async (job) => fs.writeSync(done, job.data.payload[0]), { connection });
+  new Worker("jobs", async (job) => fs.writeSync(done, job.data.payload[0]), { connection });
 }
 
 process.argv[2] === "work" ? work() : produce();

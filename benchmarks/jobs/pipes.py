@@ -6,16 +6,15 @@ from pathlib import Path
 
 URL = os.environ["REDIS_URL"]
 INSTANCE = int(os.environ["JOBS_INSTANCE"])
-QUEUE = os.environ["JOBS_QUEUE"]
 PAYLOAD = str(INSTANCE) * 64
 _DIRECTORY = Path(os.environ["JOBS_PIPES"])
 _DONE = os.open(_DIRECTORY / "done", os.O_WRONLY)
 
 
-def orders(at_once: int = 1024) -> Iterator[int]:
+def orders() -> Iterator[int]:
     """Yield once for each job that is to be added."""
     with (_DIRECTORY / "orders").open("rb", buffering=0) as pipe:
-        while ordered := pipe.read(at_once):
+        while ordered := pipe.read(1024):
             yield from ordered
 
 

@@ -11,6 +11,7 @@ from collections import defaultdict
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
+from importlib.util import find_spec
 from itertools import permutations
 from pathlib import Path
 
@@ -20,10 +21,10 @@ import redis
 
 from benchmarks import commands, drawn, machine, page, page_tables, resize_clients, uncached
 from benchmarks.command_calls import LEFT_OUT, ROWS, Row, Sample
-from benchmarks.load import WRITTEN_BYTES_MAX, Case, LoadError, Rate, Route, divided_load, redis_requests
-from benchmarks.paired import DEFAULT, PEER, Plan, run_rounds
+from benchmarks.load import LoadError, Rate, Route, divided_load
+from benchmarks.paired import Plan, run_rounds
 from benchmarks.results import Results
-from benchmarks.systems import Etcd
+from benchmarks.systems import DEFAULT, PEER, Etcd
 from benchmarks.workloads import EVERYDAY, Workload
 from redraft.commands.table.all_commands import COMMANDS
 from tests.support import redis_server
@@ -32,7 +33,7 @@ from tests.support.cluster.machines import Machine
 from tests.support.cluster.ports import free_client_port
 from tests.support.cluster.wait import wait_until
 
-CASE = Case("set", 50, 16, 64)
+CASE = Workload("SET", "")
 
 
 def test_benchmarks_take_the_median_of_ratios_within_rounds() -> None:
@@ -69,26 +70,17 @@ def test_new_node_takes_less_than_10_mb_beside_its_reserve(tmp_path: Path) -> No
         )
 
 
-def test_benchmarks_bound_what_a_run_writes() -> None:
-    """However fast the system, a run's values stay within the limit, and each connection gets a share."""
-    large = Case("set", 50, 16, 4096)
-    assert redis_requests(large, 1e9, 10) * large.size <= WRITTEN_BYTES_MAX
-    assert redis_requests(CASE, 1.0, 1.0) >= CASE.connections * CASE.pipeline
-
-
 def test_benchmarks_pair_each_round_in_a_random_order() -> None:
-    """The peer is not warmed up. The cluster is, and that run does not count."""
     calls = []
 
     def load(name: str, rps: float, seconds: int) -> Rate:
         calls.append((name, seconds))
         return Rate(rps / seconds, 1, 2, 1000)
 
-    plan = Plan(rounds=40, seconds=1, warmup=5, only="", groups=(), before=None, json_path=None, parent=ROOT)
+    plan = Plan(rounds=40, seconds=1, only="", groups=(), json_path=None, parent=ROOT)
     results = Results(PEER)
     run_rounds(plan, results, CASE, {PEER: partial(load, PEER, 100), DEFAULT: partial(load, DEFAULT, 25)})
-    assert calls[0] == (DEFAULT, 5)
-    assert set(zip(calls[1::2], calls[2::2], strict=True)) == set(permutations([(PEER, 1), (DEFAULT, 1)]))
+    assert set(zip(calls[::2], calls[1::2], strict=True)) == set(permutations([(PEER, 1), (DEFAULT, 1)]))
     assert [rate.rps for rate in results.rates[CASE][DEFAULT]] == [25] * 40
     assert results.ratios(DEFAULT) == [0.25]
 
@@ -118,17 +110,14 @@ def test_benchmarks_divide_clients_among_zones(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.campaign
-def test_benchmarks_placement_has_work_and_delays_in_every_zone(directory: Path) -> None:
-    """Without root, it says that it uses loopback."""
-    out = directory / "placement.json"
-    flags = ["limiter", "--rtt-ms", "20", "--json", out, "--dir", directory]
-    command = [sys.executable, "-m", "benchmarks.placement", *flags]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    rows = json.loads(out.read_text())["results"]
-    assert [(row["clients_at"], len(row["done"])) for row in rows] == [("own node", 3), ("leader", 3)]
-    # Each of the 24 clients needs at least a round trip for a write.
-    assert "uses loopback" in ended.stderr or all(row["rps"] < 24 / 0.020 for row in rows)
+def test_benchmarks_workloads_have_delays_in_zones(directory: Path) -> None:
+    """Without root, it uses loopback."""
+    out = directory / "zones.json"
+    flags = ["--rounds", "1", "--only", "SET, one", "--rtt-ms", "20", "--json", out, "--dir", directory]
+    page.run("workloads", *flags)
+    document = json.loads(out.read_text())
+    (ours,) = (row for row in document["results"] if row["system"] == DEFAULT)
+    assert document["parameters"]["network"] == "loopback" or 0 < ours["median_rps"] < 1 / 0.020
 
 
 @pytest.mark.campaign
@@ -146,14 +135,14 @@ def test_benchmarks_scaling_measures_every_size_beside_its_control(directory: Pa
 
 
 @pytest.mark.campaign
+@pytest.mark.skipif(
+    not (shutil.which("sidekiq") and find_spec("celery") and find_spec("rq")), reason="needs the job queues"
+)
 def test_benchmarks_growth_samples_every_step(directory: Path) -> None:
     out = directory / "growth.json"
-    flags = ["--add", "1", "--seconds", "15", "--share", "0", "--json", out, "--dir", directory]
-    command = [sys.executable, "-m", "benchmarks.growth", *flags]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+    page.run("growth", "--load", "queues", "--add", "3", "--share", "0", "--json", out, "--dir", directory)
     samples = json.loads(out.read_text())["samples"]
-    assert {each["machines"] for each in samples if each["rps"] > 0} == {3, 4}
+    assert {each["machines"] for each in samples if each["rps"] > 0} == {3, 6}
 
 
 @pytest.mark.campaign
@@ -202,7 +191,7 @@ def test_readme_repeats_the_figures_of_the_manual() -> None:
 
 def test_page_replaces_only_the_tables_of_a_section() -> None:
     results = Results(PEER)
-    for case, ours in ((CASE, 500.0), (Case("get", 1000, 1, 64), 2000.0)):
+    for case, ours in ((CASE, 500.0), (Workload("GET", ""), 2000.0)):
         results.add(case, PEER, Rate(2000, 1, 2, 1000))
         results.add(case, DEFAULT, Rate(ours, 1, 2, 1000))
     table = page_tables.ratios(results.document({}, {}))
@@ -211,8 +200,8 @@ def test_page_replaces_only_the_tables_of_a_section() -> None:
         "## One\nBefore.\n"
         "| Workload | Valkey | redraft |\n"
         "| --- | --- | --- |\n"
-        "| SET of 64 B, 50 clients, pipelines of 16 | 2k/s | 0.25 |\n"
-        "| GET of 64 B, 1,000 clients | 2k/s | 1.00 |\n"
+        "| SET | 2k/s | 0.25 |\n"
+        "| GET | 2k/s | 1.00 |\n"
         "| **Geometric mean** |  | **0.50** |\n"
         "After.\n### Two\n| old |\n"
     )
@@ -239,7 +228,7 @@ def test_page_writes_one_run_to_the_readme_and_the_manual() -> None:
         system: {name: {"cpu_us": us} for name in (*uncached.SMALL_ROWS, *uncached.LARGE_ROWS, uncached.SCAN)}
         for system, us in (("rocksdb", 40), ("btree", 30), (uncached.KVROCKS, 20))
     }
-    basic = [each for each in EVERYDAY if each.for_etcd]
+    basic = [each for each in EVERYDAY if each.suits_etcd]
     documents = {
         page_tables.LATENCY: paired(basic),
         page_tables.PEERS: paired(basic, page_tables.REPLICATED, Etcd.name),
@@ -327,33 +316,12 @@ def test_benchmarks_large_values_measures_every_call(directory: Path) -> None:
 
 
 @pytest.mark.campaign
-@pytest.mark.skipif(not shutil.which("kvrocks"), reason="Kvrocks is not installed")
-def test_benchmarks_large_values_measures_cold_backlogs(directory: Path) -> None:
-    out = directory / "cold.json"
-    flags = ["--cold", "--engine", "rocksdb", "--members", "1000", "--rounds", "1", "--only", "^XGROUP DE"]
-    page.run("large_values", *flags, "--json", out, "--dir", directory)
-    assert [times["rocksdb"][1] > 0 for times in json.loads(out.read_text())["results"].values()] == [
-        True
-    ] * 2
-
-
-@pytest.mark.campaign
-def test_benchmarks_compare_measures_another_checkout(directory: Path) -> None:
-    out = directory / "compare.json"
-    flags = ["--rounds", "1", "--seconds", "0.1", "--systems", "redis,leader", "--loads", "50:1:64"]
-    page.run("compare", *flags, "--before", ROOT, "--json", out, "--dir", directory)
-    rows = [row for row in json.loads(out.read_text())["results"] if row["system"].endswith("before")]
-    assert [row["command"] for row in rows] == ["set", "get"]
-    assert all(0 < row["rounds"][0]["p50_ms"] <= row["rounds"][0]["p99_ms"] for row in rows)
-
-
-@pytest.mark.campaign
 @pytest.mark.timeout(900)
 def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     """`python -m benchmarks.resize`, with little data, which `maxmemory` makes worth spreading."""
     out = directory / "resize.json"
     flags = ["--megabytes", "20", "--memory", "0", "--calm", "2", "--calm-ms", "inf", "--rest", "3"]
-    flags += ["--rate", "100", "--drawn", "1", "--upgrade-from", ROOT]
+    flags += ["--rate", "100", "--upgrade-from", ROOT]
     flags += ["--engine", "hash", "--set", "maxmemory=400mb"]
     flags += ["--set", "snapshot_log_bytes=2mb", "--set", "log_tail_bytes=256kb"]
     command = [sys.executable, "-m", "benchmarks.resize", *flags, "--json", out, "--dir", directory]
@@ -364,7 +332,6 @@ def test_benchmarks_resize_takes_every_step(directory: Path) -> None:
     assert [len(row["disk_bytes"]) for row in rows] == [3, 3, 3, 3, 3, 3, 2, 3, 6, 5, 3, 3]
     assert all(row.get("requests") or row["burst_requests"] for row in rows[:-1])
     assert any("burst_p99_ms" in row for row in rows)
-    assert list(found["drawn_means"]) == ["empty", "settled", "upgraded"]
 
 
 def test_benchmarks_resize_separates_latencies_in_bursts_and_notes_every_failure(monkeypatch) -> None:
@@ -394,12 +361,12 @@ def test_benchmarks_draw_every_kind_and_the_same_load_for_a_seed() -> None:
 @pytest.mark.campaign
 def test_benchmarks_drawn_measures_every_layout(directory: Path) -> None:
     out = directory / "drawn.json"
-    flags = ["--seeds", "1", "--seconds", "1", "--megabytes", "1", "--json", out, "--dir", directory]
+    flags = ["--seeds", "1", "--seconds", "1", "--json", out, "--dir", directory]
     command = [sys.executable, "-m", "benchmarks.drawn", *flags]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     rows = json.loads(out.read_text())["results"]
-    assert [(row["layout"], row["error"]) for row in rows] == [("new", ""), ("full", ""), ("spread", "")]
+    assert [(row["layout"], row["error"]) for row in rows] == [("new", ""), ("spread", "")]
     assert all(row["rps"] and row["wait_s"] for row in rows)
 
 

@@ -46,7 +46,7 @@ def test_no_request_is_lost_or_reordered_when_a_connection_that_is_never_idle_is
                 await has_request.wait()
             return json.loads((await asyncio.to_thread(load.communicate, b"\n"))[0])
 
-    with start_writer("0-16383", 500, 1, 16, "--connections=1") as load:
+    with start_writer(500, 1, 16, "--connections=1") as load:
         seen = asyncio.run(move(load))
     assert (seen["errors"], seen["wrong"], len(seen["rows"])) == ({}, [], len(written))
     assert len(list(groupby(written))) == 2
