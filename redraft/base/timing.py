@@ -17,4 +17,4 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 UNKNOWN_TIMING: Final = Timing()
-"""The timing of a node of a release before 0.6, which promises nothing."""
+"""The timing of a peer that has stated none, and so promises nothing."""

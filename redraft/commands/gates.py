@@ -218,7 +218,7 @@ SHARED_LOOKUPS: Final[Peers] = RELEASE_0_4
 """Light reads of several groups share their requests to the groups."""
 REMOTE_KEY_USAGE: Final[Peers] = RELEASE_0_4
 """A transaction can fetch a key's idle time and frequency from a group that its node doesn't host."""
-CRASH_LOOP_RECOVERY: Final[Peers] = RELEASE_0_4
+CRASH_LOOP_RECOVERY: Final[Replay] = RELEASE_0_4
 """Nodes report an entry that keeps crashing them, and its requests can be skipped."""
 FREE_SPACE_REPORTS: Final[Peers] = RELEASE_0_4
 """Load reports include a node's free memory, and the controller can ask for one at once."""
@@ -354,7 +354,7 @@ RECORDED_CLOCK_STEPS: Final[Peers] = RELEASE_0_8
 """The topology records the steps of the wall clocks, groups log them, and a TimeReport gets an answer."""
 LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
 """A node sends StillReading while it builds the reply to a forwarded read in slices."""
-ORDERED_MESSAGES: Final[Peers] = RELEASE_0_8
+ORDERED_MESSAGES: Final[Replay] = RELEASE_0_8
 """Transactions stamp their messages with log positions, whose era a split passes on to its new group."""
 RELAYED_HOSTS: Final[Peers] = RELEASE_0_8
 """A node sends PeerHosts to a peer that asks it to probe others.  Only that peer needs the version."""

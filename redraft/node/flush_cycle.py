@@ -32,12 +32,10 @@ from enum import IntEnum
 from math import inf
 from typing import Final
 
-from redraft.commands.gates import LOG_HANDOVER
 from redraft.node.parts import NodeParts
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime import timers
 from redraft.node.runtime.node_log import NodeLog
-from redraft.raft.messages import OfferEntries
 from redraft.raft.state import FOLLOWER, LEADER, Output
 from redraft.replica.replica import Replica
 from redraft.replica.slow_entries import SlowEntries
@@ -153,8 +151,7 @@ class FlushCycle:
                 continue
             group = replica.group.group_id
             for peer, message in output.messages:
-                if type(message) is not OfferEntries or links.semantics(peer) >= LOG_HANDOVER:
-                    links.send(peer, group, message)
+                links.send(peer, group, message)
             for peer in output.needs_snapshot:
                 self._snapshots.sender.begin(replica, peer)
             waits_for_sync = output.wrote or (

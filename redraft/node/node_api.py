@@ -13,7 +13,6 @@ from redraft.base.apply_format import VALUE_BYTES_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.denial import Denial
 from redraft.base.limits import REQUEST_BYTES_MAX
-from redraft.commands.gates import ORDERED_MESSAGES
 from redraft.node.parts import NodeParts
 from redraft.node.requests.barriers import Barrier, IsGathered
 from redraft.node.requests.leased_reads import LeasedView
@@ -100,7 +99,7 @@ class NodeApi:
     @property
     def stamps_messages(self) -> bool:
         """Whether the messages of transactions get stamps.  A standby has no writers to compete."""
-        return self.semantics >= ORDERED_MESSAGES and not self.role.is_standby
+        return not self.role.is_standby
 
     def unlinked(self, peers: Iterable[int]) -> set[int]:
         """Return those of some peers to which this node has no link."""

@@ -123,7 +123,6 @@ class NodeParts:
             self.liveness,
             startup.metadata,
             lambda: startup.known_members.topology,
-            replicas=replicas,
             submit=self.submit_save,
         )
         self.heartbeat = heartbeat = Heartbeat(

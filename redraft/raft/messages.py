@@ -61,7 +61,7 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False):
 
     - Success: the log matches the leader's up to `match_index`, and the hints are 0.  If the follower has
       only assumed that, because the entry is committed, `hint_term` is the entry's term for the leader to
-      check.  Releases before 0.9 neither send nor check it.
+      check.
     - Rejection: `match_index` is the rejected prev_log_index.  (`hint_index`, `hint_term`) is the last entry
       of the follower at or below it whose term is not above the leader's prev_log_term, so that the leader
       can skip all conflicting entries of a term at once (Raft §5.3).

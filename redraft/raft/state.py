@@ -178,7 +178,7 @@ class State:
         self.options = options
         self.random = random
         self.timeline_seed = timeline_seed
-        """Returns random bytes for a leader's first entry, or none while the cluster has no timelines."""
+        """Returns random bytes for a leader's first entry.  Without any, that entry is a NOOP."""
         self.leader_contact_ms = leader_contact_ms
         self.now_ms = now_ms
 

@@ -24,11 +24,7 @@ from redraft.base.denial import Denial
 from redraft.base.limits import EXPIRE_KEYS_ON_DISK, MIB
 from redraft.commands.gates import (
     ENDED_CHANGE_STREAMS,
-    KEY_RESERVATIONS,
-    REMOTE_WAKING_AHEAD,
-    RESERVED_ENDS,
     RESERVED_ENTRIES,
-    SMALL_EXPIRY_ENTRIES,
 )
 from redraft.raft.core import LEADER, Raft
 from redraft.raft.entry import Entry, EntryKind
@@ -343,8 +339,7 @@ class Replica:
     @property
     def expired_keys_per_entry(self) -> int:
         """The number of expired keys that one entry should remove."""
-        is_small = self.disk is not None and self._semantics() >= SMALL_EXPIRY_ENTRIES
-        return EXPIRE_KEYS_ON_DISK if is_small else EXPIRE_KEYS_MAX
+        return EXPIRE_KEYS_ON_DISK if self.disk is not None else EXPIRE_KEYS_MAX
 
     def is_expired(self, key: bytes, clock_ms: int) -> bool:
         """Return whether a key, or one of its fields, has expired but is still stored."""
@@ -425,8 +420,7 @@ class Replica:
     def wake_ahead(self, requests: list[bytes]) -> None:
         """Wake the blocked clients that queued batches or `requests` will supply, before those commit."""
         assert self.wait_queue is not None
-        only_own = self._semantics() < REMOTE_WAKING_AHEAD
-        self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace, only_own=only_own)
+        self.wait_queue.wake_ahead(self.batches, requests, self.applier.keyspace)
 
     def leadership_changed(self) -> None:
         """Reset the leader's state, because the term or the leader differs from `known_leadership`."""
@@ -483,9 +477,7 @@ class Replica:
         version = self._semantics()
         queue, index = self.wait_queue, self.raft.log.last_index + 1
         applier = self.applier if version >= RESERVED_ENTRIES else None
-        reserved = queue.reserve(taken, index, version >= RESERVED_ENDS, applier) if queue is not None else ()
-        if version < KEY_RESERVATIONS:
-            reserved = ()
+        reserved = queue.reserve(taken, index, applier) if queue is not None else ()
         # The copies of a large entry take memory that its requests then can't use.
         request_memory = max(request_memory - ENTRY_COPIES * (size - size % MIB), REQUEST_MEMORY_BYTES_MIN)
         seed, on_disk = self._random_seed(), self.applier.keyspace.engine.on_disk
@@ -501,8 +493,7 @@ class Replica:
         """
         assert clock_ms >= self.applier.clock_ms
         version = max(version, self._semantics())
-        is_small = self.disk is not None and version >= SMALL_EXPIRY_ENTRIES
-        payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * is_small, False, [], version)
+        payload = encode_payload(clock_ms, EXPIRE_KEYS_ON_DISK * (self.disk is not None), False, [], version)
         self.raft.propose(EntryKind.EXPIRE, payload)
 
     @property

@@ -39,18 +39,13 @@ from redraft.accel.batches import (
     read_batches,
 )
 from redraft.base.apply_format import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN, Format
-from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, FIELDS_OF_RELEASE_0_2, EntrySettings
-from redraft.base.denial import ANY_TYPE, NO_DISK_ROOM, Denial
+from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
+from redraft.base.denial import Denial
 from redraft.base.errors import OutdatedError
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.commands.gates import (
-    CLUSTER_SETTINGS,
-    DENIAL_BY_TYPE,
-    DISK_DENIAL,
     INDEX_MEMORY_DENIAL,
-    KEY_RESERVATIONS,
-    MORE_ENTRY_SETTINGS,
     REQUEST_BUDGET,
     SLICED_REMOVALS,
     SPLITS_AND_LARGE_CLUSTERS,
@@ -176,11 +171,7 @@ def encode_payload(
     on_disk: bool = False,
 ) -> bytes:
     """Encode an entry's payload.  `memory_bytes_max` is rounded down to a level, and 0 means no limit."""
-    if deny_oom == NO_DISK_ROOM and version < DISK_DENIAL:
-        deny_oom = True
-    has_settings = (
-        settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS and version >= CLUSTER_SETTINGS
-    )
+    has_settings = settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS
     flags = FLAG_DENY_OOM * (deny_oom is True) | FLAG_SETTINGS * has_settings | FLAG_RESERVED * bool(reserved)
     if version >= REQUEST_BUDGET:
         flags |= bisect_right(MEMORY_LEVELS, memory_bytes_max) << _MEMORY_SHIFT
@@ -192,16 +183,12 @@ def encode_payload(
         pieces.append(LENGTH.pack(len(batch)))
         pieces.append(batch)
     if reserved:
-        assert version >= KEY_RESERVATIONS
         encoded = msgspec.msgpack.encode(reserved)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     if has_settings:
-        known = settings if version >= MORE_ENTRY_SETTINGS else settings[:FIELDS_OF_RELEASE_0_2]
-        encoded = msgspec.msgpack.encode(known)
+        encoded = msgspec.msgpack.encode(settings)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     if has_prefixes:
-        if isinstance(deny_oom, dict) and version < DENIAL_BY_TYPE:
-            deny_oom = deny_oom[ANY_TYPE]
         encoded = msgspec.msgpack.encode(deny_oom)
         pieces += (encoded, LENGTH.pack(len(encoded)))
     return b"".join(pieces)

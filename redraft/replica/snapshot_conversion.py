@@ -18,7 +18,6 @@ from typing import Final
 import msgspec
 
 from redraft.base.errors import CorruptionError
-from redraft.commands.gates import SLOT_WEIGHTS
 from redraft.raft.history import History
 from redraft.raft.log_view import LogView
 from redraft.replica.apply import Applier
@@ -57,7 +56,7 @@ _COUNTS: Final = struct.Struct(">QQQ")
 """The layout of the keyspace's counts in a checkpoint.  Snapshot blocks without keys follow them."""
 _WEIGHED: Final = struct.Struct(">8sI")
 _WEIGHED_MARK: Final = b"\xffweights"
-"""The prefix of a checkpoint that includes per-slot sizes, used since the semantics of release 0.3.
+"""The prefix of a checkpoint that includes per-slot sizes.
 
 A length and the encoded `SlotWeights` follow the prefix, and precede the keyspace's counts.
 """
@@ -353,7 +352,7 @@ def encode_checkpoint(applier: Applier, group: int, term: int, configuration: by
     """Encode the applied state apart from the keys, which a disk engine stores with each checkpoint."""
     blocks = Encoder().items(_state_without_keys(applier, group, term, configuration))
     parts = [_COUNTS.pack(*applier.keyspace.counts), *blocks]
-    if applier.semantics >= SLOT_WEIGHTS and applier.keyspace.weights.known:
+    if applier.keyspace.weights.known:
         weights = applier.keyspace.weights.encode()
         parts[:0] = _WEIGHED.pack(_WEIGHED_MARK, len(weights)), weights
     return b"".join(parts)

@@ -205,7 +205,7 @@ class WaitQueue:
     # ---- reserving ----
 
     def reserve(
-        self, batches: Iterable[bytes], index: int, names_ends: bool = False, applier: Applier | None = None
+        self, batches: Iterable[bytes], index: int, applier: Applier | None = None
     ) -> Sequence[WaitCondition]:
         """Return the wait conditions that a new entry with these batches reserves for blocked clients.
 
@@ -231,9 +231,7 @@ class WaitQueue:
                         sorted({self._waiters[each].command.popped_end for each in tickets})
                     )
                 if size <= RESERVED_BYTES_MAX:
-                    reserved.append(
-                        condition._replace(after=queue.ends) if names_ends and queue.ends else condition
-                    )
+                    reserved.append(condition._replace(after=queue.ends) if queue.ends else condition)
         return reserved
 
     def _named_by(self, batches: Iterable[bytes]) -> Iterator[tuple[_ConditionQueue, list[list[bytes]]]]:
@@ -270,22 +268,15 @@ class WaitQueue:
 
     # ---- waking ----
 
-    def wake_ahead(
-        self,
-        batches: Iterable[bytes],
-        requests: Iterable[bytes],
-        keyspace: Keyspace,
-        *,
-        only_own: bool = False,
-    ) -> None:
+    def wake_ahead(self, batches: Iterable[bytes], requests: Iterable[bytes], keyspace: Keyspace) -> None:
         """Wake a blocked pop for each push in the batches and requests that are about to be proposed.
 
         Only the oldest waiter of a queue is woken, and only if no waiter of another node is already awake: if
         the push failed, it could steal that waiter's element.  A remote waiter also stays behind those that
         were woken earlier, whose retries may have come too soon.  A move to another group is not woken early,
-        because it would gain nothing.  `only_own` leaves out all remote waiters.
+        because it would gain nothing.
         """
-        if self._wake_ahead is None or not (self._by_node.get(self._node_id) if only_own else self._waiters):
+        if self._wake_ahead is None or not self._waiters:
             return
         now_ms, awake = self._now_ms(), dict[_ConditionQueue, set[int]]()
         own_only = set[_ConditionQueue]()
@@ -296,7 +287,7 @@ class WaitQueue:
                         continue
                     if queue not in awake:
                         awake[queue] = {node_id for node_id, _ in queue.woken}
-                        own_only.update([queue] if only_own or queue.woken else ())
+                        own_only.update([queue] if queue.woken else ())
                     waiter = self._waiters[queue.waiting[0][1]]
                     command, node_id = waiter.command, waiter.ticket[0]
                     if (

@@ -17,26 +17,21 @@ from redraft.topology.state import Command, Place, Refused, Remove, apply, topol
 
 
 def objection(
-    topology: Topology,
-    command: Command,
-    alive: Callable[[int], bool],
-    *,
-    release_0_3: bool = False,
-    is_repair: bool = False,
+    topology: Topology, command: Command, alive: Callable[[int], bool], *, is_repair: bool = False
 ) -> Refused | None:
     """Return why a command should not be proposed now, None if it may be.
 
     That includes what the state machine would refuse according to this node's topology, so the operator gets
     that answer without a round through the log.  A split that `is_repair` may include a dead voter.
     """
-    after, answer = apply(topology, command, topology.epoch + 1, release_0_3=release_0_3)
+    after, answer = apply(topology, command, topology.epoch + 1, release_0_3=True)
     if isinstance(answer, Refused):
         return answer
     if isinstance(command, Place):
         return _dead_target(topology, command, alive) or _lost_majority(topology, after, alive)
     if isinstance(command, Remove):
         return _lost_majority(topology, after, alive)
-    if isinstance(command, CreateGroup | SplitGroup) and not (is_repair and release_0_3):
+    if isinstance(command, CreateGroup | SplitGroup) and not is_repair:
         return _dead_initial_voter(after, alive)
     return None
 

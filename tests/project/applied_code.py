@@ -12,7 +12,7 @@ MODULES = {
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
     for path in sorted((ROOT / "redraft").rglob("*.py"))
 }
-APPLIERS = ("redraft.replica.apply", "redraft.replica.topology_applier")
+APPLIERS = ("redraft.replica.apply", "redraft.replica.division", "redraft.replica.topology_applier")
 
 
 @functools.cache

@@ -26,11 +26,6 @@ FIXED_RELEASES = {
     ("redraft.server.node_commands.backup", "_news"): "A follower that names no version is of that release.",
 }
 """The functions that may pass a release as a value, although not compare with it."""
-NOT_APPLIED = {
-    ("redraft.replica.request_batch", "encode_payload"),
-    ("redraft.replica.crash_guard", "as_applied"),
-}
-"""The functions that write entries, and only share a module with those that read them."""
 RELEASED = {
     5: """
         ADDRESS_CHANGES BACKUP_REQUESTS CHANGE_FEED CLOCK_OFFSETS CLUSTER_SETTINGS CLUSTER_USERS
@@ -215,7 +210,7 @@ def test_exactly_the_replay_gates_are_read_by_apply() -> None:
     applied = {
         name
         for name, places in readers().items()
-        if any(module in applied_modules() for module, _function in places - NOT_APPLIED)
+        if any(module in applied_modules() for module, _function in places)
     }
     assert applied == {name for name, kind in KINDS.items() if kind == "Replay"}
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from redraft.base.apply_format import Format
-
 EVENT_CLASSES: Final = "g$lshzxetdnKEm"
 """The letters of `notify_keyspace_events`, in the order in which Redis shows them."""
 _ALL_CLASSES: Final = "g$lshzxetd"
@@ -36,8 +34,6 @@ class EntrySettings(NamedTuple):
 
 
 DEFAULT_SETTINGS: Final = EntrySettings()
-FIELDS_OF_RELEASE_0_2: Final[Format] = 12
-"""The number of EntrySettings fields that release 0.2 knows.  Its nodes can't read an entry with more."""
 
 
 def parse_event_classes(text: str) -> str:

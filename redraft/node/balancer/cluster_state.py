@@ -73,11 +73,7 @@ class ClusterState:
         """Whether `maxmemory` limits the amount of data.  Nothing can move to a node at that limit."""
         self.grows_freely = facts.may_gather or bool(facts.topology.keeps_groups)
         """Whether the layout adapts, or did so until a manual change.  Large groups then keep their slots."""
-        self.splits_on_demand = (
-            (self.grows_freely or facts.keeps_spread)
-            and facts.splits_in_place
-            and not (facts.splits_by_size or facts.awaits_upgrade)
-        )
+        self.splits_on_demand = (self.grows_freely or facts.keeps_spread) and not facts.splits_by_size
         """Whether groups may have any size, and are split when a part of them is needed elsewhere."""
         self.splits_for_machines = self.splits_on_demand and self.grows_freely
         """Whether that includes the splits that give each machine its share of the data."""
@@ -175,10 +171,8 @@ class ClusterState:
             for each in self.groups
         }
         """The size of each group, including its part of the data that `maxmemory` suggests is to come."""
-        self.is_large = (
-            self.facts.splits_in_place
-            and (self.total_bytes > self.large_bytes or will_be_large)
-            and (self.grows_freely or len(self.groups) < limits.groups_max)
+        self.is_large = (self.total_bytes > self.large_bytes or will_be_large) and (
+            self.grows_freely or len(self.groups) < limits.groups_max
         )
         """Whether the cluster is large enough to balance nodes by bytes instead of by replica count.
 

@@ -41,7 +41,7 @@ class NodeFacts(msgspec.Struct, frozen=True):
     free_memory: float | None = None
     """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
     evicts_after: float | None = None
-    """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
+    """The bytes of data that still fit before the node evicts keys, or None if it evicts none."""
     hot_slot: tuple[int, int, int] | None = None
     """The slot that the node has just used most, its key accesses, and all key accesses."""
     latest: Traffic | None = None
@@ -65,19 +65,10 @@ class GroupFacts(msgspec.Struct, frozen=True):
     """The time since the group's slots last changed.  Rates measured before then no longer apply."""
     configuration: tuple[int, ...] = ()
     """The voters in the group's Raft configuration (old and new, if it is joint), or () if unknown."""
-    median_slot: int = 0
-    """The slot that divides the group's data in half, or 0 to assume that all slots are the same size."""
-    upper_share: float = 0.0
-    """The fraction of the group's data in `median_slot` and higher slots."""
     stalled: tuple[int, ...] = ()
     """The nodes on which a new replica of this group has stopped making progress."""
     cuts: tuple[Cut, ...] = ()
-    """The places that divide the group's data into equal parts, if its leader reports them."""
-
-    @property
-    def known_cuts(self) -> tuple[Cut, ...]:
-        """The group's cuts, or else its median, which is all that releases before 0.8 report."""
-        return self.cuts or (((self.median_slot, self.upper_share),) if self.median_slot else ())
+    """The places that divide the group's data into equal parts, or () if all slots count the same."""
 
 
 class ClusterFacts(msgspec.Struct, frozen=True):
@@ -94,12 +85,8 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     """Whether the layout rule may move all leaders to the node that receives the most commands."""
     wall_ms: float = 0.0
     """The current Unix time."""
-    splits_in_place: bool = False
-    """Whether groups can be split without copying their keys."""
     splits_by_size: bool = False
     """Whether groups stay small, since an operator has set their size or an engine splits by copying."""
-    awaits_upgrade: bool = False
-    """Whether a node of an older release may become the controller, and split merged groups by size again."""
     maxmemory: float = math.inf
     """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
     keeps_spread: bool = False
@@ -108,5 +95,3 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     """The time since the layout, or the slots or placement of any group, last changed."""
     members_ms: float = math.inf
     """The time since a node joined, left, was drained or got another locality."""
-    has_older_nodes: bool = False
-    """Whether some nodes may not report their commands that span slots, nor know of trials."""

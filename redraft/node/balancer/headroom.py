@@ -42,8 +42,6 @@ class Headroom:
             free = known.evicts_after if known.free_memory is None else known.free_memory
             if free is not None:
                 self._limits[node] = known.stored_bytes + free
-            elif facts.maxmemory < math.inf:  # Before release 0.7, an evicting node doesn't report its room.
-                self._limits[node] = facts.maxmemory / len(self._processes[node])
         self._unreported = max(
             (each.bytes for each in facts.groups.values() if each.steady_ms < REPORTED_AFTER_MS), default=0.0
         )
@@ -116,7 +114,7 @@ class Headroom:
     def _bytes_max(self, group: int, slots: SlotRanges) -> float:
         """Return the most that some slots of a group can hold.  One hash tag may have nearly all keys."""
         known, size = self._facts.groups.get(group), self._sizes.get(group, 0.0)
-        cuts = known.known_cuts if known is not None else ()
+        cuts = known.cuts if known is not None else ()
         from_first = min((share for slot, share in cuts if slot <= slots[0][0]), default=1.0)
         return size * (from_first - max((share for slot, share in cuts if slot > slots[-1][1]), default=0.0))
 

@@ -268,7 +268,7 @@ def _release_leader(cluster: ClusterState) -> Decision | None:
 def _add_leaders(cluster: ClusterState) -> Decision | None:
     """Choose few nodes to lead the groups of which the shared leader has no replica (a greedy set cover)."""
     layout, facts = cluster.layout, cluster.facts
-    if not layout.leader or facts.has_older_nodes or len(facts.nodes) < len(facts.topology.nodes):
+    if not layout.leader or len(facts.nodes) < len(facts.topology.nodes):
         return None
     present, chosen = layout.leaders[1:], list[int]()
     if cluster.may_lead.issuperset(present) and (
@@ -373,7 +373,7 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     is_light = sum(cluster.busy.values()) <= limits.light_cpu
     is_divided = len(cluster.main_groups) > 1 and not layout.leader
     # Only its data can have divided a cluster that is still meant to be together.
-    few_are_enough = is_divided and (layout.is_together or is_light) and not cluster.facts.has_older_nodes
+    few_are_enough = is_divided and (layout.is_together or is_light)
     slots = is_plain and (one_is_best or is_light)
     leaders = (one_is_best and (is_plain or bool(layout.leader))) or (is_plain and few_are_enough)
     if change := _concentrate(cluster, demand, str(demand), slots=slots, leaders=leaders):
@@ -381,7 +381,6 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     if (
         len(cluster.main_groups) == 1
         or cluster.is_changing
-        or cluster.facts.has_older_nodes  # One of them could hide the load, and the slots would spread again.
         or gain(cluster, demand) > limits.gather_gain
         or why_not_again(cluster, demand, spreads=False)
     ):

@@ -6,11 +6,8 @@
                [[slot, upper_share], ...]]
     traffic = [commands, compound, cluster, scripts, sampled, cross_writes, cross_reads, waited_ms]
 
-Until the cluster uses the semantics of release 0.3, a report ends before `traffic`, and a group before
-`median_slot`.  From `free_memory` on, new in release 0.4, trailing fields are omitted if None.  Since
-that release, a message without a report is a request for one.  Releases before 0.6 omit and ignore `scripts`,
-those before 0.7 the rest of `traffic`, those before 0.8 `splits_by_copying` and a group's cuts, and those
-before 0.9 the last two fields.
+A message without a report is a request for one.  A new node of release 0.9 ends its first reports before
+`traffic`.
 
 Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
 other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
@@ -40,9 +37,8 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     voters: tuple[int, ...] = ()
     """The voters in the group's Raft configuration, both old and new if it is joint."""
     median_slot: int = 0
-    """The slot that divides the group's data in half, or 0 if unknown."""
     upper_share: float = 0.0
-    """The fraction of the group's data in `median_slot` and higher slots."""
+    """This and `median_slot` are unused, and only keep the later fields in place."""
     stalled: tuple[int, ...] = ()
     """The nodes on which a new replica of this group has stopped making progress."""
     cuts: tuple[Cut, ...] = ()
@@ -55,7 +51,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     commands: float = 0.0
     """All commands on keys, including those inside transactions and scripts."""
     compound: float = 0.0
-    """The commands with several keys.  Only release 0.3 counts or uses them."""
+    """Unused.  It only keeps the later fields in place."""
     cluster: float = 0.0
     """The commands sent by cluster clients."""
     scripts: float = 0.0
@@ -90,7 +86,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     free_memory: int | None = None
     """The bytes of data that still fit under `maxmemory`, or None if that setting doesn't limit data."""
     evicts_after: int | None = None
-    """The bytes of data that still fit before the node evicts keys, or None if it doesn't say."""
+    """The bytes of data that still fit before the node evicts keys, or None if it evicts none."""
     hot_slot: tuple[int, int, int] | None = None
     """The slot that was used most since the previous report, its key accesses, and all key accesses."""
     splits_by_copying: bool | None = None
@@ -101,21 +97,13 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The size of the node's replicas as snapshots or stores.  `stored_bytes` is their size in memory."""
 
 
-_GROUP_FIELDS_OF_0_2: Final = 7
-_FIELDS_OF_0_3: Final = 8
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(NodeReport)
 
 
 def encode_report(report: NodeReport) -> bytes:
-    """Serialize a load report, in the shorter format of release 0.2 if `traffic` is None."""
-    if report.traffic is not None:
-        fields = list(msgspec.structs.astuple(report))
-        while len(fields) > _FIELDS_OF_0_3 and fields[-1] is None:
-            fields.pop()
-        return _encoder.encode(fields)
-    groups = [msgspec.structs.astuple(group)[:_GROUP_FIELDS_OF_0_2] for group in report.groups]
-    return _encoder.encode((report.cpu, report.full, groups))
+    """Serialize a load report."""
+    return _encoder.encode(report)
 
 
 def decode_report(data: bytes) -> NodeReport:

@@ -100,7 +100,7 @@ def fits_in_parts(cluster: ClusterState, going: Collection[int]) -> bool:
 def _largest_piece(cluster: ClusterState, record: GroupRecord) -> float:
     """Return the largest fraction of a group that lies between two cuts, and may be a single slot."""
     known = cluster.facts.groups.get(record.group_id)
-    shares = (1.0, *(share for _slot, share in (known.known_cuts if known else ())), 0.0)
+    shares = (1.0, *(share for _slot, share in (known.cuts if known else ())), 0.0)
     return max(more - less for more, less in pairwise(shares))
 
 

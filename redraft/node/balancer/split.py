@@ -40,9 +40,9 @@ FITTED_PART_MIN: Final = 1 / 32
 def split_size(cluster: ClusterState) -> float:
     """Return the size at which a group is split, or infinity if its size is no reason."""
     facts, limits = cluster.facts, cluster.thresholds
-    if not ((cluster.grows_freely or facts.keeps_spread) and facts.splits_in_place):
+    if not (cluster.grows_freely or facts.keeps_spread):
         return limits.split_bytes
-    if not (facts.splits_by_size or (facts.awaits_upgrade and cluster.has_spare_machines)):
+    if not facts.splits_by_size:
         return math.inf
     nodes = max(len(cluster.regular), cluster.replication_factor)
     per_node = cluster.total_bytes * cluster.replication_factor / nodes
@@ -65,7 +65,7 @@ def part_of(cluster: ClusterState, record: GroupRecord, share: float) -> tuple[S
     """
     known = cluster.facts.groups.get(record.group_id)
     is_filled = 2 * cluster.sizes[record.group_id] >= cluster.expected_bytes[record.group_id]
-    return upper_part(record.slots, known.known_cuts if known and is_filled else (), share)
+    return upper_part(record.slots, known.cuts if known and is_filled else (), share)
 
 
 def split_off(cluster: ClusterState, record: GroupRecord, share: float, why: str) -> Decision | None:

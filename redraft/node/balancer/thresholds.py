@@ -18,12 +18,6 @@ from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.plan import DecisionKind
 
 MINUTE_MS: Final = 60_000.0
-RETIRED_THRESHOLDS: Final = (
-    "gather_bytes", "gather_compound_share", "gather_keys", "gather_memory", "groups_per_process",
-    "kept_slot_share", "members_after_ms", "share_tolerance", "split_bytes_min_in_memory",
-    "split_requests", "spread_compound_share", "step_bytes",
-)  # fmt: skip
-"""Thresholds that only earlier releases had.  They are reported as 0 for programs that expect them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

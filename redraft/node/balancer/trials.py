@@ -31,7 +31,7 @@ def begin_trial(cluster: ClusterState, *, spreads: bool) -> Trial | UnsetType:
     """Record the load before a change.  Only the latest rates count, since it may have just begun."""
     demand = demand_of(cluster, lasting=True)
     commands, waiting = _latest_load(cluster)
-    if demand is None or not commands or cluster.facts.has_older_nodes or not cluster.facts.may_follow:
+    if demand is None or not commands or not cluster.facts.may_follow:
         return UNSET
     last = cluster.layout.trial
     failures = last.failures if last and last.spreads == spreads and _is_alike(cluster, last, demand) else 0

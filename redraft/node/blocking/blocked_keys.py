@@ -28,7 +28,6 @@ from msgspec import Struct
 
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.blocking.wait_conditions import BlockingCommand, command_of
-from redraft.commands.gates import KEY_RESERVATIONS, WAITING_LISTS
 from redraft.node.blocking.reservations import RESTATE_MS, Reservations
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.group_gateway import GroupGateway
@@ -162,7 +161,7 @@ class BlockedKeys:
         """Resend this node's list of blocked requests to each leader, and their slots to all nodes."""
         self.reservations.restate({each.command for own in self._by_group.values() for each in own.values()})
         for group, route in list(self._routes.items()):
-            if route is not None and group in self._by_group and self._context.semantics >= WAITING_LISTS:
+            if route is not None and group in self._by_group:
                 self._send(route.leader, group, Waiting(list(self._by_group[group])), self.on_waiting)
 
     def on_wake(self, peer: int, group: int, message: Wake | Reserved) -> None:
@@ -281,8 +280,7 @@ class BlockedKeys:
     def _send_wake(self, group: int, waiter: Waiter) -> None:
         (node_id, ticket), condition = waiter.ticket, waiter.woken_for
         assert condition is not None
-        is_reserved = waiter.has_claim and self._context.semantics >= KEY_RESERVATIONS
-        message = Reserved(ticket, condition.key, waiter.is_ahead) if is_reserved else Wake(ticket)
+        message = Reserved(ticket, condition.key, waiter.is_ahead) if waiter.has_claim else Wake(ticket)
         self._send(node_id, group, message, self.on_wake)
 
     def sweep(self) -> None:
@@ -300,9 +298,7 @@ class BlockedKeys:
         """Drop the blocked requests of nodes that have stopped refreshing them."""
         now_ms = self._context.now_ms()
         for (peer, group), heard_ms in list(self._heard_ms.items()):
-            if self._context.semantics < WAITING_LISTS:  # Nodes don't send Waiting yet.
-                self._heard_ms[peer, group] = now_ms
-            elif now_ms - heard_ms > SILENT_MS_MAX:
+            if now_ms - heard_ms > SILENT_MS_MAX:
                 del self._heard_ms[peer, group]
                 self._drop(peer, group, self._tickets_of(peer, group))
 

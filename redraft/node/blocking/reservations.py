@@ -45,7 +45,6 @@ from redraft.base.databases import name_of
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
 from redraft.commands.command import FIRST, LAST
-from redraft.commands.gates import KEY_RESERVATIONS, WAITING_LISTS
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
@@ -189,7 +188,7 @@ class Reservations:
                 for at, key in enumerate(each.written or each.keys)
             }
         )
-        if not self._announced.issuperset(places) and self._context.semantics >= KEY_RESERVATIONS:
+        if not self._announced.issuperset(places):
             self._announced.update(places)
             self._tell(WaitedSlots([slot for slot, _ in places], [end for _, end in places]))
 
@@ -225,8 +224,6 @@ class Reservations:
 
         A request that is woken by an earlier BLMOVE's element also prolongs the hold of that BLMOVE.
         """
-        if self._context.semantics < KEY_RESERVATIONS:
-            return
         for earlier in self._wakeups.values():
             if moved_to := {each.destination for each in earlier.requests.values()} - {None}:
                 for ticket, each in requests.items():
@@ -238,9 +235,8 @@ class Reservations:
         if destinations := [each.destination for each in requests.values() if each.destination is not None]:
             holds.append(self._new_hold(1, destinations))
         is_refused = all(each.destination is None and len(each.keys) == 1 for each in requests.values())
-        # From release 0.3 on, a node with blocked clients contacts the group every second.
-        knows_callers = self._context.semantics >= WAITING_LISTS
-        peers = {*replicas, *self._callers(group)} if is_refused and knows_callers else None
+        # A node with blocked clients contacts the group every second.
+        peers = {*replicas, *self._callers(group)} if is_refused else None
         for hold in holds:
             self._tell(hold, peers)
             self._wakeups[hold.number] = _Wakeup(group, hold, dict(requests), peers)

@@ -225,8 +225,6 @@ class ClusterStats:
                 known[1].writes + reads[group_id],
                 now_ms - self._steady[group_id].since_ms,
                 configuration=known[1].voters,
-                median_slot=known[1].median_slot,
-                upper_share=known[1].upper_share,
                 stalled=known[1].stalled,
                 cuts=known[1].cuts,
             )

@@ -34,7 +34,8 @@ from redraft.base.limits import ACL_CHANGE_WAIT_MS, ACL_LEASE_MS, LOGIN_WAIT_MS
 from redraft.base.resp import CommandError, encode_request
 from redraft.commands.acl.rules import describe, newer_rules
 from redraft.commands.errors import not_upgraded
-from redraft.commands.gates import CLUSTER_USERS, GENERATED_SECRET
+from redraft.commands.gates import GENERATED_SECRET
+from redraft.commands.semantics import OLDEST
 from redraft.node.control.acl_file import TOO_LARGE, Users, is_open, is_too_large, with_edits
 from redraft.node.hosting.jobs import run_job
 from redraft.node.peers.peer_links import Links
@@ -84,8 +85,9 @@ class ClusterUsers:
             self._pending = partial(with_edits, old=startup.access.applied, new=startup.access.users)
         self._edited: tuple[AclRecord, AclRecord] | None = None
         """A version of the users, and the same with the pending changes."""
+        # A node that is new, or comes from release 0.1, has saved no version and no users.
         self._has_lost_topology = (
-            startup.metadata.semantics >= CLUSTER_USERS and self._members.topology.epoch == INITIAL_EPOCH
+            startup.metadata.semantics > OLDEST and self._members.topology.epoch == INITIAL_EPOCH
         )
         self._lease_end_ms = -math.inf
         self._is_reading = False
@@ -147,7 +149,7 @@ class ClusterUsers:
 
     def report_to(self, peer: int) -> None:
         """Send a peer the version of the users that this node has saved."""
-        if self._saved.version and self._links.semantics(peer) >= CLUSTER_USERS:
+        if self._saved.version:
             self._links.send(peer, NO_GROUP, AclVersion(self._saved.version))
 
     def on_version(self, peer: int, _group: int, message: AclVersion) -> None:
@@ -203,8 +205,6 @@ class ClusterUsers:
     def change(self, edit: Edit) -> None:
         """Change the users, and wait until the change is in force everywhere.  Raises CommandError."""
         context = self._context
-        if context.semantics < CLUSTER_USERS:
-            raise CommandError(not_upgraded(b"acl"))
         deadline_ms = context.request_clock.patient_ms() + context.config.capped_request_timeout_ms
         while context.request_clock.patient_ms() < deadline_ms:
             acl = self._newest
@@ -285,9 +285,7 @@ class ClusterUsers:
             return
         while self.lacks_first_users:
             wait(self._news, 0)
-            semantics = self._context.semantics
-            is_supported = semantics >= CLUSTER_USERS and not newer_rules(users.values(), semantics)
-            if is_supported and not self._context.stopping:
+            if not (newer_rules(users.values(), self._context.semantics) or self._context.stopping):
                 with suppress(CommandError):
                     self._propose(self._difference(INITIAL_ACL, {}, users))
                     wait_until(lambda: not self.lacks_first_users)
@@ -307,7 +305,7 @@ class ClusterUsers:
         context, reported = self._context, b""
         while self._pending is not None:
             wait(self._news, 0)
-            if self._pending is None or context.stopping or context.semantics < CLUSTER_USERS:
+            if self._pending is None or context.stopping:
                 continue
             try:
                 self.change(self._pending)

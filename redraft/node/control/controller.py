@@ -20,20 +20,13 @@ from typing import Any, Final
 
 import msgspec
 
-from redraft.base.apply_format import GROUPS_MAX, GROUPS_MAX_0_2
+from redraft.base.apply_format import GROUPS_MAX
 from redraft.base.configuration.config import Config
 from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.gates import (
     ADAPTIVE_LAYOUT,
-    FREE_SPACE_REPORTS,
-    GROUPS_FOLLOW_MACHINES,
-    LAYOUT_TRIALS,
-    LEADERS_FOLLOW_CLIENTS,
-    MANUAL_LAYOUTS,
     RECORDED_PLACEMENTS,
-    SPLITS_AND_LARGE_CLUSTERS,
-    SPREAD_LAYOUT,
 )
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.facts import ClusterFacts
@@ -44,7 +37,7 @@ from redraft.node.balancer.policy import make_plan
 from redraft.node.balancer.remaining import Remaining, remaining
 from redraft.node.balancer.repair import fits_in_parts
 from redraft.node.balancer.split import TOO_LARGE, split_size
-from redraft.node.balancer.thresholds import RETIRED_THRESHOLDS, Thresholds
+from redraft.node.balancer.thresholds import Thresholds
 from redraft.node.control.cluster_stats import ClusterStats
 from redraft.node.control.fills import Fills
 from redraft.node.control.load_reporter import LoadReporter
@@ -223,15 +216,13 @@ class Controller:
         first.  Asks all nodes for load reports, and waits briefly for them.
         """
         now_ms = self._context.now_ms
-        if self._context.semantics >= FREE_SPACE_REPORTS:
-            for peer in list(self._links.by_peer):
-                self._links.send(peer, NO_GROUP, LoadReport(b""))
-            wait_until(
-                lambda: len(self._facts(now_ms()).nodes) == len(self._topology.current.nodes),
-                ROOM_CHECK_MS_MAX,
-            )
-        facts, release_0_3 = self._facts(now_ms()), self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS
-        after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=release_0_3)
+        for peer in list(self._links.by_peer):
+            self._links.send(peer, NO_GROUP, LoadReport(b""))
+        wait_until(
+            lambda: len(self._facts(now_ms()).nodes) == len(self._topology.current.nodes), ROOM_CHECK_MS_MAX
+        )
+        facts = self._facts(now_ms())
+        after, _ = apply(facts.topology, removal, facts.topology.epoch + 1, release_0_3=True)
         thresholds, going = self._thresholds(), (removal.node_id, *removal.together)
         drain = Drain(removal.node_id, draining=True, together=removal.together, departing=True)
         is_on = self._context.config.controller and thresholds.switched_off.isdisjoint(_KINDS_OF_REMOVAL)
@@ -289,21 +280,18 @@ class Controller:
         return self._with_settings(self._stats.facts(now_ms))
 
     def _with_settings(self, facts: ClusterFacts) -> ClusterFacts:
-        config, adapts = self._context.config, self.adapts
+        config = self._context.config
         limits_data = config.maxmemory and (config.engine == "hash" or self._context.evicts)
         return msgspec.structs.replace(
             facts,
             keeps_spread=self._keeps_spread,
             leader_locality=config.leader_locality,
             may_gather=self._may_gather,
-            may_follow=adapts and self._context.semantics >= LEADERS_FOLLOW_CLIENTS,
+            may_follow=self.adapts,
             wall_ms=self._context.clock.wall_ms(),
-            splits_in_place=self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS,
-            has_older_nodes=self._context.semantics < LAYOUT_TRIALS,
             splits_by_size=bool(
                 config.controller_split_bytes or facts.splits_by_size or self._load.splits_by_copying
             ),
-            awaits_upgrade=self._context.semantics < GROUPS_FOLLOW_MACHINES,
             maxmemory=config.maxmemory if limits_data else math.inf,
         )
 
@@ -318,8 +306,7 @@ class Controller:
         is_default = startup.founding_semantics >= (
             RECORDED_PLACEMENTS if startup.groups_chosen > 1 else ADAPTIVE_LAYOUT
         )
-        is_wanted = layout == "adaptive" or (layout == "auto" and is_default)
-        return is_wanted and self._context.semantics >= ADAPTIVE_LAYOUT
+        return layout == "adaptive" or (layout == "auto" and is_default)
 
     @property
     def _may_gather(self) -> bool:
@@ -328,7 +315,7 @@ class Controller:
 
     @property
     def _keeps_spread(self) -> bool:
-        return self._context.config.controller_layout == "spread" and self._context.semantics >= SPREAD_LAYOUT
+        return self._context.config.controller_layout == "spread"
 
     def commands_to_fix_layout(self) -> list[Command]:
         """Return the commands that disable the adaptive layout, so that a manual placement is kept.
@@ -337,7 +324,7 @@ class Controller:
         """
         layout = self._topology.current.gathering
         is_managed = self.adapts or self._keeps_spread
-        keeps_groups = (self._may_gather or self._keeps_spread) and self._context.semantics >= MANUAL_LAYOUTS
+        keeps_groups = self._may_gather or self._keeps_spread
         fix = ChangeSettings((("controller_layout", "fixed"),), keeps_groups or msgspec.UNSET)
         commands: list[Command] = [fix] if is_managed else []
         if layout.leader:
@@ -354,14 +341,12 @@ class Controller:
         A split can break applications that rely on keys being in the same group.  An explicitly chosen number
         of groups is therefore kept, as is a single group into which an operator has merged the others.
         """
-        given = self._context.config.controller_groups_max
-        limit = GROUPS_MAX if self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS else GROUPS_MAX_0_2
-        if given:
-            return min(given, limit)
+        if given := self._context.config.controller_groups_max:
+            return min(given, GROUPS_MAX)
         is_fixed = not (self.adapts or self._keeps_spread)
         if is_fixed and sum(not group.dropping for group in self._topology.current.groups) == 1:
             return 1
-        return self._startup.groups_chosen or limit
+        return self._startup.groups_chosen or GROUPS_MAX
 
     def _carry_out(self, decision: Decision) -> None:
         command = decision.action
@@ -463,9 +448,7 @@ class Controller:
             "groups": [
                 msgspec.to_builtins(each) | {"ranges": []} for each in facts.groups.values() if each.leader
             ],
-            "thresholds": msgspec.to_builtins(thresholds)
-            | {"switched_off": sorted(thresholds.switched_off)}
-            | dict.fromkeys(RETIRED_THRESHOLDS, 0),
+            "thresholds": msgspec.to_builtins(thresholds) | {"switched_off": sorted(thresholds.switched_off)},
         }
 
 

@@ -114,8 +114,7 @@ class CrashLoops:
             report = self._report(replica, incident)
             self.on_report(raft.node_id, group, report)
             for peer in self._links.by_peer:
-                if self._links.semantics(peer) >= CRASH_LOOP_RECOVERY:
-                    self._links.send(peer, group, report)
+                self._links.send(peer, group, report)
 
     def _find_decision(self, replica: Replica, incident: Incident) -> Decision | None:
         first, end = self._searched[incident] + 1, replica.raft.commit_index + 1

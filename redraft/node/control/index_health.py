@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from redraft.base.denial import IndexedPrefixes
-from redraft.commands.gates import INDEX_HEALTH
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_progress import PeerProgress
@@ -54,8 +53,8 @@ class IndexHealth:
 
     @property
     def applies(self) -> bool:
-        """Whether the cluster may have indexes, and all nodes report on theirs."""
-        return self._context.semantics >= INDEX_HEALTH and self.prefixes() != {}
+        """Whether the cluster may have indexes."""
+        return self.prefixes() != {}
 
     def _states(self) -> dict[int, int]:
         states = {}

@@ -13,16 +13,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
-from redraft.commands.gates import (
-    DETAILED_LOAD_REPORTS,
-    EVICTION_ROOM_REPORTS,
-    FREE_SPACE_REPORTS,
-    GROUPS_FOLLOW_MACHINES,
-    LAYOUT_TRIALS,
-    REPLICA_ROOM_REPORTS,
-)
 from redraft.node.balancer.load_reports import Cut, GroupReport, NodeReport, Traffic
-from redraft.node.balancer.slot_choice import cuts_of, nearest_cut
+from redraft.node.balancer.slot_choice import cuts_of
 from redraft.node.control.fills import Fills
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
@@ -100,18 +92,15 @@ class LoadReporter:
         limit = self._context.share.maxmemory
         memory = self._health.counted_bytes() / limit if limit else 0.0
         is_full = memory > NEARLY_FULL or self._health.is_full
-        head = round(self._cpu, 4), is_full, tuple(self._reports.values())
-        if self._context.semantics < DETAILED_LOAD_REPORTS:
-            return NodeReport(*head)
         rates = (round(each * 1000 / passed_ms, 1) for each in astuple(sent))
         stored = self._stored_bytes()
         before_ms, self._busy_ms = self._busy_ms, self._context.clock.busy_ms()
         recent = round(min(1.0, (self._busy_ms - before_ms) / passed_ms), 4)
-        evicts = limit and self._context.evicts and self._context.semantics >= EVICTION_ROOM_REPORTS
-        hot_slot = self._context.measurements.slot_uses.take_hottest()
-        room = self._health.room if self._context.semantics >= REPLICA_ROOM_REPORTS else None
+        evicts, room = limit and self._context.evicts, self._health.room
         return NodeReport(
-            *head,
+            round(self._cpu, 4),
+            is_full,
+            tuple(self._reports.values()),
             Traffic(*rates),
             stored,
             round(memory, 4),
@@ -119,8 +108,8 @@ class LoadReporter:
             self._health.free_bytes(),
             self._free_memory(),
             max(0, limit - self._health.counted_bytes()) if evicts else None,
-            hot_slot if self._context.semantics >= LAYOUT_TRIALS else None,
-            (self.splits_by_copying and self._context.semantics >= GROUPS_FOLLOW_MACHINES) or None,
+            self._context.measurements.slot_uses.take_hottest(),
+            self.splits_by_copying or None,
             room.largest_replica() if room else None,
             room.all_file_bytes if room else None,
         )
@@ -138,12 +127,7 @@ class LoadReporter:
         A node that evicts keys, or keeps them on disk, has enough memory for any repair.
         """
         context, limit = self._context, self._context.share.maxmemory
-        if (
-            not limit
-            or context.evicts
-            or context.config.engine != "hash"
-            or context.semantics < FREE_SPACE_REPORTS
-        ):
+        if not limit or context.evicts or context.config.engine != "hash":
             return None
         return max(0, limit - self._health.used_bytes())
 
@@ -169,25 +153,16 @@ class LoadReporter:
         if not replica.can_propose:
             return GroupReport(group, 0, reads=reads) if reads else None
         configuration = replica.raft.configuration
-        # For a group on disk, release 0.2 reports only the unflushed bytes.  Do the same until the upgrade,
-        # so that sizes stay comparable.
-        size = (
-            replica.stored_bytes
-            if self._context.semantics >= DETAILED_LOAD_REPORTS
-            else statistics.used_bytes(replica)
-        )
-        cuts = self._cuts_of(replica, now_ms)
         return GroupReport(
             group,
             replica.raft.term,
             replica.key_count,
-            size,
+            replica.stored_bytes,
             round(load.writes_per_s, 1),
             reads,
             tuple(sorted({*configuration.voters, *configuration.outgoing})),
-            *nearest_cut(cuts, 0.5),
-            tuple(self._fills.stalled.get(group, ())),
-            cuts if self._context.semantics >= GROUPS_FOLLOW_MACHINES else (),
+            stalled=tuple(self._fills.stalled.get(group, ())),
+            cuts=self._cuts_of(replica, now_ms),
         )
 
     def _cuts_of(self, replica: Replica, now_ms: float) -> tuple[Cut, ...]:

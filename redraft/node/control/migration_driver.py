@@ -37,7 +37,7 @@ import msgspec
 from redraft.base.plurals import counted
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import DISKS_WITHOUT_ROOM, OVER_MEMORY
-from redraft.commands.gates import LOGGED_LAGS, RESUMABLE_MIGRATIONS, STORED_READS
+from redraft.commands.gates import RESUMABLE_MIGRATIONS
 from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.topology_client import TopologyClient
 from redraft.node.hosting.slot_check import check_slots
@@ -56,7 +56,6 @@ from redraft.replica.replica import Replica
 from redraft.replica.state.migration.imported_keys import (
     encode_operations,
     item_count,
-    key_by_key,
     shift_deadlines,
 )
 from redraft.replica.state.migration.migration_commands import (
@@ -243,7 +242,9 @@ class SlotMigration:
         """Register a new migration attempt in both groups, resuming the earlier copy if possible."""
         record, progress = self.record, None
         self._phase, self._attempt, self._import_number = Phase.CLAIM, status.attempt + 1, 1
-        if status.phase == "importing" and self._may_resume and not self._starts_over:
+        # A source with only older entries hasn't recorded the last change to every slot.
+        may_resume = self.replica.applier.semantics >= RESUMABLE_MIGRATIONS and not self._starts_over
+        if status.phase == "importing" and may_resume:
             progress = decode_progress(self._put(record.target, "RESUME", self._attempt).bulk)
         else:
             self._put(record.target, "IMPORT", self._ranges, self._attempt, 1, encode_operations([]))
@@ -330,7 +331,7 @@ class SlotMigration:
     def _clock_waits_max(self) -> int:
         """Return how often to wait for the groups' clocks as they are now, which is 0 if they are in step."""
         context = self._context
-        if context.semantics < STORED_READS or context.role.is_standby:
+        if context.role.is_standby:
             return 0
         requests, asked_ms = (
             dict.fromkeys((self.record.source, self.record.target), INDEX_REQUEST),
@@ -340,7 +341,7 @@ class SlotMigration:
         clocks = [decode_answer(each.reply) for each in answers if each.is_bulk]
         times_ms = [each.clock_ms - each.clock_base_ms for each in clocks]
         time, now_ms = context.cluster_time, context.now_ms()
-        if context.semantics >= LOGGED_LAGS and any(each.clock_steps_ms != time.steps_ms for each in clocks):
+        if any(each.clock_steps_ms != time.steps_ms for each in clocks):
             return LAG_WAITS_MAX  # The lag would be added to the expiry times that move.
         # Each clock was read at some moment of the round, so two may differ by its duration.
         latest_ms = max([now_ms + time.followed_ms, *times_ms])
@@ -413,11 +414,6 @@ class SlotMigration:
 
     # ---- imports ----
 
-    @property
-    def _may_resume(self) -> bool:
-        """Whether all nodes support RESUME, and the source records the last change to every slot."""
-        return min(self._context.semantics, self.replica.applier.semantics) >= RESUMABLE_MIGRATIONS
-
     def _send_or_wait(self, copy: SlotCopy, outrun_ms: float) -> None:
         """Send one batch of keys if the limits allow it, and otherwise wait.
 
@@ -488,10 +484,8 @@ class SlotMigration:
         self._sent_items += items
         self._copied_keys = copy.keys
         self._import_number += 1
-        progress = [copy.progress(self._clock_base_ms)] if self._may_resume else []
-        in_steady_time = shift_deadlines(
-            operations if progress else key_by_key(operations), -self.replica.applier.clock_base_ms
-        )
+        progress = copy.progress(self._clock_base_ms)
+        in_steady_time = shift_deadlines(operations, -self.replica.applier.clock_base_ms)
         encoded = encode_operations(in_steady_time)
         command = move_command(
             "IMPORT",
@@ -500,7 +494,7 @@ class SlotMigration:
             self._attempt,
             self._import_number,
             encoded,
-            *progress,
+            progress,
         )
         answered: Event[Answer] = Event()
         then = partial(self._note_answer, answered, self._context.now_ms())

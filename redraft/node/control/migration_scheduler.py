@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from redraft.commands.gates import SNAPSHOT_OFFERS
 from redraft.node.control.index_health import IndexHealth
 from redraft.node.control.migration_driver import SlotMigration, move_command
 from redraft.node.control.topology_client import TopologyClient
@@ -148,8 +147,7 @@ class MigrationScheduler:
             source = find_group(topology.groups, record.source)
             if source is not None and record.target in self._replicas and not record.in_place:
                 for peer in source.voters:
-                    if self._links.semantics(peer) >= SNAPSHOT_OFFERS:
-                        self._links.send(peer, record.source, SnapshotFloor(0))
+                    self._links.send(peer, record.source, SnapshotFloor(0))
 
     def forget_finished(self) -> None:
         """Make groups discard the outcomes of migrations that have left the topology."""

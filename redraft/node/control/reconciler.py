@@ -17,7 +17,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from redraft.commands.gates import LOCALITIES
 from redraft.node.control.crash_loops import CrashLoops
 from redraft.node.control.fills import Fills
 from redraft.node.control.group_lifecycle import GroupLifecycle
@@ -245,7 +244,7 @@ class Reconciler:
         if self._address is not None and own.address != self._address.client:
             self._client.put(SetAddress(own.node_id, self._address.host, self._address.port))
         locality = self._context.config.locality
-        if own.locality != locality and self._context.semantics >= LOCALITIES:
+        if own.locality != locality:
             self._client.put(SetLocality(own.node_id, locality))
 
     def _reconcile(self, record: GroupRecord, replica: Replica) -> None:

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct, field
 
-from redraft.commands.gates import SPLITS_AND_LARGE_CLUSTERS
 from redraft.node.control.divisions import divides_in_place
 from redraft.node.runtime.questions import Submit, ask
 from redraft.node.runtime.scheduler import defer, sleep, wait_until
@@ -110,11 +109,7 @@ class SplitDriver:
         for record in self._topology.current.migrations:
             if record.in_place and record.migration_id not in self._splits:
                 replica = self._replicas.get(record.source)
-                if (
-                    replica is not None
-                    and replica.can_propose
-                    and self._context.semantics >= SPLITS_AND_LARGE_CLUSTERS
-                ):
+                if replica is not None and replica.can_propose:
                     split = self._splits[record.migration_id] = _Split(record, replica, replica.raft.term)
                     self._context.scheduler.spawn(self._run, split, only_while=partial(self._refresh, split))
 

@@ -275,9 +275,5 @@ class TopologyFollower:
         """Return the reason not to submit a topology command now, or None if it may be submitted."""
         own, peers = self._context.node_id, self._links.by_peer
         return objection(
-            self.current,
-            command,
-            lambda node: node == own or node in peers,
-            release_0_3=True,
-            is_repair=is_repair,
+            self.current, command, lambda node: node == own or node in peers, is_repair=is_repair
         )

@@ -29,7 +29,6 @@ from typing import TYPE_CHECKING
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.rare_states import reached
-from redraft.commands.gates import TIMELINES
 from redraft.raft.configuration import Configuration
 from redraft.raft.core import Raft, RaftOptions
 from redraft.raft.entry import HardState
@@ -275,7 +274,7 @@ class ReplicaLoader:
             applied_index=applier.applied_index,
             may_vote_from_ms=may_vote_from_ms,
             leader_contact_ms=partial(_leader_contact_ms, self._liveness, group.group_id),
-            timeline_seed=self._timeline_seed,
+            timeline_seed=lambda: self._timeline_rng.randbytes(8),
         )
         return Replica(
             group,
@@ -284,9 +283,6 @@ class ReplicaLoader:
             random_seed=partial(self._rng.getrandbits, 64),
             semantics=lambda: self._context.semantics,
         )
-
-    def _timeline_seed(self) -> bytes:
-        return self._timeline_rng.randbytes(8) if self._context.semantics >= TIMELINES else b""
 
     # ---- split-off groups ----
 

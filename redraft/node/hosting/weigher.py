@@ -11,7 +11,6 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
-from redraft.commands.gates import SLOT_WEIGHTS
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.runtime.awake import ALWAYS, NEVER
@@ -40,10 +39,9 @@ class Weigher:
         context.awake.ask(lambda replica: NEVER if replica.is_weighed else ALWAYS)
 
     def _weigh_all(self) -> None:
-        if self._context.semantics >= SLOT_WEIGHTS:  # Older checkpoint formats can't store the sizes.
-            for replica in list(self._context.awake.replicas.values()):
-                if not replica.is_weighed and isinstance(replica.disk, DiskEngine):
-                    self._weigh(replica, replica.disk, replica.weights)
+        for replica in list(self._context.awake.replicas.values()):
+            if not replica.is_weighed and isinstance(replica.disk, DiskEngine):
+                self._weigh(replica, replica.disk, replica.weights)
 
     def _weigh(self, replica: Replica, engine: DiskEngine, weights: SlotWeights) -> None:
         checkpoints, now_ms = self._checkpoints, self._context.now_ms

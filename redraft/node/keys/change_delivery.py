@@ -12,7 +12,6 @@ from typing import Final
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import CHANGE_STREAMS_MEMORY_DIVISOR, MIB
-from redraft.commands.gates import ENDED_CHANGE_STREAMS
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.keys.change_rules import ChangeRules
 from redraft.node.runtime.context import NodeContext
@@ -126,7 +125,7 @@ class ChangeDelivery:
     def _stream_bytes_max(self) -> int:
         """Return each stream's share of the memory that eviction doesn't count, or 0 if streams count."""
         context = self._context
-        if not context.evicts or context.semantics < ENDED_CHANGE_STREAMS:
+        if not context.evicts:
             return 0
         rules = max(1, len(self._rules.in_force.rules))
         return context.share.maxmemory // CHANGE_STREAMS_MEMORY_DIVISOR // rules

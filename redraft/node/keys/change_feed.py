@@ -24,7 +24,6 @@ from math import inf
 from typing import Final, Protocol
 
 from redraft.base.changes import DROPPED, Author, KeyChange
-from redraft.commands.gates import CHANGE_FEED, LISTEN_EPOCHS, REQUESTED_EVENTS
 from redraft.node.peers.broadcast_budget import BroadcastBudget
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -120,12 +119,8 @@ class ChangeFeed:
     def refresh(self) -> None:
         """Start or stop listening for and recording key changes, according to the current settings."""
         context = self._context
-        is_upgraded = context.semantics >= CHANGE_FEED
-        before, self._event_classes = (
-            self._event_classes,
-            context.config.entry_settings.event_classes * is_upgraded,
-        )
-        is_listening = bool(self._event_classes) or (self._is_tracking and is_upgraded)
+        before, self._event_classes = self._event_classes, context.config.entry_settings.event_classes
+        is_listening = bool(self._event_classes) or self._is_tracking
         self.is_recording = is_listening or bool(self._peers)
         is_new = is_listening != self.is_listening or (is_listening and self._is_tracking and not self._asks)
         self.is_listening = is_listening
@@ -138,13 +133,8 @@ class ChangeFeed:
         elif before != self._event_classes:
             self._publish_all()
 
-    @property
-    def _must_ask(self) -> bool:
-        """Whether nodes must ask for keyspace events.  Before release 0.3, all nodes expect to get them."""
-        return self._context.semantics >= REQUESTED_EVENTS
-
     def _ask(self) -> None:
-        asks = self.is_listening and (self._is_tracking or self._is_subscribed or not self._must_ask)
+        asks = self.is_listening and (self._is_tracking or self._is_subscribed)
         if asks != self._asks:
             self._asks, self._groups = asks, set(self._gateways)
             self._asks_since_ms = self._in_touch_ms = self._context.now_ms()
@@ -210,7 +200,7 @@ class ChangeFeed:
         assert not changes or changes[-1].index <= through, "a listener would get the change twice"
         if replica.reports_changes:
             self._send(replica, backlog, changes)
-            if changes and self._event_classes and self._must_ask:
+            if changes and self._event_classes:
                 self._broadcast(KeysChanged(group, previous, through, False, changes))
         elif (changes or has_replies) and group in self._heard:
             if previous <= self._delivered[group]:
@@ -232,14 +222,10 @@ class ChangeFeed:
         if backlog.term != replica.raft.term:
             backlog.term, backlog.sent = replica.raft.term, {}
         sent, backlog.sent = backlog.sent, {}
-        is_selective = self._must_ask
-        for node in (
-            *(self._links.by_peer if self._event_classes and not is_selective else self._peers),
-            own,
-        ):
+        for node in (*self._peers, own):
             if node not in sent:
                 # A subscriber must get all events since its node asked for them, and no earlier events.
-                is_owed = is_selective and node != own and bool(self._event_classes)
+                is_owed = node != own and bool(self._event_classes)
                 after, kept = backlog.after(self._peers[node] if is_owed else -inf)
                 message = KeysChanged(group, after, through, not is_owed, kept)
             # After entries without changes, the next leader's history could otherwise seem to begin too late.
@@ -281,8 +267,7 @@ class ChangeFeed:
         group = message.group
         delivered = self._delivered.get(group, 0)
         if peer:
-            is_answer = message.epoch == self._epoch or self._context.semantics < LISTEN_EPOCHS
-            self._reporters[group] = peer if is_answer else 0
+            self._reporters[group] = peer if message.epoch == self._epoch else 0
         if group not in self._heard:
             self._lost()
             self._heard.add(group)

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from redraft.accel.scan import key_slot
 from redraft.base.limits import CHANGE_RULES_BYTES_MAX, CHANGE_RULES_MAX
 from redraft.base.resp import CommandError, encode_request
-from redraft.commands.gates import ENDED_CHANGE_STREAMS, LOSSLESS_CHANGE_RULES, RULES_FOLLOW_STEPS
 from redraft.commands.reply import OK, REFUSED
 from redraft.node.control.topology_follower import TopologyFollower
 from redraft.node.runtime.context import NodeContext
@@ -97,8 +96,7 @@ class ChangeRules:
         )
 
     def _follow_steps(self) -> None:
-        if self._context.semantics >= RULES_FOLLOW_STEPS:
-            self._table.follow_steps(self._context.cluster_time.steps_ms)
+        self._table.follow_steps(self._context.cluster_time.steps_ms)
 
     def change(self, edit: Callable[[RuleTable], object]) -> bool:
         """Edit the table atomically, and return whether it has changed.  `edit` may be called again."""
@@ -167,7 +165,7 @@ class ChangeRules:
         return last_id
 
     def is_opened(self, rule: int) -> bool:
-        return rule in self._table.opened or self._context.semantics < LOSSLESS_CHANGE_RULES
+        return rule in self._table.opened
 
     def _open(self) -> None:
         """Wait until all groups record the rules that are now in force, and let their streams begin."""
@@ -233,30 +231,16 @@ class ChangeRules:
 
     def drop(self, stream: bytes) -> bool:
         """End a rule for clients, and return whether there was one.  `finish` must follow."""
-        ending = self._ending(stream, DROPPED)
 
         def end(table: RuleTable) -> None:
             if stream in table.live_rules:
                 table.expires_ms.pop(stream, None)
-                self._end(table, stream, ending)
+                if self._context.role.is_standby:  # Its streams belong to its source, and get no ending.
+                    del table.rules[stream]
+                else:
+                    table.endings[stream] = Ending(DROPPED, is_complete=False)
 
         return self.change(end)
-
-    def _ending(self, stream: bytes, reason: bytes) -> Ending | None:
-        """Return a rule's ending, if its stream gets one.  Release 0.8 needs the last sync to come first."""
-        semantics = self._context.semantics
-        if semantics < ENDED_CHANGE_STREAMS or self._context.role.is_standby:
-            return None
-        if semantics >= LOSSLESS_CHANGE_RULES:
-            return Ending(reason, is_complete=False)
-        self.current()
-        return Ending(reason, is_complete=self._has_caught_up(stream))
-
-    def _end(self, table: RuleTable, stream: bytes, ending: Ending | None) -> None:
-        if ending is not None:
-            table.endings[stream] = ending
-        if ending is None or self._context.semantics < LOSSLESS_CHANGE_RULES:
-            del table.rules[stream]
 
     def _has_caught_up(self, stream: bytes) -> bool:
         try:
@@ -320,14 +304,12 @@ class ChangeRules:
                 self._open()
 
     def _remove_with_stream(self, stream: bytes) -> None:
-        """Remove an expired rule.  Without an ending, delete its stream before forgetting its time."""
-        ending = self._ending(stream, EXPIRED)
+        """End an expired rule.  Release 0.7 may have left only its time, and a stream to delete."""
 
         def end(table: RuleTable) -> None:
             if stream in self._due(table) and stream in table.rules:
-                self._end(table, stream, ending)
-                if ending is not None:
-                    del table.expires_ms[stream]
+                table.endings[stream] = Ending(EXPIRED, is_complete=False)
+                del table.expires_ms[stream]
 
         def forget(table: RuleTable) -> None:
             if table.is_ending(stream):

@@ -16,7 +16,6 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from redraft.commands.gates import EXPIRY_BEFORE_EVICTION
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.expiry import GROWTH_BYTES_MAX
@@ -116,11 +115,7 @@ class Eviction:
     def _with_expired_keys(self, wall_ms: float) -> dict[int, int]:
         """Return the leader of each group in which keys that expired by `wall_ms` count toward the limit."""
         context = self._context
-        if (
-            not context.config.active_expire
-            or context.role.is_standby
-            or context.semantics < EXPIRY_BEFORE_EVICTION
-        ):
+        if not context.config.active_expire or context.role.is_standby:
             return {}
         return {
             group: route.leader

@@ -8,14 +8,12 @@ steady time, which stays valid until the machine reboots.  A guess is never save
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from math import inf
 from typing import Final
 
 from redraft.base.wiring import unwired
-from redraft.commands.gates import CLOCK_OFFSETS, LOGGED_LAGS, RECORDED_CLOCK_STEPS, TIME_REPORTS
-from redraft.commands.semantics import OLDEST
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.cluster_time import VAGUE_MS, Reading
 from redraft.node.runtime.context import NodeContext
@@ -46,7 +44,6 @@ class ClockSync:
         metadata: NodeMetadata,
         topology: Callable[[], Topology],
         *,
-        replicas: Mapping[int, Replica],
         submit: Submit,
     ) -> None:
         self._context = context
@@ -55,9 +52,7 @@ class ClockSync:
         self._liveness = liveness
         self._metadata = metadata
         self._topology = topology
-        self._replicas = replicas
         self._submit = submit
-        self._is_new = metadata.semantics == OLDEST
         self._heard: set[int] = set()
         """The peers that have answered since this node was last settled."""
         self._needed_ms = inf
@@ -91,24 +86,17 @@ class ClockSync:
         context, time = self._context, self._time
         time.steps_ms = self._topology().clock_steps_ms
         # This comes first, because a gap that a node finds at its start is no step that groups are following.
-        time.allow_records(self._may_record_steps() and not context.role.is_standby)
+        time.allow_records(not context.role.is_standby)
         time.update(*self._readings(), context.now_ms())
         if time.is_settled:
             self._heard.clear()
             self._needed_ms = inf
 
-    def _may_record_steps(self) -> bool:
-        """Return whether the cluster records steps.  A new node assumes so until it has read the log."""
-        if self._context.semantics >= RECORDED_CLOCK_STEPS:
-            return True
-        replica = self._replicas.get(TOPOLOGY_GROUP)
-        return self._is_new and (replica is None or replica.applier.applied_index < self._topology().epoch)
-
     def beat(self, pinged: Iterable[int]) -> None:
         """Update the time, and ask peers for theirs unless it is settled."""
         self.update()
         if not self._time.is_settled:
-            for peer in sorted(filter(self._answers, {*pinged, *self._unheard()})):
+            for peer in sorted({*pinged, *self._unheard()}):
                 self._report_to(peer)
 
     def follow_steps(self, led: Container[int], have_leaders: Callable[[], bool]) -> None:
@@ -131,46 +119,34 @@ class ClockSync:
 
     # ---- peers ----
 
-    def _answers(self, peer: int) -> bool:
-        return self._links.semantics(peer) >= RECORDED_CLOCK_STEPS
-
-    def _unheard(self) -> list[int]:
-        return list(filter(self._answers, self._links.by_peer.keys() - self._heard))
+    def _unheard(self) -> set[int]:
+        return self._links.by_peer.keys() - self._heard
 
     def link_up(self, peer: int) -> None:
-        """Ask a newly linked peer for its time, or tell an older one, which may not ask."""
+        """Ask a newly linked peer for its time, unless this node's is settled."""
         self._heard.discard(peer)
-        if not (self._time.is_settled and self._answers(peer)):
+        if not self._time.is_settled:
             self._report_to(peer)
 
     def _report_to(self, peer: int, asked_ms: float | None = None) -> None:
         time, now_ms = self._time, self._context.now_ms()
-        report = TimeReport(now_ms + time.clocks_ms, now_ms + time.steady_ms, time.is_settled, time.basis)
-        if self._answers(peer):
-            report.sent_ms, report.asked_ms = now_ms, asked_ms
-        elif time.basis and self._links.semantics(peer) >= TIME_REPORTS:
-            # Release 0.7 would start its groups' clocks at an unsettled time, however late that arrives.
-            report.steady_ms, report.is_settled = min(report.steady_ms, report.cluster_ms), True
-        else:
-            return
+        report = TimeReport(
+            now_ms + time.clocks_ms, now_ms + time.steady_ms, time.is_settled, time.basis, now_ms, asked_ms
+        )
         self._links.send(peer, NO_GROUP, report)
 
     def on_report(self, peer: int, _group: int, report: TimeReport) -> None:
         """Answer a peer's question, or note its answer."""
         time, now_ms = self._time, self._context.now_ms()
-        low = report.steady_ms - now_ms
-        if report.asked_ms is not None:
-            high = report.steady_ms - report.asked_ms
-            if high - low <= VAGUE_MS:
-                self._heard.add(peer)
-        elif report.sent_ms is None and not time.basis:
-            high = low  # Release 0.7 reports unasked, which is better than nothing.
-        else:
+        if report.asked_ms is None:
             if not report.is_settled:
                 self._report_to(peer, report.sent_ms)
-            if report.basis > time.basis and report.sent_ms is not None:
+            if report.basis > time.basis:
                 self._report_to(peer)
             return
+        low, high = report.steady_ms - now_ms, report.steady_ms - report.asked_ms
+        if high - low <= VAGUE_MS:
+            self._heard.add(peer)
         if not time.is_settled:
             self.update()
             time.hear((low, high), report.basis, now_ms, is_settled=report.is_settled)
@@ -237,16 +213,12 @@ class ClockSync:
 
     def _is_lag(self, base_ms: int, extra_steps_ms: int) -> bool:
         """Return whether a group's steps beyond the topology's can stand for a lag that lowered its base."""
-        return (
-            0 < extra_steps_ms <= -base_ms <= STEP_MS
-            and self._time.records_steps
-            and self._context.semantics >= LOGGED_LAGS
-        )
+        return 0 < extra_steps_ms <= -base_ms <= STEP_MS and self._time.records_steps
 
     def keep_in_step(self, replica: Replica) -> bool:
         """Have a leader log new steps, or a new base for a clock that is far off.  Return whether it did."""
         context, time, clock = self._context, self._time, replica.clock
-        if clock is None or replica.raft.transferring_to or context.semantics < CLOCK_OFFSETS:
+        if clock is None or replica.raft.transferring_to:
             return False
         now_ms, base_ms = context.now_ms(), clock.base_ms
         if not context.role.is_standby:

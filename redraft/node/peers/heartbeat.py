@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple
 
 from redraft.base.denial import NO_DISK_ROOM, Denial
 from redraft.base.wiring import unwired
-from redraft.commands.gates import SPARSE_HEARTBEATS
 from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
@@ -198,7 +197,7 @@ class Heartbeat:
     def _report_missed(self, now_ms: float) -> None:
         """If this node leads the topology, tell all peers which nodes have just stopped answering."""
         replica = self._leaders.led.get(TOPOLOGY_GROUP)
-        if replica is None or self._context.semantics < SPARSE_HEARTBEATS:
+        if replica is None:
             self._missed.clear()
             return
         state_of, since_ms = self._liveness.peer, now_ms - self._patience_ms()

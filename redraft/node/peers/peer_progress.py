@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from redraft.base.checks import StopStep
-from redraft.commands.gates import PROGRESS_REQUESTS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.scheduler import Event
@@ -63,13 +62,9 @@ class PeerProgress:
             self.replies[self._context.node_id] = self._own()
             peers = self._links.by_peer
         for peer in peers:
-            if peer not in self._asked and self.can_ask(peer):
+            if peer not in self._asked and peer in self._links.by_peer:
                 self._asked.add(peer)
                 self._links.send(peer, NO_GROUP, ProgressRequest())
-
-    def can_ask(self, peer: int) -> bool:
-        """Return whether a peer is connected and the cluster's version supports ProgressRequest."""
-        return peer in self._links.by_peer and self._context.semantics >= PROGRESS_REQUESTS
 
     def nodes_at(self, group: int, index: int) -> set[int]:
         """Return the nodes that have synced and applied a group's log up to `index`."""

@@ -13,7 +13,6 @@ from typing import Any, Final, NamedTuple
 
 from redraft.base.limits import ANSWER_MS_MAX, FORWARDED_REPLY_BYTES_MAX
 from redraft.base.wiring import unwired
-from redraft.commands.gates import PEER_QUESTIONS
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.publisher import is_congested
@@ -54,14 +53,8 @@ class PeerQuestions:
         """Callbacks that receive a disconnected peer's ID, and drop the state that they keep for its link."""
 
     def link_ids(self) -> dict[int, int]:
-        """Map each peer that supports questions to its link ID.  A new ID means possible message loss."""
-        if self._context.semantics < PEER_QUESTIONS:
-            return {}
-        return {
-            peer: link.link_id
-            for peer, link in self._links.by_peer.items()
-            if link.semantics >= PEER_QUESTIONS
-        }
+        """Map each connected peer to its link ID.  A new ID means possible message loss."""
+        return {peer: link.link_id for peer, link in self._links.by_peer.items()}
 
     def link_id(self, peer: int) -> int:
         """Return the ID of the link to a peer, or 0 if there is no link."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from redraft.base.wiring import unwired
-from redraft.commands.gates import PEER_VITALS
 from redraft.node.peers.peer_links import Links
 from redraft.node.transport.node_messages import NO_GROUP, VitalsReply, VitalsRequest
 
@@ -23,7 +22,7 @@ class PeerVitals:
     def ask(self) -> None:
         """Request statistics from all peers.  Each reply is passed to `received`."""
         for peer, link in self._links.by_peer.items():
-            if link.semantics >= PEER_VITALS and not self.is_awaited(peer):
+            if not self.is_awaited(peer):
                 self._asked_on[peer] = link.link_id
                 self._links.send(peer, NO_GROUP, VitalsRequest())
 

@@ -9,7 +9,7 @@ Each heartbeat goes to:
    a question, a transaction or a tracking client, or when the topology's leader reports it as silent.
 4. One of the remaining, *quiet* peers, in rotation.  The rotation is faster while the topology has no leader
    to report silent nodes, and for one pass after a wall clock has stepped.
-5. All peers, when this node's health flags have changed, and while the cluster may have nodes of release 0.2.
+5. All peers, when this node's health flags have changed.
 
 Elections, reads and leases depend only on rule 1.  An omitted Ping promises and confirms nothing, so safety
 doesn't depend on this module.
@@ -20,7 +20,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from redraft.commands.gates import SPARSE_HEARTBEATS
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
@@ -56,7 +55,7 @@ class PingSchedule:
         """Return the peers for the next heartbeat."""
         peers, self.watched = self.watched, set()
         has_news, self.has_news = self.has_news, False
-        if has_news or self._context.semantics < SPARSE_HEARTBEATS:
+        if has_news:
             return self._links.by_peer
         peers |= self._partners(now_ms)
         quiet = self._links.by_peer.keys() - peers

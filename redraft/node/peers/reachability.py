@@ -20,7 +20,6 @@ from typing import Final
 
 from redraft.base.limits import SIGN_OF_LIFE_MS_MAX
 from redraft.base.wiring import unwired
-from redraft.commands.gates import REACHABILITY_PROBES, RELAYED_HOSTS
 from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.peers.peer_links import Links
@@ -145,15 +144,13 @@ class Reachability:
     def check_link(self, one: int, other: int) -> None:
         """Have one of two peers that answer this node ping the other.  If it can, they get into `checked`."""
         self.checked.discard(frozenset((one, other)))
-        # Releases before 0.8 don't probe over a new link, so the newer node is asked.
-        pinged, asked = sorted((one, other), key=self._links.semantics)
-        self._links.send(asked, NO_GROUP, ProbeRequest([pinged], is_check=True))
+        self._links.send(other, NO_GROUP, ProbeRequest([one], is_check=True))
 
     def beat(self, members: Iterable[Member]) -> None:
         """Have silent members probed, and repeat this node's report.  Call this once per heartbeat."""
         self._beats += 1
         rotation, rest = divmod(self._beats, REPEAT_HEARTBEATS)
-        if rest or self._context.semantics < REACHABILITY_PROBES:
+        if rest:
             return
         if silent := [each.node_id for each in members if self._is_silent(each.node_id)]:
             peers = sorted(self._links.by_peer.keys() - silent)
@@ -184,7 +181,7 @@ class Reachability:
         hosts = {
             each: links.by_peer[each].ip for each in message.nodes if links.link_id(each) and answers(each)
         }
-        if hosts and not message.is_check and links.semantics(peer) >= RELAYED_HOSTS:
+        if hosts and not message.is_check:
             links.send(peer, NO_GROUP, PeerHosts(hosts))
 
     def on_peer_hosts(self, peer: int, _group: int, message: PeerHosts) -> None:

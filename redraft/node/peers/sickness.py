@@ -21,7 +21,6 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from redraft.commands.gates import SICK_NODES
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.health import Health
@@ -55,7 +54,7 @@ class Sickness:
         """Sample the waits, and apply the rules."""
         health = self._health
         wait_ms, cause = health.stalls.sample()
-        if (wait_ms < LEVEL_MS and not self._seen_ms) or self._context.semantics < SICK_NODES:
+        if wait_ms < LEVEL_MS and not self._seen_ms:
             return
         now_ms = self._context.now_ms()
         # A full disk stalls too, but it has its own state and remedy.

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 from redraft.base.apply_format import EXPIRE_KEYS_MAX
 from redraft.base.limits import KIB
 from redraft.base.resp import encode_request
-from redraft.commands.gates import EXPIRY_OF_NAMED_KEYS
 from redraft.node.runtime.questions import Submit, send
 from redraft.node.runtime.scheduler import Event, Task, defer, wait
 from redraft.node.transport.node_messages import ExpireRequest
@@ -211,8 +210,6 @@ class Expiry:
         """
         data = bytes(read.data)
         named = keys_of_lookup(data) or keys_of_requests(data) or []
-        if self._node.context.semantics < EXPIRY_OF_NAMED_KEYS:
-            named = []
         expired = (key for key in named if replica.is_expired(key, clock_ms))
         keys = list(islice(expired, replica.expired_keys_per_entry))
         while self.wait_for_entry(replica, read, clock_ms, keys):

@@ -15,7 +15,6 @@ from typing import Final, Protocol
 
 from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.limits import APPLY_SLICE_BYTES
-from redraft.commands.gates import CANCELLED_READS, DEFERRED_READS
 from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
@@ -126,7 +125,7 @@ class GroupGateway(GroupQueues):
 
     def on_forward_read(self, peer: int, message: ForwardRead) -> None:
         """Execute reads that a peer has forwarded, in the same way as local reads."""
-        self.submit(ForwardedRead(self, self.submit, self._services.links, peer, message))
+        self.submit(ForwardedRead(self, self._services.links, peer, message))
 
     def on_cancel_read(self, peer: int, message: CancelRead) -> None:
         """Mark reads that a peer has forwarded as abandoned."""
@@ -266,7 +265,7 @@ class GroupGateway(GroupQueues):
         self.writes.time_out(now_ms, unserved := self.unserved_reply(), route)
         forwarded = [*self.read_queue.forwarded.values()]
         self.reads.time_out(now_ms, unserved)
-        if forwarded and self.route is not None and self._services.context.semantics >= CANCELLED_READS:
+        if forwarded and self.route is not None:
             self._cancel_abandoned(forwarded, self.route.leader)
         self._work.touch(self)
 
@@ -277,12 +276,12 @@ class GroupGateway(GroupQueues):
 
     def _cancel_abandoned(self, forwarded: list[ReadBatch], leader: int) -> None:
         """Stop the forwarded reads that have just timed out or lost their clients, or defer them."""
-        links, may_defer = self._services.links, self._services.context.semantics >= DEFERRED_READS
+        links = self._services.links
         for batch in forwarded:
             has_timed_out = batch.batch_id not in self.read_queue.forwarded
             if has_timed_out or all(request.is_abandoned for request in batch.requests):
                 links.send(batch.sibling or leader, self.group_id, CancelRead(batch.batch_id))
-            elif may_defer and all(request.is_deferred for request in batch.requests):
+            elif all(request.is_deferred for request in batch.requests):
                 links.send(batch.sibling or leader, self.group_id, DeferRead(batch.batch_id))
 
     def expire_keys(self, *, is_urgent: bool = False) -> None:

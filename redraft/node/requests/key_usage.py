@@ -19,7 +19,6 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.accel import usage
-from redraft.commands.gates import EVICTION
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import GroupQueues
 from redraft.node.runtime.context import NodeContext
@@ -97,13 +96,12 @@ class KeyUsage:
             message, self._unsent = KeysUsed(bytes(self._unsent)), bytearray()
             self._context.measurements.slot_uses.add(message.uses)
             self.on_used(0, NO_GROUP, message)
-            if self._context.semantics >= EVICTION:
-                shares = self._shares(message)
-                gather_ms = min(len(shares) * MS_PER_MESSAGE, GATHER_MS_MAX)
-                self._gather_until_ms = self._context.now_ms() + gather_ms
-                for peer, share in shares:
-                    if self._links.queued_bytes(peer) < QUEUED_BYTES_MAX:
-                        self._links.defer(peer, NO_GROUP, share)
+            shares = self._shares(message)
+            gather_ms = min(len(shares) * MS_PER_MESSAGE, GATHER_MS_MAX)
+            self._gather_until_ms = self._context.now_ms() + gather_ms
+            for peer, share in shares:
+                if self._links.queued_bytes(peer) < QUEUED_BYTES_MAX:
+                    self._links.defer(peer, NO_GROUP, share)
 
     def _shares(self, message: KeysUsed) -> list[tuple[int, KeysUsed]]:
         """Split key accesses by the peers that store the keys.  In a small cluster, each peer gets all."""

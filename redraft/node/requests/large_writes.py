@@ -22,9 +22,8 @@ from redraft.base.long_reply import Reply
 from redraft.base.rare_states import reached
 from redraft.base.resp import encode_request, error
 from redraft.commands.errors import UPLOAD_LOST
-from redraft.commands.gates import COUNTED_UPLOADS, UPLOADS
 from redraft.commands.reply import OK, POSTPONED, REFUSED
-from redraft.commands.strings.uploads import Upload, counted_upload_name, encode_uploaded, upload_name
+from redraft.commands.strings.uploads import Upload, counted_upload_name, encode_uploaded
 from redraft.commands.table.all_commands import COMMANDS, ids_of
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Answer, Question, Submit, send
@@ -90,8 +89,6 @@ class LargeWrites:
         """Start uploading a write if it has long arguments, and return whether the upload was started."""
         if not request.write or request.group == TOPOLOGY_GROUP:
             return False
-        if self._context.semantics < UPLOADS:
-            return False
         command = _first_long(request.data)
         if command is not None:
             self._context.scheduler.spawn(self._carry_out, request, command)
@@ -100,9 +97,7 @@ class LargeWrites:
     def new_name(self, slot: int) -> bytes:
         """Return an upload name that is unique across nodes and restarts."""
         context = self._context
-        if context.semantics >= COUNTED_UPLOADS:
-            return counted_upload_name(context.node_id, context.incarnation, self._numbers, slot)
-        return upload_name(context.node_id, context.incarnation, next(self._numbers))
+        return counted_upload_name(context.node_id, context.incarnation, self._numbers, slot)
 
     def _carry_out(self, request: Request, command: _LongCommand) -> None:
         """Execute the commands that precede a long command, or the long command itself if it is first."""

@@ -13,7 +13,6 @@ from math import ceil, inf
 from typing import Final, NamedTuple
 
 from redraft.base.rare_states import reached
-from redraft.commands.gates import READ_LEASES
 from redraft.node.requests.pending_work import GroupQueues, PathServices
 from redraft.node.runtime.health import has_backlog
 from redraft.raft.core import FOLLOWER
@@ -128,7 +127,7 @@ class LeasedReads:
         if (
             now_ms - self._read_ms < READERS_STAY_MS
             and raft.role is FOLLOWER
-            and node.links.semantics(raft.leader_id) >= READ_LEASES
+            and raft.leader_id in node.links.by_peer
             and keeps_up(replica, node)
             and not (context.stopping or context.role.is_standby)
         ):

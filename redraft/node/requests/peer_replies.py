@@ -9,11 +9,9 @@ from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX, PEER_REPLIES_BYTES_MA
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
 from redraft.commands.errors import REPLIES_TOO_LARGE
-from redraft.commands.gates import POSTPONED_READS
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import GroupQueues
-from redraft.node.runtime.questions import Submit
 from redraft.node.transport.node_messages import ForwardRead, ForwardStatus, ReadReply, StillReading
 from redraft.replica.request import SEARCH_HEAD, Request
 
@@ -26,21 +24,16 @@ class ForwardedRead(Request):
     reroutes = False
     takes_long_replies = True
 
-    def __init__(
-        self, group: GroupQueues, submit: Submit, links: Links, peer: int, message: ForwardRead
-    ) -> None:
+    def __init__(self, group: GroupQueues, links: Links, peer: int, message: ForwardRead) -> None:
         assert message.mark_count == 1
         # Most reads of a large cluster come through here, so skip the call to Request.__init__.
         self.group, self.data, self.write, self.submitted_ms = group.group_id, message.data, False, 0.0
         self.count, self.proto = message.mark >> 1, 2 + (message.mark & 1)
         self.is_search = message.data[: len(SEARCH_HEAD)] == SEARCH_HEAD
         self._queue, self._replica = group.read_queue, group.replica
-        self._submit = submit
         self._links = links
         self._peer = peer
         self._request_id = message.request_id
-        self._replies: list[Reply] = []
-        """The replies collected so far for a peer of release 0.1, which can't handle a partial answer."""
         self._queue.from_peers += 1
         self._queue.awaited[peer, message.request_id] = False
 
@@ -57,8 +50,7 @@ class ForwardedRead(Request):
     @property
     def is_backed_up(self) -> bool:
         """Whether the peer should retry the read later, because too many bytes are queued for that peer."""
-        links, peer = self._links, self._peer
-        return links.queued_bytes(peer) > PEER_REPLIES_BYTES_MAX and links.semantics(peer) >= POSTPONED_READS
+        return self._links.queued_bytes(self._peer) > PEER_REPLIES_BYTES_MAX
 
     def keep_waiting(self) -> None:
         """Tell the peer that the read is in progress, so that it doesn't time out there."""
@@ -71,20 +63,12 @@ class ForwardedRead(Request):
         self._queue.awaited.pop((self._peer, self._request_id), None)
         if self._replica is not None and replies[-1] == REFUSED:
             self._replica.await_unlock.add(self._peer)
-        reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable([*self._replies, *replies]))
+        reply = ReadReply(self._request_id, ForwardStatus.DONE, sendable(list(replies)))
         self._links.send(self._peer, self.group, reply)
 
     def complete_part(self, replies: Sequence[Reply]) -> None:
-        """Send the replies so far and postpone the rest, or keep collecting for a peer of release 0.1."""
-        if self._links.semantics(self._peer) >= POSTPONED_READS:
-            self.complete([*replies] + [POSTPONED] * (self.count - len(replies)))
-            return
-        self._replies += replies
-        self.leave_out(len(replies))
-        if sum(map(len, self._replies)) > FORWARDED_REPLY_BYTES_MAX:
-            self.fail(REPLY_TOO_LARGE)
-        else:
-            self._submit(self)
+        """Send the replies so far and postpone the rest."""
+        self.complete([*replies] + [POSTPONED] * (self.count - len(replies)))
 
 
 def postpone_backed_up(requests: list[Request]) -> list[Request]:

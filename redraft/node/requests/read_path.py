@@ -37,7 +37,6 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.base.rare_states import reached
-from redraft.commands.gates import LONG_READ_NOTICES
 from redraft.commands.reply import REFUSED
 from redraft.node.peers.heartbeat import Heartbeat
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow
@@ -435,7 +434,7 @@ class ReadPath:
     def _announce_long_reads(self, now_ms: float) -> None:
         """Tell peers with each heartbeat that their long reads go on, unless this node's disk hangs."""
         context = self._node.context
-        if context.semantics < LONG_READ_NOTICES or self._node.health.sickness:
+        if self._node.health.sickness:
             return
         for each in self._executor.long_reads_of(self._gateway):
             if isinstance(each, ForwardedRead) and now_ms - each.submitted_ms >= context.config.heartbeat_ms:

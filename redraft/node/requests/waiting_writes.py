@@ -13,7 +13,6 @@ from itertools import filterfalse
 from operator import attrgetter
 from typing import Final
 
-from redraft.commands.gates import LOCK_NOTICES
 from redraft.node.requests.latches import SEARCHED_BYTES_MAX, Latches
 from redraft.node.requests.pending_work import GroupQueues, PathServices
 from redraft.node.requests.write_path import WritePath
@@ -36,9 +35,9 @@ class WaitingWrites:
 
     @property
     def is_available(self) -> bool:
-        """Whether another node leads the group, and can keep writes waiting."""
+        """Whether another node leads the group, and so can keep writes waiting."""
         context, route = self._node.context, self._gateway.route
-        return route is not None and route.leader != context.node_id and context.semantics >= LOCK_NOTICES
+        return route is not None and route.leader != context.node_id
 
     def forward(self, leader: int) -> None:
         """Send the pending writes that await a lock, whatever else is in flight."""

@@ -14,8 +14,8 @@ time* is the steady time minus the *steps* that the topology has recorded, and s
 Every reading of another node's time is a range between a question and its answer.  A delay makes the range
 wider, but never moves a time that lies in it.
 
-Older releases and standby clusters record no steps.  Each group then follows a gap by itself
-(`redraft.replica.group_clock`), and the steady time closes it afterward.
+A standby cluster records no steps.  Each group then follows a gap by itself (`redraft.replica.group_clock`),
+and the steady time closes it afterward.
 
 All times here are offsets from this node's monotonic clock.  `redraft.node.peers.clock_sync` does the I/O.
 """

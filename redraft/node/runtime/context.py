@@ -7,7 +7,6 @@ from typing import Protocol
 
 from redraft.base.configuration.config import Config
 from redraft.commands import semantics
-from redraft.commands.gates import EVICTION
 from redraft.node.runtime.awake import Awake
 from redraft.node.runtime.clock import Clock
 from redraft.node.runtime.cluster_time import ClusterTime
@@ -201,10 +200,8 @@ class NodeContext:
     @property
     def evicts(self) -> bool:
         """Whether this node currently evicts keys when it exceeds `maxmemory`."""
-        return (
-            self.config.maxmemory_policy != "noeviction"
-            and self.semantics >= EVICTION
-            and not (self.role.is_standby or self.drains_writes)
+        return self.config.maxmemory_policy != "noeviction" and not (
+            self.role.is_standby or self.drains_writes
         )
 
     def refused(self, request: Request, replies: list[bytes]) -> None:

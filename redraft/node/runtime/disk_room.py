@@ -25,7 +25,6 @@ from typing import Final
 from redraft.base.files import NO_SPACE
 from redraft.base.rare_states import reached
 from redraft.base.wiring import unwired
-from redraft.commands.gates import DISK_DENIAL
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.scheduler import Event, wait_until
@@ -63,7 +62,7 @@ SLACK_SHARE: Final = 16
 GROWTH_BYTES_MAX: Final = 256 << 20
 """The most by which the file grows in one job, since some file systems have to write those blocks."""
 LEVELS_PER_DOUBLING: Final = 256
-"""Heartbeats carry the room's logarithm in such steps, counted from 1.  Releases before 0.9 send 0."""
+"""Heartbeats carry the room's logarithm in such steps, counted from 1.  0 means that it is unknown."""
 COPY_MARGIN_SHARE: Final = 32
 COPY_MARGIN_BYTES: Final = 8 << 20
 """A copy must leave this much room and 1/COPY_MARGIN_SHARE of its size, because measurements lag."""
@@ -302,9 +301,7 @@ class DiskRoom:
         size = max(usable - lent - segment * frees_segment, min(held, kept))
         if self._has_misjudged:
             size = min(size, start)
-        # After a rollback, an earlier release would never give the file's space back.
-        size_max = need if self._context.semantics >= DISK_DENIAL else start
-        size = min(size, size_max)
+        size = min(size, need)
         slack = need // SLACK_SHARE if has_plenty else segment // MARGIN_SHARE // 4
         return min(size, held + GROWTH_BYTES_MAX) if abs(size - held) > slack else None
 

@@ -12,7 +12,6 @@ from typing import Final
 
 from redraft.base.limits import UNSYNCED_BYTES_MAX
 from redraft.base.wiring import unwired
-from redraft.commands.gates import SICK_NODES
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.node_log import NodeLog
 
@@ -54,9 +53,7 @@ class Stalls:
         if durable >= self._sequence:
             self._sequence, self._flushed_bytes, self.sync_ms = flushed, flushed_bytes, 0.0
             self._sampled_sequence = 0
-        # During an upgrade no node steps aside, so a leader must keep serving.
-        may_wait = self._context.semantics >= SICK_NODES
-        self.is_log_backed_up = may_wait and flushed_bytes - self._flushed_bytes > UNSYNCED_BYTES_MAX
+        self.is_log_backed_up = flushed_bytes - self._flushed_bytes > UNSYNCED_BYTES_MAX
 
     def sample(self) -> tuple[float, str]:
         """Update the waits, and return the longest one with what it is for."""

@@ -26,12 +26,11 @@ import msgspec
 import trio
 
 from redraft.base.limits import KIB, MIB, TICK_MS
-from redraft.commands.gates import LAST_CHANGE_WATERMARKS, STORED_READS
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.questions import Answer, Question, Submit
 from redraft.raft.history import History, Position
 from redraft.replica.replica import Replica
-from redraft.replica.state.stored_reads import INDEX_REQUEST, NOW, LastChange, decode_answer, encode_fetch
+from redraft.replica.state.stored_reads import NOW, LastChange, decode_answer, encode_fetch
 from redraft.storage.archive.frames import Frame, Kind, Provenance, Stop, Watermark, encode_entries
 from redraft.storage.archive.writer import ArchiveWriter
 from redraft.topology.records import Topology
@@ -140,14 +139,10 @@ class LogArchiver:
 
         The answers appear as watermarks in the next write.
         """
-        if self._context.semantics < STORED_READS:
-            return
         for group in sorted({*self._replicas, *other_groups} - self._asked):
             self._asked.add(group)
-            request = INDEX_REQUEST
-            if self._context.semantics >= LAST_CHANGE_WATERMARKS:
-                known = self._written.answered.get(group)
-                request = encode_fetch(NOW, LastChange(known.last_index if known else 0))
+            known = self._written.answered.get(group)
+            request = encode_fetch(NOW, LastChange(known.last_index if known else 0))
             then = partial(self._answered, group, self._context.now_ms())
             self._submit(Question(group, request, then, write=False))
 
@@ -157,9 +152,7 @@ class LogArchiver:
             return
         read = decode_answer(answer.reply)
         self._check_position(group, read.index)
-        index = read.index
-        if read.found:
-            self._answers[group], index = msgspec.convert(read.found, tuple[History, int])
+        self._answers[group], index = msgspec.convert(read.found, tuple[History, int])
         if index > self._changed_indexes.get(group, 0):
             self._changed_indexes[group], self._changed_ms = index, asked_ms
         # Watermarks use the leader's clock, like entries.
@@ -294,10 +287,9 @@ class LogArchiver:
     def _may_rest(self, groups: Collection[int]) -> bool:
         """Return whether all groups have recently archived watermarks that are newer than the last change."""
         now_ms = self._context.now_ms()
-        # The watermarks of older releases count stamps, so these must be archived like other entries.
-        skips_stamps = self._context.semantics >= LAST_CHANGE_WATERMARKS and not self._is_awaited
         for replica in self._replicas.values():
-            if self._lacks(replica, replica.changed_index if skips_stamps else replica.applier.applied_index):
+            index = replica.applier.applied_index if self._is_awaited else replica.changed_index
+            if self._lacks(replica, index):
                 self._entries_ms = now_ms
         changed_ms = self._changed_ms if len(groups) > SURVEYED_GROUPS_PER_S else -inf
         covered_ms = min((self._covered_ms.get(group, -inf) for group in groups), default=-inf)

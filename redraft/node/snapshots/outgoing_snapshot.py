@@ -17,7 +17,6 @@ from typing import Final
 
 from redraft.base.limits import KIB, MIB
 from redraft.base.plurals import counted
-from redraft.commands.gates import DELEGATED_SNAPSHOTS, SNAPSHOT_OFFERS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.pacer import TokenBucket
@@ -63,12 +62,12 @@ def progress_of(replica: Replica, peer: int) -> Progress | None:
     return replica.raft.progress.get(peer) if replica.leads else None
 
 
-def may_send(context: NodeContext, replica: Replica, peer: int, links: Links) -> bool:
+def may_send(replica: Replica, peer: int, links: Links) -> bool:
     """Return whether a follower is connected and, as far as this node can tell, takes its snapshot."""
     if replica.raft.is_uninitialized:  # It has an index but no state, as after a restart with damaged files.
         return False
     if not replica.leads:
-        return min(context.semantics, links.semantics(peer)) >= DELEGATED_SNAPSHOTS
+        return peer in links.by_peer
     progress = progress_of(replica, peer)
     return progress is not None and progress.state is ProgressState.SNAPSHOT and peer in links.by_peer
 
@@ -157,9 +156,7 @@ class OutgoingSnapshot:
                 return True
 
     def _offer(self, header: Header) -> None:
-        source, takes_offers = self.source, self._links.semantics(self.peer) >= SNAPSHOT_OFFERS
-        if source.store and not takes_offers:
-            raise StartOverError("the receiver needs a different snapshot")
+        source = self.source
         if source.index < source.replica.raft.log.first_index - 1:
             raise StartOverError("the log after it is compacted")
         term, leads = self._offered_as = self._role
@@ -167,7 +164,7 @@ class OutgoingSnapshot:
         offer = (SnapshotOffer if leads else DelegatedOffer)(
             term, header.index, header.term, self.transfer_id, source.size, source.store
         )
-        self._links.send(self.peer, self.group, offer if takes_offers else offer.probe)
+        self._links.send(self.peer, self.group, offer)
 
     def _send_rest(self, header: Header) -> bool:
         """Send chunks from the offset that the follower reports.
@@ -212,7 +209,7 @@ class OutgoingSnapshot:
             wait(self.source.changed, 0)
             if not self.source.has_room():
                 raise StartOverError("the disk is nearly full, and it keeps files that compactions replace")
-            if may_send(self._context, self.source.replica, self.peer, self._links):
+            if may_send(self.source.replica, self.peer, self._links):
                 if self.source.error:
                     raise StartOverError(self.source.error)
                 return self._reply

@@ -45,14 +45,13 @@ from redraft.node.snapshots.incoming_snapshot import IncomingSnapshot, NoRoomErr
 from redraft.node.snapshots.log_compactor import reserve_bytes
 from redraft.node.snapshots.received_files import check_file_list, receive_files
 from redraft.node.transport.snapshot_messages import (
-    TRANSFER_ID_MIN,
     DelegatedOffer,
     SnapshotOffer,
     SnapshotRefusal,
     StoreFileList,
 )
 from redraft.raft.configuration import Configuration
-from redraft.raft.messages import InstallSnapshot
+from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
 from redraft.replica import statistics
 from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
@@ -125,27 +124,29 @@ class SnapshotReceiver:
         if current is not None and current.is_of(peer, chunk):
             current.heard_ms = now_ms
             current.deliver(chunk)
-            return
-        if current is not None and current.peer != peer and isinstance(message, DelegatedOffer):
-            return
-        offer = message if isinstance(message, SnapshotOffer) else _offer_of(chunk)
+        elif not isinstance(message, SnapshotOffer):
+            # The chunk belongs to an unknown transfer, so make the sender repeat its offer.
+            reply = InstallSnapshotReply(replica.raft.term, chunk.index, chunk.snapshot_term, 0, False)
+            self._links.send(peer, group, reply)
+        elif current is None or current.peer == peer or not isinstance(message, DelegatedOffer):
+            self._begin(peer, replica, message)
+
+    def _begin(self, peer: int, replica: Replica, offer: SnapshotOffer) -> None:
+        """Start to receive an offered snapshot in place of the group's current one, unless it is refused."""
         incoming = IncomingSnapshot(
             peer, replica, offer, self._links, self._budget, all_incoming=self.incoming
         )
-        if chunk.data and not offer.size:
-            # The chunk belongs to an unknown transfer, so make the sender repeat its offer.
-            incoming.reply(0)
-        elif not self._refuse(incoming):
-            if current is not None and current.offset:
-                why = f"node {peer} is sending a different snapshot, as of entry {offer.index}"
-                self._context.measurements.started_over(LongOperation.SNAPSHOT, f"group {group}", why)
-            self.drop(group)
-            incoming.heard_ms, incoming.check_room = now_ms, partial(self._check_room, incoming)
-            incoming.task = self._context.scheduler.spawn(
-                self._receive, incoming, only_while=partial(self._is_needed, incoming)
-            )
-            if chunk.data:
-                incoming.deliver(chunk)
+        if self._refuse(incoming):
+            return
+        group = incoming.group
+        if group in self.incoming and self.incoming[group].offset:
+            why = f"node {peer} is sending a different snapshot, as of entry {offer.index}"
+            self._context.measurements.started_over(LongOperation.SNAPSHOT, f"group {group}", why)
+        self.drop(group)
+        incoming.heard_ms, incoming.check_room = self._context.now_ms(), partial(self._check_room, incoming)
+        incoming.task = self._context.scheduler.spawn(
+            self._receive, incoming, only_while=partial(self._is_needed, incoming)
+        )
 
     def _refuse(self, incoming: IncomingSnapshot) -> bool:
         """Reject an offer of store files that this node can't use, and return whether it was rejected."""
@@ -367,29 +368,16 @@ class SnapshotReceiver:
         incoming.reply(incoming.offset, done=True)
 
 
-def _offer_of(chunk: InstallSnapshot) -> SnapshotOffer:
-    """Derive a snapshot offer from a chunk, for releases 0.1 and 0.2, which send no offers.
-
-    Their chunks carry the snapshot's size where later releases put the transfer id.
-    """
-    size = chunk.size if chunk.size < TRANSFER_ID_MIN else 0
-    return SnapshotOffer(chunk.term, chunk.index, chunk.snapshot_term, chunk.size, size)
-
-
 def _load_stream(incoming: IncomingSnapshot, applier: Applier) -> Header:
     """Fill an empty state with a snapshot as it arrives.  Raises SnapshotCorruptionError and OSError."""
     decoder, loader = Decoder(), SnapshotLoader(applier)
     while not decoder.ended:
-        # Older releases send the snapshot's size as the id.
-        if incoming.offset >= incoming.offer.transfer_id:
-            raise SnapshotCorruptionError(f"it ends at offset {incoming.offset}")
         data = incoming.read()
         incoming.offset += len(data)
         for item in decoder.feed(data):
             loader.take(item)
         if loader.header is not None and loader.header.index != incoming.offer.index:
             raise SnapshotCorruptionError(f"it is of entry {loader.header.index}")
-        # In releases 0.6 and 0.7, a sender that has lost its state may send an empty one.
         if loader.header is not None and not Configuration.decode(loader.header.configuration).voters:
             raise SnapshotCorruptionError("it comes from a replica without a state")
         if incoming.writer is not None:

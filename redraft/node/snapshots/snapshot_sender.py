@@ -34,7 +34,6 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.base.limits import SNAPSHOT_SENDS_MAX, SNAPSHOT_STALLED_MS
-from redraft.commands.gates import DELEGATED_SNAPSHOTS, SNAPSHOT_OFFERS
 from redraft.node.hosting.jobs import SingleTask
 from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
@@ -193,14 +192,11 @@ class SnapshotSender:
     def _send(self, follower: _Follower) -> None:
         replica, peer, key = follower.replica, follower.peer, follower.key
         follower.has_sent = True
-        knows_files = min(self._context.semantics, self._links.semantics(peer)) >= SNAPSHOT_OFFERS
         # The other voters can pin only the log that they have kept, which may be no more than its tail.
         recent_index = replica.raft.log.tail_index(self._tail_bytes // 2)
         index_min = replica.raft.progress[peer].snapshot_index if replica.leads else follower.notice.index
         index_min = max(index_min, min(recent_index, replica.applier.applied_index))
-        source = self._sources.open(
-            replica, index_min, files_to=peer if knows_files and follower.takes_files else 0
-        )
+        source = self._sources.open(replica, index_min, files_to=peer if follower.takes_files else 0)
         defer(source.close)
         transfer = self._transfers[key] = OutgoingSnapshot(
             self._context, peer, source, self._links, self._budget, all_outgoing=self._transfers.values()
@@ -228,11 +224,8 @@ class SnapshotSender:
     def _withdraw(self, follower: _Follower) -> None:
         """Tell the leader, if that is another node, not to wait for this node's transfer any longer."""
         leader = follower.replica.raft.leader_id
-        if leader and not follower.replica.leads and self._takes_notices(leader):
+        if leader and not follower.replica.leads:
             self._links.send(leader, follower.key[0], SnapshotNotice(follower.peer))
-
-    def _takes_notices(self, node: int) -> bool:
-        return min(self._context.semantics, self._links.semantics(node)) >= DELEGATED_SNAPSHOTS
 
     @property
     def _tail_bytes(self) -> int:
@@ -289,7 +282,7 @@ class SnapshotSender:
             self._forget(follower)
         elif replica.raft.leader_id and not replica.leads:
             follower.reached_ms = now_ms
-            if now_ms - follower.heard_ms > NOTICE_MS or self._context.semantics < DELEGATED_SNAPSHOTS:
+            if now_ms - follower.heard_ms > NOTICE_MS:
                 self._forget(follower)
         elif progress is None or not (progress.reachable and peer in self._links.by_peer):
             follower.heard_ms = now_ms
@@ -325,7 +318,7 @@ class SnapshotSender:
             is_own = not follower.has_other_sender
         else:  # A restarted sender resumes, but after a failure the next attempt is the leader's.
             is_own = follower.notice.sender == replica.raft.node_id and not follower.has_sent
-        if not (is_own and may_send(self._context, replica, follower.peer, self._links)):
+        if not (is_own and may_send(replica, follower.peer, self._links)):
             return False
         moving = sum(now_ms - each.advanced_ms < SNAPSHOT_STALLED_MS for each in self._transfers.values())
         has_room = moving < SNAPSHOT_SENDS_MAX or follower.replica.group.group_id == TOPOLOGY_GROUP
@@ -345,7 +338,7 @@ class SnapshotSender:
             other, transfer = self._followers.get(key), self._transfers.get(key)
             is_own = other is not None and not (other.retry_ms or other.has_other_sender)
             is_stalled = transfer is not None and now_ms - transfer.advanced_ms >= SNAPSHOT_STALLED_MS
-            if is_own and not is_stalled and may_send(self._context, replica, peer, self._links):
+            if is_own and not is_stalled and may_send(replica, peer, self._links):
                 return True
         return False
 
@@ -364,7 +357,7 @@ class SnapshotSender:
             is_sending = transfer is not None and self._context.now_ms() - transfer.answered_ms < NOTICE_MS
             if (replica.leads or is_sending) and (notice := self._notice_of(follower)).index:
                 for voter in replica.raft.configuration.voters:
-                    if voter != peer and self._takes_notices(voter):
+                    if voter != peer:
                         self._links.send(voter, group, notice)
 
     def _notice_of(self, follower: _Follower) -> SnapshotNotice:
@@ -389,8 +382,7 @@ class SnapshotSender:
                 floor_of_copy(source.size, as_files=source.store is not None),
             )
             pacer.raise_floor(floor)
-            if self._links.semantics(peer) >= SNAPSHOT_OFFERS:
-                self._links.send(peer, group, SnapshotFloor(floor))
+            self._links.send(peer, group, SnapshotFloor(floor))
 
     # ---- pins ----
 

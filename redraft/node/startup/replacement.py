@@ -38,7 +38,7 @@ def make_room(topology: Topology, peer: NodeDescriptor, alive: Collection[int]) 
         return Refused(being_removed(holder.node_id))
     silent = tuple(each.node_id for each in topology.nodes if each.node_id not in alive)
     removal = Remove(going[0], silent, tuple(going[1:]))
-    refusal = objection(topology, removal, alive.__contains__, release_0_3=True)
+    refusal = objection(topology, removal, alive.__contains__)
     if refusal is not None:
         return Refused(f"Node {holder.node_id} had this address, and can't be replaced yet. {refusal.reason}")
     return removal

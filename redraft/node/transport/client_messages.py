@@ -1,7 +1,7 @@
 """The questions that a node asks about another node's clients and front end, and their answers.
 
 Each body is a MessagePack array of the fields, and a question's subject starts with its tag.  Tags from 16 on
-are used among the processes of one machine.  These messages require the semantics version of release 0.3.
+are used among the processes of one machine.
 """
 
 from __future__ import annotations
@@ -48,16 +48,13 @@ class CatchUp(msgspec.Struct, array_like=True, tag=4):
 
 
 class OrderedCatchUp(msgspec.Struct, array_like=True, tag=6):
-    """A `CatchUp` of ordered messages, each with its age in ms.  Requires the version of release 0.8."""
+    """A `CatchUp` of ordered messages, each with its age in ms."""
 
     messages: list[tuple[float, Ordered]]
 
 
 class AwaitPublications(msgspec.Struct, array_like=True, tag=7):
-    """Is answered once the receiver's open publications have ended, with the number of overdue ones.
-
-    Requires the version of release 0.8.
-    """
+    """Is answered once the receiver's open publications have ended, with the number of overdue ones."""
 
 
 class Confirm(msgspec.Struct, array_like=True, tag=11):
@@ -150,7 +147,7 @@ class Monitored(msgspec.Struct, array_like=True, tag=15):
 class ReadCursor(msgspec.Struct, array_like=True, tag=5):
     """Reads from a search cursor at the receiver, or deletes the cursor if `count` is None.
 
-    The fields and the result are those of `Cursors.read`.  Requires the semantics version of release 0.4.
+    The fields and the result are those of `Cursors.read`.
     """
 
     index_id: int

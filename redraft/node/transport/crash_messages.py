@@ -1,7 +1,6 @@
 """Messages about replicas that were *set aside*, because applying an entry kept crashing their node.
 
-`redraft.node.control.crash_loops` has the protocol.  Each body is a MessagePack array of the fields.  Only
-nodes of release 0.4 or later receive these messages.
+`redraft.node.control.crash_loops` has the protocol.  Each body is a MessagePack array of the fields.
 """
 
 from __future__ import annotations

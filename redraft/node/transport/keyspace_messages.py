@@ -1,7 +1,6 @@
 """Messages between nodes about key changes, key usage, eviction, blocked clients, progress and splits.
 
-Each body is a MessagePack array of the fields, and `frames` assigns the type numbers.  Unless noted
-otherwise, these messages require the semantics version of release 0.2.
+Each body is a MessagePack array of the fields, and `frames` assigns the type numbers.
 """
 
 from __future__ import annotations
@@ -18,9 +17,9 @@ class Listen(msgspec.Struct, array_like=True):
 
     is_on: bool
     for_ms: int = 0
-    """How long ago the sender started to want key changes.  Release 0.2 omits and ignores this field."""
+    """How long ago the sender started to want key changes."""
     epoch: int = 0
-    """Numbers the sender's requests for key changes.  Releases before 0.9 omit and ignore this field."""
+    """Numbers the sender's requests for key changes."""
 
 
 class KeysChanged(msgspec.Struct, array_like=True):
@@ -61,10 +60,7 @@ class Hold(msgspec.Struct, array_like=True):
     number: int
     keys: list[bytes]
     push: bytes = b""
-    """The name of a push command that, along with BLPOP and BRPOP, needn't wait, or empty for none.
-
-    Older releases ignore this field.
-    """
+    """The name of a push command that, along with BLPOP and BRPOP, needn't wait, or empty for none."""
 
 
 class WaitedSlots(msgspec.Struct, array_like=True):
@@ -72,7 +68,7 @@ class WaitedSlots(msgspec.Struct, array_like=True):
 
     slots: list[int]
     ends: list[bytes] = []
-    """For each of `slots`, a popped end and a hash of its key.  Releases before 0.9 omit and ignore it."""
+    """For each of `slots`, a popped end and a hash of its key."""
 
 
 class Reserved(msgspec.Struct, array_like=True):
@@ -81,11 +77,11 @@ class Reserved(msgspec.Struct, array_like=True):
     ticket: int
     key: bytes
     is_ahead: bool = False
-    """Whether the push is not applied yet, and may fail.  Releases before 0.6 ignore this field."""
+    """Whether the push is not applied yet, and may fail."""
 
 
 class Waiting(msgspec.Struct, array_like=True):
-    """Lists all of the sender's requests that are blocked at a group.  Requires release 0.3 semantics."""
+    """Lists all of the sender's requests that are blocked at a group."""
 
     tickets: list[int]
 
@@ -100,19 +96,19 @@ class ProgressReply(msgspec.Struct, array_like=True):
     indexes: dict[int, int]
     sentinel_port: int
     sentinel_replica_port: int = 0
-    """The Sentinel replica port as announced to clients.  Release 0.2 omits and ignores this field."""
+    """The Sentinel replica port as announced to clients."""
     index_states: dict[int, int] = {}
-    """The `IndexState` of each group whose indexes aren't ready.  Releases before 0.5 omit and ignore it."""
+    """The `IndexState` of each group whose indexes aren't ready."""
     is_staying: bool = False
-    """Whether the sender has announced no wish to stop.  Releases before 0.9 omit and ignore this field."""
+    """Whether the sender has announced no wish to stop."""
     has_reserved_stop: bool = False
-    """Whether the sender may stop at any moment.  Releases before 0.9 omit and ignore this field."""
+    """Whether the sender may stop at any moment."""
     port_shift: int = 0
     """The announced Sentinel ports minus the real ones.  Releases before 0.10 omit and ignore this field."""
 
 
 class SplitQuestion(msgspec.Struct, array_like=True):
-    """Asks a replica whether it is ready for its group's split.  Requires release 0.3 semantics.
+    """Asks a replica whether it is ready for its group's split.
 
     A replica that is ready sends a `SplitAnswer`.  Other replicas don't reply.
     """

@@ -10,13 +10,9 @@ client:
 
 - `!moved`: the group doesn't serve the command's slots, so the node sends it to another group.
 - `!later`: the command wasn't executed because the replies before it are large.  The node resends it when the
-  client has read them.  Release 0.1 doesn't know this reply, and always gets complete answers.
+  client has read them.
 
-AclVersion, VitalsRequest and VitalsReply require the semantics version of release 0.2, Missed that of 0.3,
-ClusterRole and RoleEpoch that of 0.4, and Delegate, ProbeRequest, ProbeReply, BrokenLinks, CancelRead and
-ExpireUrgently that of 0.5.  ClusterRole carries the newest cluster role that the sender knows.  DeferRead
-requires the version of 0.6, TimeReport that of 0.7, and WaitingBatch, Unlocked, StillReading, Ordered and
-PeerHosts that of 0.8.
+ClusterRole carries the newest cluster role that the sender knows.
 """
 
 from __future__ import annotations
@@ -245,8 +241,8 @@ class TimeReport(msgspec.Struct, array_like=True):
     steady_ms: float
     is_settled: bool
     basis: TimeBasis
-    sent_ms: float | None = None
-    """The sender's monotonic time, from release 0.8 on."""
+    sent_ms: float
+    """The sender's monotonic time."""
     asked_ms: float | None = None
     """The `sent_ms` of the report that this one answers."""
 
@@ -256,7 +252,7 @@ class ProbeRequest(msgspec.Struct, array_like=True):
 
     nodes: list[int]
     is_check: bool = False
-    """Whether a health check asks, about nodes that do answer the sender.  Releases before 0.8 ignore it."""
+    """Whether a health check asks, about nodes that do answer the sender."""
 
 
 class PeerHosts(msgspec.Struct, array_like=True):

@@ -7,7 +7,7 @@ When two nodes have no link, both dial, since only one of them may know the othe
 2. The larger node introduces itself and *offers* that connection.  The smaller node accepts if it has no link
    to this incarnation of the peer, and the connection uses TLS exactly when its own dial would.  It then
    sends WELCOME and cancels its own dial in the same step.  Otherwise it closes the connection, and dials
-   immediately if it has no link.  Releases before 0.3 neither make nor accept offers.
+   immediately if it has no link.
 3. The larger node uses whichever connection brings a WELCOME, replacing any older link.
 
 DNS may be out of date.  Every other dial to a member that is known by name therefore goes to where it was
@@ -39,7 +39,6 @@ from redraft.base.address import Address, TlsPorts, is_ip_address
 from redraft.base.errors import PeerRefusedError, RemovedError
 from redraft.base.limits import DIAL_BACKOFF_FIRST_MS, DIAL_BACKOFF_LAST_MS
 from redraft.base.wiring import unwired
-from redraft.commands.gates import KEEPALIVE_CONNECTIONS
 from redraft.node.transport.contacts import Contact, Contacts
 from redraft.node.transport.frames import Message
 from redraft.node.transport.handshake import (
@@ -360,13 +359,13 @@ class Peers:
         down, other_host = self._link_down_events[link.node_id], member.host
         while not down.is_set():
             lost = self._keepalive_events[link.node_id] = trio.Event()
-            if link.semantics >= KEEPALIVE_CONNECTIONS and not self.has_keepalive(link.node_id):
+            if not self.has_keepalive(link.node_id):
                 connection = await self._dial_member(member, host, Purpose.KEEPALIVE)
                 if connection is None:  # Try the member's own host name in turn, as it may be correct by now.
                     host, other_host = other_host, host
                 else:
                     self._add_keepalive(*connection)
-            if link.semantics < KEEPALIVE_CONNECTIONS or self.has_keepalive(link.node_id):
+            if self.has_keepalive(link.node_id):
                 await lost.wait()
             with trio.move_on_after(KEEPALIVE_AGAIN_S):
                 await down.wait()

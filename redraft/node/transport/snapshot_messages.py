@@ -1,7 +1,6 @@
 """The messages of a snapshot transfer, apart from Raft's InstallSnapshot and its reply.
 
-1. The leader sends a SnapshotOffer, and repeats it on each new link, in each new term and after a silence.  A
-   peer of release 0.1 or 0.2 gets an InstallSnapshot without data instead.
+1. The leader sends a SnapshotOffer, and repeats it on each new link, in each new term and after a silence.
 2. The follower answers with an InstallSnapshotReply, whose offset is the next byte that it needs.  It delays
    the answer while it waits for its turn, its disk or its pacer.
 3. The leader sends InstallSnapshot chunks from that offset.  The follower answers each in the same way, and
@@ -14,10 +13,9 @@ starts with a u32 that offsets don't count: the CRC-32C of the transfer ID (u64)
 chunk's bytes.
 
 A sender that no longer leads continues with a DelegatedOffer, and with chunks whose term is 0.  The voters
-learn of a transfer from a SnapshotNotice.  These three go only to peers that know `DELEGATED_SNAPSHOTS`.
+learn of a transfer from a SnapshotNotice.
 
-Each body is a MessagePack array of the fields.  The other messages go only to peers that know the semantics
-version of release 0.3.
+Each body is a MessagePack array of the fields.
 """
 
 from __future__ import annotations
@@ -31,8 +29,8 @@ from redraft.raft.messages import InstallSnapshot
 TRANSFER_ID_MIN: Final = 1 << 62
 """The lowest snapshot transfer ID.  A sender never uses an ID for two snapshots.
 
-The ID travels in the `size` field of InstallSnapshot, since a stream's size isn't known in advance.  Releases
-0.1 and 0.2 treat it as an upper bound on the size, and send real sizes themselves.
+The ID travels in the `size` field of InstallSnapshot, since a stream's size isn't known in advance.  Release
+0.9 takes a lower number there for a size.
 """
 
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -42,8 +40,8 @@ class StoreFileList(msgspec.Struct, frozen=True, array_like=True):
     """The files of a disk store's snapshot, as (name, size), in the order in which they are sent.
 
     The follower accepts them only if its own stores have the same `file_format`, and there are 1 to 1,000,000
-    distinct names, or 100,000 before release 0.8.  Each name must match `[A-Za-z0-9][A-Za-z0-9._-]{0,99}`,
-    must not end with ".new", and must not be "damaged".
+    distinct names.  Each name must match `[A-Za-z0-9][A-Za-z0-9._-]{0,99}`, must not end with ".new", and
+    must not be "damaged".
     """
 
     file_format: str

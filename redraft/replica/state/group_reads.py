@@ -5,8 +5,6 @@
 Both lists are MessagePack, and `keys` contains the keys of all requests.  A request gets no reply if one of
 its keys has changed after `index`, is locked or is not served, but the other requests are still answered.  A
 lookup is never logged.  Requests may be retried, so the coordinator counts the keyspace hits and misses.
-
-Releases 0.2 and 0.3 send a command name in place of `requests`, and that command is executed for each key.
 """
 
 from __future__ import annotations
@@ -21,11 +19,10 @@ import msgspec
 from redraft.accel.words import slots_of_keys, split_request
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import all_whole
-from redraft.base.resp import CommandError, encode_request, error
+from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.context import Context
-from redraft.commands.errors import WRONG_TYPE
-from redraft.commands.reply import NIL, bulk
+from redraft.commands.reply import bulk
 from redraft.commands.transaction import Execute, without_counting
 from redraft.replica.state.request_slots import keys_of_requests
 
@@ -66,9 +63,7 @@ def keys_of_lookup(request: bytes) -> list[bytes]:
 
 
 def requests_of_lookup(words: list[bytes]) -> list[bytes]:
-    """Return the requests inside a REDRAFT LOOKUP, in the current format or that of older releases."""
-    if words[3].isalpha():
-        return [encode_request([words[3], key]) for key in _decode_list(words[4])]
+    """Return the requests inside a REDRAFT LOOKUP."""
     return _decode_list(words[3])
 
 
@@ -91,8 +86,6 @@ def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     for at in left_out:
         if at <= len(found.replies):
             found.replies.insert(at, NO_REPLY)
-    if words[3].isalpha():  # MGET returns null for a key that isn't a string.
-        found.replies = [NIL[ctx.proto] if reply == error(WRONG_TYPE) else reply for reply in found.replies]
     encoded = msgspec.msgpack.encode(found)
     ctx.check_reply_size(len(encoded))
     return bulk(encoded)

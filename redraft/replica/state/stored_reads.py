@@ -127,7 +127,7 @@ class HasChanged(Query):
 
 
 class KeyUse(Query):
-    """A query for a key's idle time and access frequency.  Nodes support it since release 0.4."""
+    """A query for a key's idle time and access frequency."""
 
     key: bytes
 
@@ -140,7 +140,7 @@ class KeyUse(Query):
 
 
 class HistorySince(Query):
-    """A query for the group's timelines from an index on.  Nodes support it since release 0.5."""
+    """A query for the group's timelines from an index on."""
 
     first: int
 
@@ -234,7 +234,7 @@ class MemberCount(_MemberQuery):
 
 
 class Gather(Records):
-    """A query for records and for the answers to other `queries`.  Nodes support it since release 0.7.
+    """A query for records and for the answers to other `queries`.
 
     It never fails.  The result has the records, the checked keys that have a conflict, the positions and
     members of small collections, and the answers, with None for a conflict.  Large results are cut short.
@@ -275,7 +275,7 @@ class Finding(IntEnum):
 
 
 class Emptiness(Query):
-    """A query for the `Finding` of each wait condition.  Nodes support it since release 0.7.
+    """A query for the `Finding` of each wait condition.
 
     Idle consumers change their stream too, so its finding ignores `since` and comes with its last ID instead.
     """
@@ -331,7 +331,7 @@ class WholeKeyspace(Query):
 
 
 class RandomKeys(WholeKeyspace):
-    """A query for the names that several RANDOMKEYs find.  Nodes support it since release 0.8."""
+    """A query for the names that several RANDOMKEYs find."""
 
     count: int
 
@@ -377,7 +377,7 @@ class Answer(msgspec.Struct, array_like=True):
     clock_offset_ms: int
     found: Any
     era: int = 0
-    """The era of a `redraft.commands.transaction.Position`.  Releases before 0.8 omit and ignore it."""
+    """The era of a `redraft.commands.transaction.Position`."""
     clock_steps_ms: int = 0
 
     @property

@@ -81,7 +81,7 @@ class Survey:
 
     def _is_awaited(self, peer: int) -> bool:
         node = self._node
-        return node.progress.can_ask(peer) and node.heartbeat.watch(peer) and not self.has_answered(peer)
+        return peer in node.links.by_peer and node.heartbeat.watch(peer) and not self.has_answered(peer)
 
     def _raise_targets(self) -> None:
         for peer, reply in self._node.progress.replies.items():

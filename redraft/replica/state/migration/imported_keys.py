@@ -104,7 +104,7 @@ def _shift_deadline(by_ms: int, operation: Operation) -> Operation:
 
 
 def key_by_key(operations: Iterable[Operation]) -> Iterator[Operation]:
-    """Yield the operations with bulk inserts expanded into single keys, as release 0.2 requires."""
+    """Yield the operations with bulk inserts expanded into single keys."""
     for operation in operations:
         if operation[0] == "n":
             yield from (("k", operation[1], *each) for each in zip(operation[2], operation[3], strict=True))
