@@ -26,7 +26,6 @@ from tests.support.cluster.harness import PROBES, Node
 from tests.support.cluster.node_logs import logged
 from tests.support.cluster.operator import done, status
 from tests.support.cluster.parameters import SEED, report
-from tests.support.cluster.slot_moves import until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import MIX, SCRIPTS_MIX, Workload
 
@@ -71,8 +70,8 @@ class OldCluster(MixedCluster):
             words += ("--user", self.login["username"], "--password-file", str(path))
         done(self.admin(self.nodes[0], *words))
 
-    def freeze_when(self, is_midway: Callable[[redis.Redis], object], *command: object) -> None:
-        """Send a command, and leave all nodes paused as soon as one says that it is midway.
+    def freeze_when(self, is_midway: Callable[[redis.Redis], Any], *command: object) -> Any:
+        """Send a command, and leave all nodes paused as soon as one shows it midway.  Return that evidence.
 
         Only one node runs at a time, and only until it has answered.  No step that needs a quorum can
         therefore begin and end unseen, and none ends after the last answer.
@@ -100,6 +99,7 @@ class OldCluster(MixedCluster):
 
             evidence = wait_until(take_turn, timeout_s=WAIT_S, poll_s=0, what="the operation is midway")
             report("killed midway", {"evidence": evidence})
+            return evidence
 
     def upgrade(self) -> None:
         """Kill all nodes, and start them with today's code."""
@@ -136,6 +136,19 @@ def slots_of(cluster: OldCluster, node: Node) -> dict[int, set[int]]:
         group["id"]: {slot for low, high in group["slots"] for slot in range(low, high + 1)}
         for group in status(cluster, node)["groups"]
     }
+
+
+def wait_for_the_end(cluster: OldCluster, move: int) -> None:
+    """Wait until each node knows that a move is over.  The topology that it has saved may lack the move.
+
+    A move's id is the epoch of the topology in which it began.
+    """
+
+    def is_over() -> bool:
+        reports = [status(cluster, node) for node in cluster.nodes]
+        return all(each["epoch"] > move and not each["moves"] for each in reports)
+
+    wait_until(is_over, timeout_s=WAIT_S, what=f"move {move} ends")
 
 
 def check_key_counts(cluster: OldCluster) -> None:
@@ -201,10 +214,10 @@ def test_migration_is_finished(code_of: CodeOf, tmp_path: Path, number: str, eng
             for node in cluster.nodes if phase == "copying" else ():
                 with cluster.client(node) as client:
                     client.config_set("snapshot-bytes-per-s", "64kb")
-            cluster.freeze_when(is_midway, "REDRAFT", "MOVE-SLOTS", f"{moved[0]}-{moved[-1]}", 2)
+            (move,) = cluster.freeze_when(is_midway, "REDRAFT", "MOVE-SLOTS", f"{moved[0]}-{moved[-1]}", 2)
             cluster.upgrade()
+            wait_for_the_end(cluster, move["id"])
             for node in cluster.nodes:
-                until_no_moves(cluster, node)
                 assert slots_of(cluster, node) == slots | {1: slots[1] - set(moved), 2: slots[2] | set(moved)}
         check_key_counts(cluster)
 
@@ -222,11 +235,11 @@ def test_split_is_finished(code_of: CodeOf, tmp_path: Path, number: str, engine:
     with OldCluster(tmp_path, code_of(number), engine) as cluster:
         whole = slots_of(cluster, cluster.nodes[0])[1]
         with under_load(cluster):
-            cluster.freeze_when(is_midway, "REDRAFT", "SPLIT-GROUP", 1)
+            (move,) = cluster.freeze_when(is_midway, "REDRAFT", "SPLIT-GROUP", 1)
             assert any("are moving to group 4 in place" in logged(node) for node in cluster.nodes)
             cluster.upgrade()
+            wait_for_the_end(cluster, move["id"])
             for node in cluster.nodes:
-                until_no_moves(cluster, node)
                 slots = slots_of(cluster, node)
                 assert set() < slots[4] == whole - slots[1] < whole
         check_key_counts(cluster)
