@@ -6,8 +6,6 @@ directory.  `redraft.simulation.world.disk` describes the model.
 
 from __future__ import annotations
 
-import errno
-import os
 import random
 from collections.abc import Callable
 from pathlib import PurePath
@@ -22,8 +20,6 @@ class FaultyFileSystem(SimulatedFileSystem):
     def __init__(self, seed: int = 0) -> None:
         super().__init__(random.Random(seed))
         self.writes = self.syncs = 0
-        self.write_fails_in = 0
-        """A countdown of writes, like `sync_fails_in`."""
         self.before_sync: Callable[[], None] = lambda: None
 
     def cut_power(self, keep: str = "some") -> None:
@@ -73,7 +69,4 @@ class FaultyFileSystem(SimulatedFileSystem):
 
     def pwrite(self, fd: int, data: memoryview, offset: int) -> int:
         self.writes += 1
-        self.write_fails_in -= 1
-        if self.write_fails_in == 0:
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
         return super().pwrite(fd, data[:WRITE_BYTES_MAX], offset)

@@ -1,6 +1,7 @@
-"""A disk that replays recorded calls and computes what a power cut may leave.
+"""Replays the recorded calls of a real store on the simulator's disk, and computes what a power cut may leave.
 
-The model:
+The page cache and the directories are the simulator's.  A power cut differs, because real stores rely on more
+than redraft's own files do, and use more kinds of calls:
 
 - Writes go to the page cache.  After a power cut each sector (512 or 4096 bytes) has any version since the
   last sync of its file.  The file has any of its sizes since then, with the data appended up to it, because
@@ -18,305 +19,204 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable
-from pathlib import Path, PurePosixPath
+from bisect import bisect_right
+from collections import defaultdict
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
 
+from redraft.simulation.world.disk import SECTOR, _Change, _File, _Names
+from redraft.simulation.world.disk_tree import ENGINES, SimulatedFileTree
 from tests.support.storage.syscall_recorder import Call
 
-SECTOR = 512
 PAGE = 4096
 
-Choose = Callable[[int], int]
-"""Chooses one of a number of versions; 0 is the oldest."""
+
+def _sectors(offset: int, end: int) -> range:
+    return range(offset // SECTOR, -(-end // SECTOR))
 
 
-class File:
-    """A file: its cached data, and the versions on disk."""
+class File(_File):
+    """A file that also knows the order of its unsynced changes, which are numbered from 1."""
 
     def __init__(self, data: bytes = b"") -> None:
-        self.cache = bytearray(data)
+        super().__init__()
+        self.cache, self.size = bytearray(data), len(data)
         self.mapped = False
-        self._disk = bytearray(data)
+        self._now = 0
         self._sizes: list[tuple[int, int]] = []
-        """(time, size) since the last sync."""
-        self._dirty: dict[int, list[tuple[int, bytes]]] = {}
-        """By sector: (time, data) since the last sync."""
+        """(change, size) since the last sync."""
+        self._written: defaultdict[int, list[int]] = defaultdict(list)
+        """By sector: the change that ended each of its `versions`."""
 
-    def write(self, now: int, data: bytes, offset: int) -> None:
-        """Write data; a gap before it is filled with zeros."""
-        end = offset + len(data)
-        if end > len(self.cache):
-            self.cache.extend(bytes(end - len(self.cache)))
-            self._sizes.append((now, end))
-        self.cache[offset:end] = data
-        self._touched(now, offset, end)
+    def write(self, data: bytes, offset: int) -> None:
+        self._now += 1
+        if offset + len(data) > len(self.cache):
+            self._sizes.append((self._now, offset + len(data)))
+        for sector in _sectors(offset, offset + len(data)):
+            self._written[sector].append(self._now)
+        super().write(data, offset)
 
-    def cut(self, now: int, size: int) -> None:
-        """Truncate or extend."""
-        before = len(self.cache)
-        if size == before:
-            return
-        self._sizes.append((now, size))
-        if size > before:
-            self.cache.extend(bytes(size - before))
-        else:
+    def resize(self, size: int) -> None:
+        if size < len(self.cache):
+            self.write(bytes(len(self.cache) - size), size)
+            self._sizes.append((self._now, size))
             del self.cache[size:]
-            self._touched(now, size, before)
-
-    def _touched(self, now: int, offset: int, end: int) -> None:
-        for sector in range(offset // SECTOR, -(-end // SECTOR)):
-            version = bytes(self.cache[sector * SECTOR : (sector + 1) * SECTOR]).ljust(SECTOR, b"\0")
-            self._dirty.setdefault(sector, []).append((now, version))
+        elif size > len(self.cache):
+            self._now += 1
+            self._sizes.append((self._now, size))
+            self.cache += bytes(size - len(self.cache))
 
     def sync(self) -> None:
-        """Make all data durable."""
-        self._sync(sorted(self._dirty))
-        _resize(self._disk, len(self.cache))
+        super().sync()
         self._sizes.clear()
+        self._written.clear()
 
     def sync_part(self, offset: int, length: int) -> None:
-        """Make one write and the size of the file durable."""
-        sectors = range(offset // SECTOR, -(-(offset + length) // SECTOR))
-        self._sync([sector for sector in sectors if sector in self._dirty])
-        self._sizes = [(now, size) for now, size in self._sizes if size > len(self._disk)]
+        """Make one write durable, and the size of the file up to it."""
+        for sector in self.versions.keys() & _sectors(offset, offset + length):
+            del self.versions[sector], self._written[sector]
+            self.size = max(self.size, min((sector + 1) * SECTOR, len(self.cache)))
+        self._sizes = [(now, size) for now, size in self._sizes if size > self.size]
 
-    def _sync(self, sectors: list[int]) -> None:
-        for sector in sectors:
-            _put(self._disk, sector, self._dirty.pop(sector)[-1][1], len(self.cache))
-
-    def left(self, choose: Choose, unit: int, rng: random.Random) -> bytes:
+    def left(self, unit: int, rng: random.Random) -> bytes:
         """Return the data after a power cut; `unit` sectors are written atomically."""
         if self.mapped:
             return rng.randbytes(len(self.cache))
-        sizes = [(-1, len(self._disk)), *self._sizes]
-        sized, size = sizes[choose(len(sizes))]
-        found = bytearray(self._disk)
-        longest = max(size for _, size in sizes)
-        appended = range(len(self._disk) // SECTOR, -(-size // SECTOR))
-        units: dict[int, list[int]] = {}
-        for sector in sorted(self._dirty):
-            units.setdefault(sector // unit, []).append(sector)
-        for sectors in units.values():
-            times = sorted({time for sector in sectors for time, _ in self._dirty[sector]})
-            kept = ([-1, *times])[choose(len(times) + 1)]
+        # The file keeps none of its unsynced data, all of it, or random parts.
+        choose = rng.choice((lambda each: each[0], lambda each: each[-1], rng.choice, rng.choice))
+        sized, size = choose([(0, self.size), *self._sizes])
+        found, appended = self.cache.ljust(size, b"\0"), _sectors(self.size, size)
+        for _unit, same in groupby(sorted(self.versions), lambda sector: sector // unit):
+            sectors = list(same)
+            kept = choose(sorted({0}.union(*(self._written[sector] for sector in sectors))))
             for sector in sectors:
-                until = max(kept, sized) if sector in appended else kept
-                version = next((data for time, data in reversed(self._dirty[sector]) if time <= until), None)
-                if version is not None:
-                    _put(found, sector, version, longest)
-        _resize(found, size)
-        return bytes(found)
+                version = bisect_right(
+                    self._written[sector], max(kept, sized) if sector in appended else kept
+                )
+                if version < len(self.versions[sector]):
+                    old = self.versions[sector][version]
+                    found[sector * SECTOR : (sector + 1) * SECTOR] = old.ljust(SECTOR, b"\0")
+        return bytes(found[:size])
 
 
-def _put(disk: bytearray, sector: int, version: bytes, longest: int) -> None:
-    end = min((sector + 1) * SECTOR, longest)
-    _resize(disk, max(len(disk), end))
-    disk[sector * SECTOR : end] = version[: max(0, end - sector * SECTOR)]
+@dataclass(eq=False)
+class NameChanges:
+    """The names that one call has given to files, or has removed (None)."""
 
+    files: dict[str, _File | None]
+    followed: bool = False
+    """Whether one of the named files was synced later."""
 
-def _resize(disk: bytearray, size: int) -> None:
-    if size > len(disk):
-        disk.extend(bytes(size - len(disk)))
-    else:
-        del disk[size:]
-
-
-class Directory:
-    """The names in a directory: the current ones, and the durable ones."""
-
-    def __init__(self) -> None:
-        self.names: dict[str, Node] = {}
-        self.durable: dict[str, Node] = {}
-
-
-Node = File | Directory
-Change = tuple[Directory, str, Node | None]
-"""(directory, name, new node); None removes the name."""
-
-
-class Changes:
-    """The changes of names by one call."""
-
-    def __init__(self, changes: list[Change]) -> None:
-        self.changes = changes
-        self.followed = False
-        """Whether one of the named files was synced later."""
-
-    def names(self, file: File) -> bool:
-        """Whether a file gets a name by these changes."""
-        return any(node is file for _, _, node in self.changes)
-
-    def touches(self, directory: Directory) -> bool:
-        """Whether these changes affect a directory."""
-        return any(at is directory for at, _, _ in self.changes)
-
-    def carry_out(self, names_of: Callable[[Directory], dict[str, Node]]) -> None:
-        """Apply the changes to some version of the directories."""
-        for directory, name, node in self.changes:
-            if node is None:
-                names_of(directory).pop(name, None)
+    def carry_out(self, names: _Names) -> None:
+        for name, file in self.files.items():
+            if file is None:
+                names.pop(name, None)
             else:
-                names_of(directory)[name] = node
+                names[name] = file
 
 
-class Disk:
+class Disk(SimulatedFileTree):
     """Files and directories below a durable root directory."""
 
     def __init__(self, root: Path) -> None:
         """Start with the current files, all of them durable."""
+        super().__init__(random.Random(0))
         self.root = root
-        self._top = _found(root)
-        self._open: dict[int, Node] = {}
-        self._journal: list[Changes] = []
-        """Changes of names that are not durable yet."""
-        self._now = 0
+        self._opened: dict[int, File | Path] = {}
+        """By recorded descriptor: a file, or the key of a directory."""
+        self._pending: list[NameChanges] = []
+        for path, data in sorted(on_disk(root).items()):
+            if data is None:
+                self.make_tree(ENGINES / path)
+            else:
+                self._add("create", self._entry(ENGINES / path), File(data))
+        self._durable, self._pending = dict(self._names), []
 
     def take(self, call: Call) -> None:
         """Replay a recorded call."""
-        self._now += 1
+        file = self._opened.get(call.descriptor)
         match call.op:
             case "o":
-                self._opened(call)
+                self._opened[call.descriptor] = self._open_path(self._inside(call.data), call.first)
             case "c":
-                self._open.pop(call.descriptor)
+                del self._opened[call.descriptor]
             case "w":
-                file = self._file(call)
-                file.write(self._now, call.data, call.first if call.first >= 0 else len(file.cache))
+                file.write(call.data, call.first if call.first >= 0 else len(file.cache))
             case "y":
-                self._file(call).sync_part(call.first, call.second)
+                file.sync_part(call.first, call.second)
             case "t":
-                self._file(call).cut(self._now, call.first)
+                file.resize(call.first)
             case "s":
-                self._sync(self._open[call.descriptor])
+                self._sync(file)
             case "p":
-                self._file(call).mapped = True
-            case "k":
-                pass
-            case _:
-                self._named(call)
-
-    def _opened(self, call: Call) -> None:
-        directory, name = self._place(call.data)
-        node = self._top if not name else directory.names.get(name)
-        if node is None:
-            assert call.first & os.O_CREAT
-            node = File()
-            self._change([(directory, name, node)])
-        elif call.first & os.O_TRUNC:
-            assert isinstance(node, File)
-            node.cut(self._now, 0)
-        self._open[call.descriptor] = node
-
-    def _named(self, call: Call) -> None:
-        directory, name = self._place(call.data)
-        match call.op:
+                file.mapped = True
             case "m":
-                self._change([(directory, name, Directory())])
+                self.make_tree(self._inside(call.data))
             case "u" | "d":
-                self._change([(directory, name, None)])
+                self.remove(self._inside(call.data))
             case "l":
-                self._change([(*self._place(call.other), directory.names[name])])
+                self.link(self._inside(call.data), self._inside(call.other))
             case "r":
-                self._change([(directory, name, None), (*self._place(call.other), directory.names[name])])
+                old, new = (str(self._entry(self._inside(path))) for path in (call.data, call.other))
+                self._change(ENGINES, lambda names: names.update({new: names.pop(old)}))
             case _:
-                raise AssertionError(call.op)
+                assert call.op == "k", call.op
 
-    def _change(self, changes: list[Change]) -> None:
-        self._journal.append(Changes(changes))
-        self._journal[-1].carry_out(lambda directory: directory.names)
+    def _inside(self, path: bytes) -> Path:
+        return ENGINES / Path(os.path.normpath(path.decode())).relative_to(self.root)
 
-    def _sync(self, node: Node) -> None:
-        if isinstance(node, File):
-            node.sync()
-            for changes in self._journal:
-                changes.followed |= changes.names(node)
-            return
-        for changes in [each for each in self._journal if each.touches(node)]:
-            changes.carry_out(lambda directory: directory.durable)
-            self._journal.remove(changes)
+    def _open_path(self, path: Path, flags: int) -> File | Path:
+        if path != ENGINES and str(self._entry(path)) not in self._names:
+            assert flags & os.O_CREAT
+            self._add("create", self._entry(path), File())
+        if not isinstance(file := self._names.get(str(self._entry(path))), File):
+            return self._key(path)
+        if flags & os.O_TRUNC:
+            file.resize(0)
+        return file
 
-    def _file(self, call: Call) -> File:
-        node = self._open[call.descriptor]
-        assert isinstance(node, File)
-        return node
+    def _change(self, _directory: Path, change: _Change) -> None:
+        """Keep one journal for all directories, whose changes can also be carried out singly."""
+        before = dict(self._names)
+        change(self._names)
+        changed = {name for name, _file in before.items() ^ self._names.items()}
+        self._pending.append(NameChanges({name: self._names.get(name) for name in changed}))
 
-    def _place(self, path: bytes) -> tuple[Directory, str]:
-        """Return the directory and name of a path; the name of the root is empty."""
-        parts = PurePosixPath(os.path.normpath(path.decode())).relative_to(self.root).parts
-        here = self._top
-        for part in parts[:-1]:
-            below = here.names[part]
-            assert isinstance(below, Directory)
-            here = below
-        return here, parts[-1] if parts else ""
+    def _sync(self, synced: File | Path) -> None:
+        if isinstance(synced, File):
+            synced.sync()
+        for changes in list(self._pending):
+            changes.followed |= synced in changes.files.values()
+            if any(Path(name).parent == synced for name in changes.files):
+                changes.carry_out(self._durable)
+                self._pending.remove(changes)
 
-    def cached(self) -> dict[str, bytes | None]:
-        """Return the current data by path; None is a directory; mapped files are left out."""
-        return {
-            path: bytes(node.cache) if isinstance(node, File) else None
-            for path, node in _walked(self._top, lambda directory: directory.names)
-            if not (isinstance(node, File) and node.mapped)
-        }
-
-    def mapped(self) -> set[str]:
-        """Return the paths of files that are mapped for writing."""
-        found = _walked(self._top, lambda directory: directory.names)
-        return {path for path, node in found if isinstance(node, File) and node.mapped}
+    def files(self, names: _Names | None = None) -> dict[str, File | None]:
+        """Return the current files by path, or those that have these names; None is a directory."""
+        tree = SimulatedFileTree(self._rng)
+        tree._names = self._names if names is None else names
+        return {str(path.relative_to(ENGINES)): tree._names.get(name) for path, name in tree.walk().items()}
 
     def cut(self, rng: random.Random, target: Path) -> str:
         """Write what a power cut may leave now to a new directory; return a description of the choices."""
-        manner = rng.choice(("nothing", "all", "in order", "any", "any"))
-        left = {id(at): (at, dict(at.durable)) for at in self._directories()}
-        kept = {"nothing": 0, "in order": rng.randrange(len(self._journal) + 1)}.get(
-            manner, len(self._journal)
-        )
-        for changes in self._journal[:kept]:
+        manner, count = rng.choice(("nothing", "all", "in order", "any", "any")), len(self._pending)
+        names = dict(self._durable)
+        for changes in self._pending[: {"nothing": 0, "in order": rng.randint(0, count)}.get(manner, count)]:
             if manner != "any" or changes.followed or rng.random() < 0.5:
-                changes.carry_out(lambda directory: left[id(directory)][1])
+                changes.carry_out(names)
         unit = rng.choice((1, PAGE // SECTOR))
         target.mkdir()
-        for path, node in _walked(self._top, lambda directory: left[id(directory)][1]):
-            if isinstance(node, Directory):
+        for path, file in self.files(names).items():
+            if file is None:
                 (target / path).mkdir()
             else:
-                (target / path).write_bytes(node.left(_chooser(rng), unit, rng))
+                (target / path).write_bytes(file.left(unit, rng))
         return f"names: {manner}, unit: {unit}"
-
-    def _directories(self) -> list[Directory]:
-        """Return all directories that a power cut may leave."""
-        found = {id(self._top): self._top}
-        for names in (lambda each: each.names, lambda each: each.durable):
-            found |= {id(node): node for _, node in _walked(self._top, names) if isinstance(node, Directory)}
-        for changes in self._journal:
-            for directory, _, node in changes.changes:
-                found |= {id(each): each for each in (directory, node) if isinstance(each, Directory)}
-        return list(found.values())
-
-
-def _chooser(rng: random.Random) -> Choose:
-    """Choose for a file: none of the unsynced data, all of it, or random parts."""
-    return rng.choice((lambda count: 0, lambda count: count - 1, rng.randrange, rng.randrange))
-
-
-def _walked(top: Directory, names: Callable[[Directory], dict[str, Node]]) -> list[tuple[str, Node]]:
-    found: list[tuple[str, Node]] = []
-    for name, node in names(top).items():
-        found.append((name, node))
-        if isinstance(node, Directory):
-            found += [(f"{name}/{path}", below) for path, below in _walked(node, names)]
-    return found
-
-
-def _found(path: Path) -> Directory:
-    directory = Directory()
-    for each in path.iterdir():
-        directory.names[each.name] = _found(each) if each.is_dir() else File(each.read_bytes())
-    directory.durable = dict(directory.names)
-    return directory
 
 
 def on_disk(path: Path) -> dict[str, bytes | None]:
-    """Return the actual files, as `Disk.cached` does."""
+    """Return the contents of the actual files by path; None is a directory."""
     return {
         str(each.relative_to(path)): None if each.is_dir() else each.read_bytes() for each in path.rglob("*")
     }

@@ -53,9 +53,8 @@ def cut_everywhere(
 
 def check_recording(disk: Disk) -> None:
     """Check that the recorder has seen all changes of the files."""
-    unknown = disk.mapped()
+    actual, replayed = on_disk(disk.root), disk.files()
+    assert sorted(replayed) == sorted(actual)
+    unknown = {path for path, file in replayed.items() if file and file.mapped}
     assert {path.rpartition("/")[2] for path in unknown} <= {"lock.mdb"}
-    actual = {path: data for path, data in on_disk(disk.root).items() if path not in unknown}
-    detail = disk.cached()
-    assert sorted(detail) == sorted(actual)
-    assert [path for path, data in detail.items() if data != actual[path]] == []
+    assert {path for path, file in replayed.items() if (file and file.cache) != actual[path]} <= unknown
