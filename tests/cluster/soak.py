@@ -25,7 +25,8 @@ from tests.support.cluster.bank import Bank
 from tests.support.cluster.harness import Cluster, Command
 from tests.support.cluster.jobs import Jobs
 from tests.support.cluster.network import Network
-from tests.support.cluster.slot_moves import SETTINGS, begin_move, status, until_no_moves
+from tests.support.cluster.operator import status
+from tests.support.cluster.slot_moves import SETTINGS, begin_move, until_no_moves
 from tests.support.cluster.workload import Workload
 
 SHORT_LOGS = SETTINGS | {"REDRAFT_LOG_TAIL_BYTES": "64kb"}

@@ -23,8 +23,9 @@ from redraft.commands.semantics import FLOOR_RELEASE
 from tests.compatibility import release
 from tests.support.cluster.digests import check_digests, groups
 from tests.support.cluster.harness import Cluster, Node, redraft_command, server_environment
+from tests.support.cluster.operator import status
 from tests.support.cluster.parameters import SEED
-from tests.support.cluster.slot_moves import begin_move, status, until_no_moves
+from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.wait import DeadlineError, wait_until
 from tests.support.cluster.workload import Workload
 

@@ -24,7 +24,8 @@ from tests.support.backup.founding import founders
 from tests.support.campaign import first_then_slow
 from tests.support.cluster.digests import groups, wait_for_digests
 from tests.support.cluster.harness import Cluster
-from tests.support.cluster.slot_moves import status, until_no_moves
+from tests.support.cluster.operator import status
+from tests.support.cluster.slot_moves import until_no_moves
 from tests.support.cluster.wait import wait_until
 
 pytestmark = pytest.mark.live

@@ -29,8 +29,8 @@ import redis
 from redraft.node.control.cluster_stats import TRAFFIC_REPORTS
 from redraft.topology.slots import SLOTS, slot_count
 from tests.drills.elastic import compared, controller, fill
+from tests.support.cluster.client_threads import Hand
 from tests.support.cluster.harness import Cluster, Node, redraft_command
-from tests.support.cluster.jobs import Hand
 from tests.support.cluster.operator import status
 from tests.support.cluster.ports import HOST
 from tests.support.cluster.programs import run

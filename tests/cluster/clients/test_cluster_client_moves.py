@@ -19,9 +19,10 @@ from redraft.accel.scan import key_slot
 from tests.support.campaign import runs
 from tests.support.cluster.counting_clients import KEYS, counting, counting_async
 from tests.support.cluster.harness import READY_S, Cluster, Node
+from tests.support.cluster.operator import status
 from tests.support.cluster.ports import HOST, PRIMARY_DISTANCE
 from tests.support.cluster.programs import run
-from tests.support.cluster.slot_moves import status, until_no_moves
+from tests.support.cluster.slot_moves import until_no_moves
 from tests.support.cluster.wait import wait_until
 
 THERE_AND_BACK = runs(1, 3)

@@ -17,7 +17,7 @@ from tests.rules import checks, storage_rules
 from tests.support.cluster.digests import check_digests
 from tests.support.cluster.harness import ROOT, Cluster
 from tests.support.cluster.node_logs import LATE_S
-from tests.support.cluster.slot_moves import status
+from tests.support.cluster.operator import status
 from tests.support.cluster.small_disk import BLOCKS, SmallDisk, small_disk
 from tests.support.cluster.wait import DeadlineError, wait_until
 

@@ -17,8 +17,8 @@ from tests.cluster.faults import filling_node
 from tests.support.cluster.digests import check_digests, wait_for_equal_counts
 from tests.support.cluster.harness import Cluster, Node
 from tests.support.cluster.node_logs import LATE_S, logged
+from tests.support.cluster.operator import status
 from tests.support.cluster.parameters import SEED
-from tests.support.cluster.slot_moves import status
 from tests.support.cluster.small_disk import BLOCKS, INODES, UNITS, SmallDisk, small_disk
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload

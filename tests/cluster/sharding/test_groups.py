@@ -14,9 +14,10 @@ from tests.support.cluster.bank import Bank
 from tests.support.cluster.engines import EACH_OR_HASH, command_with
 from tests.support.cluster.group_keys import SETTINGS, see_all, write_all
 from tests.support.cluster.harness import Cluster, redraft_command
+from tests.support.cluster.operator import status
 from tests.support.cluster.parameters import CLIENTS, KILLS, PAUSE_MAX_S, SEED, report
 from tests.support.cluster.ports import HOST, PRIMARY_DISTANCE
-from tests.support.cluster.slot_moves import status, until_no_moves
+from tests.support.cluster.slot_moves import until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
 

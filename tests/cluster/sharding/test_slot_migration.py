@@ -12,8 +12,9 @@ from tests.support.campaign import runs
 from tests.support.cluster.bank import Bank
 from tests.support.cluster.engines import EACH_OR_HASH, command_with
 from tests.support.cluster.harness import Cluster, redraft_command
+from tests.support.cluster.operator import status
 from tests.support.cluster.parameters import CLIENTS, KILLS, PAUSE_MAX_S, SEED, report
-from tests.support.cluster.slot_moves import MOVES, SETTINGS, begin_move, status, until_no_moves
+from tests.support.cluster.slot_moves import MOVES, SETTINGS, begin_move, until_no_moves
 from tests.support.cluster.workload import Workload
 
 GROUPS = 3

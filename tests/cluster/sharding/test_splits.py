@@ -17,8 +17,9 @@ from tests.support.cluster.digests import make_digests, wait_for_digests
 from tests.support.cluster.engines import command_with
 from tests.support.cluster.group_keys import KEYS, SETTINGS, see_all, write_all
 from tests.support.cluster.harness import Cluster, Node, server_environment
+from tests.support.cluster.operator import status
 from tests.support.cluster.parameters import SEED, report
-from tests.support.cluster.slot_moves import status, until_no_moves
+from tests.support.cluster.slot_moves import until_no_moves
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
 

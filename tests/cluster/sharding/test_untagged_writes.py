@@ -17,9 +17,10 @@ from redraft.accel.scan import key_slot
 from redraft.topology.slots import slots_in
 from tests.support.cluster.harness import HOST, Cluster
 from tests.support.cluster.machines import Machine
+from tests.support.cluster.operator import status
 from tests.support.cluster.parameters import SEED, report
 from tests.support.cluster.ports import free_client_port
-from tests.support.cluster.slot_moves import begin_move, status, until_no_moves
+from tests.support.cluster.slot_moves import begin_move, until_no_moves
 from tests.support.cluster.untagged_writes import KINDS, UntaggedWrites
 from tests.support.cluster.wait import wait_until
 

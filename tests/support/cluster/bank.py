@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import random
-import threading
 import time
 from collections.abc import Sequence
 from typing import Any
@@ -18,13 +17,12 @@ from typing import Any
 import redis
 
 from redraft.accel.scan import key_slot
+from tests.support.cluster.client_threads import Hand, stop_all
 from tests.support.cluster.harness import Cluster, Node, connect
 
 BRANCHES = 8
 ACCOUNTS = 6
 PAID_IN = 100
-RECONNECT_S = 0.05
-JOIN_S = 30.0
 MAP_S = 1.0
 """How long a teller goes by the same map of slots, which says which transfers are between groups."""
 SHOWN_MAX = 10
@@ -36,58 +34,16 @@ def accounts(branch: int) -> list[str]:
     return [f"{name}:{number}" for number in range(ACCOUNTS)]
 
 
-class Teller:
+class Teller(Hand):
     """One thread at one node; its findings are there after `join`."""
 
     def __init__(self, node: Node, seed: int) -> None:
-        self.node = node
+        super().__init__(node, self._work)
         self._chance = random.Random(seed)
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self.ending = threading.Event()
         self.wrong: list[str] = []
-        self.transfers = self.between_groups = self.changed = self.audits = self.errors = 0
-        self.refused: list[str] = []
-        """Errors while the node was never out."""
-        self.longest_s = 0.0
-        """The longest time that a transfer or an audit took meanwhile."""
-        self.crash: BaseException | None = None
+        self.transfers = self.between_groups = self.changed = self.audits = 0
         self._groups: list[tuple[int, int, int]] = []
         self._mapped = float("-inf")
-
-    def start(self) -> None:
-        """Begin to work."""
-        self._thread.start()
-
-    def join(self) -> None:
-        """Wait for the end of what it is at."""
-        self._thread.join(JOIN_S)
-        assert not self._thread.is_alive(), f"a teller at {self.node.process.name} waits for ever"
-
-    def _run(self) -> None:
-        try:
-            while not self.ending.is_set():
-                start = time.monotonic()
-                try:
-                    with connect(self.node.port, single_connection_client=True) as client:
-                        while not self.ending.is_set():
-                            start = time.monotonic()
-                            self._work(client)
-                            self._note_time(start)
-                except redis.RedisError as error:  # a transfer is all or nothing: this one may have been done
-                    self.errors += 1
-                    if self._note_time(start):
-                        self.refused.append(f"{type(error).__name__}: {error}")
-                    self.ending.wait(RECONNECT_S)
-        except BaseException as crash:  # noqa: BLE001 - told by the bank
-            self.crash = crash
-
-    def _note_time(self, start: float) -> bool:
-        """Return whether the node was never out since `start`."""
-        now = time.monotonic()
-        served = not self.node.was_out(start, now)
-        if served:
-            self.longest_s = max(self.longest_s, now - start)
-        return served
 
     def _work(self, client: redis.Redis) -> None:
         if time.monotonic() - self._mapped > MAP_S:
@@ -148,12 +104,7 @@ class Bank:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        for teller in self.tellers:
-            teller.ending.set()
-        for teller in self.tellers:
-            teller.join()
-            if teller.crash is not None:
-                raise teller.crash
+        stop_all(self.tellers)
 
     def judge(self) -> list[str]:
         """Return all that audits have found wrong, and a last one's findings at each living node."""
@@ -167,7 +118,7 @@ class Bank:
 
     def judge_errors(self, share: float) -> list[str]:
         """Return what tellers at living nodes were refused, if it was more than a share of the transfers."""
-        refused = [error for teller in self.tellers for error in teller.refused]
+        refused = [error for teller in self.tellers for error in teller.unexcused]
         if len(refused) <= share * sum(teller.transfers for teller in self.tellers):
             return []
         return [f"{len(refused)} transfers or audits refused, e.g. {'; '.join(refused[:SHOWN_MAX])}"]
@@ -180,6 +131,6 @@ class Bank:
             "transfers_begun_again": sum(teller.changed for teller in self.tellers),
             "audits": sum(teller.audits for teller in self.tellers),
             "tellers_errors": sum(teller.errors for teller in self.tellers),
-            "tellers_refused": sum(len(teller.refused) for teller in self.tellers),
+            "tellers_refused": sum(len(teller.unexcused) for teller in self.tellers),
             "tellers_longest_ms": round(1000 * max(teller.longest_s for teller in self.tellers)),
         }

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from collections.abc import Awaitable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -70,7 +70,20 @@ class Counts:
 
 
 @contextmanager
-def counting(cluster: Cluster, seed: int, prefix: str) -> Iterator[Counts]:
+def _running(
+    cluster: Cluster, counts: Counts, stop: threading.Event, go: Callable[[], None]
+) -> Iterator[Counts]:
+    thread = threading.Thread(target=go)
+    thread.start()
+    try:
+        yield counts
+    finally:
+        stop.set()
+        thread.join()
+    counts.check(cluster)
+
+
+def counting(cluster: Cluster, seed: int, prefix: str) -> AbstractContextManager[Counts]:
     """A RedisCluster in a thread that increments and reads from replicas, until the block ends."""
     counts, stop = Counts(), threading.Event()
 
@@ -87,20 +100,12 @@ def counting(cluster: Cluster, seed: int, prefix: str) -> Iterator[Counts]:
                         counted = client.incr(f"{prefix}:{key}")
                         counts.took(key, counted, int(client.get(f"{prefix}:{key}")))
 
-    thread = threading.Thread(target=go)
-    thread.start()
-    try:
-        yield counts
-    finally:
-        stop.set()
-        thread.join()
-    counts.check(cluster)
+    return _running(cluster, counts, stop, go)
 
 
-@contextmanager
 def counting_async(
     cluster: Cluster, seed: int, prefix: str, *, at_once: int = len(KEYS), **options: Any
-) -> Iterator[Counts]:
+) -> AbstractContextManager[Counts]:
     """The same by the asyncio client, so many keys at once."""
     counts, stop = Counts(), threading.Event()
 
@@ -125,11 +130,4 @@ def counting_async(
         await asyncio.gather(*workers)
         await client.aclose()
 
-    thread = threading.Thread(target=asyncio.run, args=(go(),))
-    thread.start()
-    try:
-        yield counts
-    finally:
-        stop.set()
-        thread.join()
-    counts.check(cluster)
+    return _running(cluster, counts, stop, lambda: asyncio.run(go()))

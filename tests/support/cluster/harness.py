@@ -196,9 +196,7 @@ class Cluster:
     def stop(self) -> None:
         """SIGTERM to all, one after another, each a clean end."""
         for node in self.nodes:
-            node.outage_begins()
-            code = node.process.stop()
-            assert code == 0, f"{node.process.name} ended with {code} on SIGTERM\n{node.process.tail()}"
+            self.terminate(node)
 
     def check(self) -> None:
         """Raise when a node died by itself, or said that it met a bug of ours."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 import random
-import threading
 import time
 from collections.abc import Callable
 
@@ -18,59 +17,14 @@ import redis
 
 from redraft.tools.consistency.history import Outcome
 from redraft.tools.consistency.queues import Pop, Push, find_violation
-from tests.support.cluster.harness import Cluster, Node, connect
+from tests.support.cluster.client_threads import Hand, stop_all
+from tests.support.cluster.harness import Cluster, connect
 
 QUEUES = [b"jobs:%d" % number for number in range(8)]
 WAIT_S = 1.0
 """How long a worker waits for a job before it asks again."""
 REST_S = 0.005
 """Between two jobs that a producer pushes: queues are empty now and then, so that workers wait."""
-RECONNECT_S = 0.05
-JOIN_S = 30.0
-
-
-class Hand:
-    """A thread at one node that does something again and again, whatever errors it meets."""
-
-    def __init__(self, node: Node, work: Callable[[redis.Redis], None], rest_s: float = 0.0) -> None:
-        """It rests for so long after each thing that it has done."""
-        self.node = node
-        self._work = work
-        self._rest_s = rest_s
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self.ending = threading.Event()
-        self.broken = 0
-        """Calls whose reply never came."""
-        self.unexcused: list[str] = []
-        """Errors while the node was never out."""
-        self.crash: BaseException | None = None
-
-    def start(self) -> None:
-        """Begin to work."""
-        self._thread.start()
-
-    def join(self) -> None:
-        """Wait for the end of what it is at."""
-        self._thread.join(JOIN_S)
-        assert not self._thread.is_alive(), f"a client of {self.node.process.name} waits for ever"
-
-    def _run(self) -> None:
-        while not self.ending.is_set() and self.crash is None:
-            start, connected = time.monotonic(), False
-            try:
-                with connect(self.node.port, single_connection_client=True, decode_responses=True) as client:
-                    connected = client.ping()
-                    while not self.ending.is_set():
-                        start = time.monotonic()
-                        self._work(client)
-                        self.ending.wait(self._rest_s)
-            except (redis.RedisError, OSError) as error:
-                self.broken += connected
-                if not self.node.was_out(start, time.monotonic()):
-                    self.unexcused.append(f"{type(error).__name__}: {error}")
-                self.ending.wait(RECONNECT_S)
-            except BaseException as crash:  # noqa: BLE001 - told by who joins
-                self.crash = crash
 
 
 class Jobs:
@@ -148,13 +102,8 @@ class Jobs:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        for hands in (self.producers, self.workers):
-            for hand in hands:
-                hand.ending.set()
-            for hand in hands:
-                hand.join()
-                if hand.crash is not None:
-                    raise hand.crash
+        stop_all(self.producers)
+        stop_all(self.workers)
 
     def judge(self) -> list[str]:
         """Return all that is wrong: jobs done twice, out of order, lost or made up, and errors."""

@@ -9,7 +9,7 @@ from typing import Any
 from tests.support.cluster.harness import Cluster, Node
 
 
-def status(cluster: Cluster, at: Node) -> dict[str, Any]:
+def status(cluster: Cluster, at: Node | int) -> dict[str, Any]:
     """What a node says of its cluster."""
     with cluster.client(at) as client:
         found: dict[str, Any] = json.loads(client.execute_command("REDRAFT", "STATUS"))

@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import random
-from typing import Any
 
 import redis
 
 from redraft.accel.scan import key_slot
 from tests.support.campaign import runs
 from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.operator import status
 from tests.support.cluster.wait import wait_until
 
 MOVES = runs(3, 8)
 MOVE_S = 60.0
 SETTINGS = {"REDRAFT_ENGINE_MEMORY_BYTES": "64kb", "REDRAFT_SNAPSHOT_LOG_BYTES": "256kb"}
-
-
-def status(cluster: Cluster, node: Node | int) -> dict[str, Any]:
-    """What a node says of itself and the cluster."""
-    with cluster.client(node) as client:
-        answer: dict[str, Any] = json.loads(client.execute_command("REDRAFT", "STATUS"))
-        return answer
 
 
 def begin_move(cluster: Cluster, node: Node, chance: random.Random, key: str = "") -> int:

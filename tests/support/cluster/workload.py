@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import itertools
 import random
-import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ import redis
 
 from redraft.tools.consistency.history import NOT_EXECUTED, Kind, Operation, Outcome
 from redraft.tools.consistency.linearizability import violations
+from tests.support.cluster.client_threads import RECONNECT_S, ClientThread, stop_all
 from tests.support.cluster.harness import Cluster, Node, connect
 from tests.support.cluster.parameters import REST_S
 from tests.support.cluster.wait import wait_until
@@ -30,7 +30,6 @@ COUNTERS = [f"counter:{number}" for number in range(8)]
 REGISTERS = 6
 REGISTER_LIFE_S = 2.0  # a register's name changes as often, so that no key's history grows without limit
 PIPELINE_LENGTH = 8
-RECONNECT_S = 0.05
 READ_BACK_BATCH = 500
 PROGRESS_S = 30.0
 SHOWN_MAX = 10
@@ -53,7 +52,7 @@ class Trouble:
     said: str
 
 
-class Client:
+class Client(ClientThread):
     """One thread, one connection, one node; read what it remembers after `join`."""
 
     def __init__(
@@ -67,13 +66,10 @@ class Client:
         options: Mapping[str, Any],
         rest_s: float,
     ) -> None:
-        self.name = name
-        self.node = node
+        super().__init__(node, name)
         self.operations: list[Operation] = []
         self.troubles: list[Trouble] = []
         self.completed = 0
-        self.crash: BaseException | None = None
-        self.ending = threading.Event()
         self._random = random.Random(seed)
         self._choices, self._weights = list(mix), list(mix.values())
         self._registers = registers
@@ -82,23 +78,13 @@ class Client:
         self._serial = 0
         self._session = 0
         self._connection: redis.Redis | None = None
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
-    def start(self) -> None:
-        self._thread.start()
-
-    def join(self, timeout_s: float) -> None:
-        self._thread.join(timeout_s)
-        assert not self._thread.is_alive(), f"{self.name} got no answer and no error for {timeout_s:g} s"
-
-    def _run(self) -> None:
+    def serve(self) -> None:
         try:
             while not self.ending.is_set():
                 (choice,) = self._random.choices(self._choices, self._weights)
                 self._attempt(choice)
                 self.ending.wait(self._rest_s)
-        except BaseException as error:  # noqa: BLE001 - raised again by Workload.stop, in the test's thread
-            self.crash = error
         finally:
             self._disconnect()
 
@@ -263,13 +249,7 @@ class Workload:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        for client in self.clients:
-            client.ending.set()
-        for client in self.clients:
-            client.join(PROGRESS_S)
-        for client in self.clients:
-            if client.crash is not None:
-                raise client.crash
+        stop_all(self.clients)
 
     def progress(
         self, count: int, nodes: Sequence[Node] | None = None, timeout_s: float = PROGRESS_S
