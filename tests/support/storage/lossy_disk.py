@@ -1,4 +1,4 @@
-"""Replays the recorded calls of a real store on the simulator's disk, and computes what a power cut may leave.
+"""Replays a real store's recorded calls on the simulator's disk, and computes what a power cut may leave.
 
 The page cache and the directories are the simulator's.  A power cut differs, because real stores rely on more
 than redraft's own files do, and use more kinds of calls:
@@ -91,9 +91,8 @@ class File(_File):
             sectors = list(same)
             kept = choose(sorted({0}.union(*(self._written[sector] for sector in sectors))))
             for sector in sectors:
-                version = bisect_right(
-                    self._written[sector], max(kept, sized) if sector in appended else kept
-                )
+                until = max(kept, sized) if sector in appended else kept
+                version = bisect_right(self._written[sector], until)
                 if version < len(self.versions[sector]):
                     old = self.versions[sector][version]
                     found[sector * SECTOR : (sector + 1) * SECTOR] = old.ljust(SECTOR, b"\0")
