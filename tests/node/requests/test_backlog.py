@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from redraft.accel.native import NATIVE
 from redraft.commands.errors import LEADER_LOADING
 from redraft.node.requests.prefetcher import JOBS_MAX
 from redraft.node.requests.replica_prefetch import AHEAD_JOBS_MAX, SLICE_ENTRIES
@@ -16,8 +15,6 @@ from redraft.simulation.core.memory_log import MemoryLog
 from tests.support.node.cluster_in_memory import RecordedRequest
 from tests.support.node.slow_stores import Site, SlowStore, fill
 from tests.support.server.served_cluster import ServedCluster
-
-needs_cache = pytest.mark.skipif(NATIVE is None, reason="only the table in C caches keys")
 
 
 @pytest.fixture
@@ -43,7 +40,6 @@ def log_backlog(site: Site, commands: Sequence[str]) -> list[RecordedRequest]:
     return writes
 
 
-@needs_cache
 def test_small_entries_are_fetched_together_and_ahead(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The threads get many keys per job and several runs at once, and the log is not read again and again."""
     cluster, keys = site.cluster, fill(site.client(), 4 * SLICE_ENTRIES)
@@ -68,7 +64,6 @@ def test_small_entries_are_fetched_together_and_ahead(site: Site, monkeypatch: p
     assert (SlowStore.waits, site.node.prefetcher.fetched, site.node.prefetcher.bytes) == (0, len(keys), 0)
 
 
-@needs_cache
 def test_entries_that_depend_on_each_other_never_wait_for_the_disk(site: Site) -> None:
     """The members that SPOP reads follow from its entry's seed, and from the entries before it."""
     client, members = site.client(), [f"{number:0100}" for number in range(2000)]
@@ -81,7 +76,6 @@ def test_entries_that_depend_on_each_other_never_wait_for_the_disk(site: Site) -
     assert SlowStore.waits == 0
 
 
-@needs_cache
 def test_entries_near_a_suspect_are_loaded_singly(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """A crash while a run is loaded names its first entry, so the next start must find the real one."""
     keys, replica = fill(site.client(), 20), site.node.replicas[1]
