@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,6 +12,8 @@ from redraft.base.configuration.entry_settings import EntrySettings
 from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.replica.request_batch import (
+    FLAG_SETTINGS,
+    PAYLOAD_HEADER,
     batch_identity,
     decode_batches,
     decode_header,
@@ -60,11 +63,16 @@ def test_denied_prefixes_come_last_and_only_since_release_0_5() -> None:
     assert denied == allowed
 
 
+def test_entry_of_release_0_2_lacks_the_later_settings() -> None:
+    settings = EntrySettings(stream_node_max_bytes=7)
+    stored = msgspec.msgpack.encode(settings[:12])
+    header = PAYLOAD_HEADER.pack(semantics.RELEASE_0_2, FLAG_SETTINGS, 0, 1, 0)
+    assert decode_header(header + stored + len(stored).to_bytes(4, "little")).settings == settings
+
+
 def test_denied_prefixes_have_types_since_release_0_6() -> None:
     denial = {"": (b"d", b"j"), "hash": (b"d",), "json": (b"j",)}
-    versions = semantics.RELEASE_0_5, semantics.RELEASE_0_6
-    old, new = (decode_header(encode_payload(1, 2, denial, [], each)).deny_oom for each in versions)
-    assert (old, new) == ((b"d", b"j"), denial)
+    assert decode_header(encode_payload(1, 2, denial, [], semantics.RELEASE_0_6)).deny_oom == denial
 
 
 @given(

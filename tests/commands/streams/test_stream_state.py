@@ -19,7 +19,6 @@ from redraft.commands.semantics import NEWEST, RELEASE_0_2, RELEASE_0_3
 from redraft.commands.streams import consumer_group, stream_payload
 from redraft.commands.streams.stream import Stream
 from redraft.commands.streams.stream_id import pack
-from redraft.replica.request_batch import decode_header, encode_payload
 from tests.support.campaign import seeds
 from tests.support.commands.executors import executed, new_context
 from tests.support.commands.newer_servers import drawn_requests
@@ -86,16 +85,6 @@ def test_older_entry_knows_nothing_new(line: str) -> None:
     state = State()
     state.version = RELEASE_0_2
     assert isinstance(state.do(f"XADD a 1 f v|XGROUP CREATE a g 0|{line}"), hiredis.ReplyError)
-
-
-def test_older_entry_has_only_the_settings_of_its_release() -> None:
-    """Its nodes refuse a longer list."""
-    settings = EntrySettings(stream_node_max_bytes=7, stream_idmp_maxsize=5)
-    older, newer = (
-        encode_payload(1, 0, False, [], version, settings) for version in (RELEASE_0_2, RELEASE_0_3)
-    )
-    assert decode_header(older).settings == EntrySettings(stream_node_max_bytes=7)
-    assert decode_header(newer).settings == settings
 
 
 @pytest.mark.parametrize("seed", seeds(5, 200))

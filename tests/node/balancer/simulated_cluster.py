@@ -118,8 +118,8 @@ class SimulatedCluster:
         self.cuts_by: int | None = None
         """The part of a `Load` by which leaders weigh their slots, if they report cuts."""
         self._cuts: dict[tuple[tuple[int, int], ...], tuple[Cut, ...]] = {}
-        self.in_place = self.adaptive = self.by_size = False
-        """As `ClusterFacts.splits_in_place`, `may_gather` and `splits_by_size`."""
+        self.adaptive = self.by_size = False
+        """As `ClusterFacts.may_gather` and `splits_by_size`."""
         self.joined_ms = -math.inf
         self.disks: dict[int, float] = {}
         """By node: the size of its disk, if it is reported."""
@@ -200,7 +200,6 @@ class SimulatedCluster:
             self.leader_locality,
             self.adaptive,
             wall_ms=self.now_ms,
-            splits_in_place=self.in_place,
             splits_by_size=self.by_size,
             members_ms=self.now_ms - self.joined_ms,
             maxmemory=self.maxmemory,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import random
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from redraft.base.limits import GIB, MIB
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.data_balance import share_data
-from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report, encode_report
+from redraft.node.balancer.load_reports import GroupReport, NodeReport, decode_report
 from redraft.node.balancer.plan import DecisionKind
 from redraft.node.balancer.remaining import Remaining, remaining
 from redraft.node.balancer.slot_choice import cuts_of, nearest_cut
@@ -34,7 +35,7 @@ def large(nodes: int, total: float, *, on: int = 3, groups: int = 3, **limits: i
     """Return a cluster with the btree engine, whose data is on its first nodes."""
     thresholds = Thresholds(groups_min=groups, **limits)  # type: ignore[arg-type]
     cluster = SimulatedCluster(topology_of(nodes, rotated(nodes, groups, min(3, on), on=on)), thresholds)
-    cluster.in_place = cluster.adaptive = cluster.by_size = True
+    cluster.adaptive = cluster.by_size = True
     cluster.load(even(total))
     return cluster
 
@@ -270,8 +271,7 @@ def test_median_divides_as_evenly_as_slots_allow(sizes: list[int], expected: tup
     assert nearest_cut(cuts_of(range(len(sizes)), sizes), 0.5) == pytest.approx(expected)
 
 
-def test_report_for_older_nodes_has_only_their_fields() -> None:
-    """A report without traffic is one for them."""
-    group = GroupReport(1, 2, 3, 4, 5.0, 6.0, (1, 2), 7, 0.5)
-    old = decode_report(encode_report(NodeReport(0.5, False, (group,))))
-    assert old.groups == (replace(group, median_slot=0, upper_share=0.0),)
+def test_first_reports_of_a_new_node_of_release_0_9_are_understood() -> None:
+    """They end before the traffic."""
+    short = msgspec.msgpack.encode((0.5, False, [(1, 2, 3, 4, 5.0, 6.0, (1, 2))]))
+    assert decode_report(short) == NodeReport(0.5, False, (GroupReport(1, 2, 3, 4, 5.0, 6.0, (1, 2)),))

@@ -70,7 +70,7 @@ class Model:
         self.silent: set[int] = set()
         self.silent_ms = 10_000.0
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
-        self.keeps_spread = self.has_older_nodes = self.splits_by_size = False
+        self.keeps_spread = self.splits_by_size = False
         self.hot_slot: Callable[[int], tuple[int, int, int] | None] = lambda _node: None
         self._decided_ms = 0.0
         self.now_ms = 1.7e12
@@ -111,11 +111,9 @@ class Model:
             self.may_gather,
             self.may_follow,
             self.now_ms,
-            True,
             maxmemory=self.maxmemory,
             keeps_spread=self.keeps_spread,
             steady_ms=self.now_ms - self._decided_ms,
-            has_older_nodes=self.has_older_nodes,
             splits_by_size=self.splits_by_size,
         )
 
@@ -569,10 +567,6 @@ def described(model: Model) -> str:
         (QUEUE, {}, "100% of the commands span slots"),
         (replace(TAGGED, cross_writes=2700), {}, "30% of the commands span slots"),
         (replace(TAGGED, cross_reads=2700), {}, ""),
-        (TAGGED, {"has_older_nodes": True}, ""),
-        (Traffic(9000, scripts=9000), {"has_older_nodes": True}, ""),
-        (QUEUE, {"has_older_nodes": True}, "100% of the commands span slots"),
-        (replace(TAGGED, cluster=9000), {"has_older_nodes": True}, ""),
     ],
 )
 def test_saturated_cluster_is_spread_only_if_that_should_help(
@@ -583,16 +577,7 @@ def test_saturated_cluster_is_spread_only_if_that_should_help(
     serve(model, 16, sent)
     assert is_spread(model) == (not why_not)
     assert why_not in described(model)
-    assert (b"trial" in encode_topology(model.topology)) == (not why_not and not model.has_older_nodes)
-
-
-def test_older_leader_that_samples_no_scripts_does_not_make_the_layout_oscillate() -> None:
-    model = six_nodes()
-    model.has_older_nodes = True
-    assert "gather" not in serve(model, 60, Traffic(9000, scripts=9000), QUEUE)
-    assert is_spread(model)
-    model.has_older_nodes = False
-    assert "gather" in serve(model, 16, QUEUE)
+    assert (b"trial" in encode_topology(model.topology)) == (not why_not)
 
 
 @pytest.mark.parametrize(("speed", "is_undone"), [(0.3, False), (2, True)])

@@ -59,7 +59,7 @@ def machines(*processes: int) -> Topology:
 
 def cluster_of(*processes: int) -> SimulatedCluster:
     cluster = SimulatedCluster(machines(*processes), Thresholds(groups_min=3))
-    cluster.in_place = cluster.adaptive = True
+    cluster.adaptive = True
     cluster.strict = False
     cluster.weigh()
     return cluster

@@ -44,7 +44,7 @@ def new_cluster(zones: str = "abc", total: float = TOTAL) -> SimulatedCluster:
     topology = with_gathered_slots(topology_of(3, rotated(3, 3)))
     nodes = tuple(node_record(node, zone) for node, zone in enumerate(zones, start=1))
     cluster = SimulatedCluster(replace(topology, nodes=nodes), Thresholds(groups_min=3))
-    cluster.in_place = cluster.adaptive = True
+    cluster.adaptive = True
     cluster.cuts_by = 0
     cluster.load(even(total))
     return cluster
@@ -247,8 +247,8 @@ def test_groups_of_an_earlier_release_are_merged(zones: str, groups: int) -> Non
 
 @pytest.mark.parametrize(
     "facts",
-    [{"awaits_upgrade": True}, {"splits_by_size": True}, {"may_gather": False}, {"members_ms": 0}],
-    ids=["older nodes", "btree or a set size", "fixed layout", "new members"],
+    [{"splits_by_size": True}, {"may_gather": False}, {"members_ms": 0}],
+    ids=["btree or a set size", "fixed layout", "new members"],
 )
 def test_groups_are_not_merged_against_other_rules(facts: dict[str, object]) -> None:
     cluster = split_by_size("abc")
@@ -473,7 +473,7 @@ def test_changing_cluster_comes_to_rest_with_about_a_group_per_machine(seed: int
 def test_hundred_machines_end_with_a_group_each() -> None:
     """An earlier release has left ten replicas on each."""
     cluster = SimulatedCluster(topology_of(100, rotated(100, 333)), Thresholds(groups_min=3))
-    cluster.in_place = cluster.adaptive = True
+    cluster.adaptive = True
     cluster.strict = False
     cluster.load({slot: [GIB / 10, 0.0, 1000.0] for slot in range(SLOTS)})
     settle(cluster)

@@ -259,18 +259,6 @@ def test_leader_forgets_idle_requests_whose_cancel_was_lost(monkeypatch) -> None
     assert not queues
 
 
-def test_requests_are_neither_named_nor_forgotten_while_a_node_is_older(monkeypatch) -> None:
-    """It would not know the message, and does not send it."""
-    cluster, leader, follower = with_follower()
-    monkeypatch.setattr("redraft.node.blocking.blocked_keys.WAITING_LISTS", semantics.NEWEST + 1)
-    sent, send = set(), Link.send
-    monkeypatch.setattr(Link, "send", lambda link, at, each: sent.add(type(each)) or send(link, at, each))
-    Waiter(cluster, follower)
-    cluster.run(int(SILENT_MS_MAX) + HEALS_MS)
-    assert sent & {Wait, Waiting} == {Wait}
-    assert len(cluster.nodes[leader].blocked_keys.wait_queues[1]) == 1
-
-
 def test_wait_queue_is_dropped_with_its_leaders_replica() -> None:
     cluster = Cluster()
     cluster.elect()

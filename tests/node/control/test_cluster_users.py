@@ -11,16 +11,14 @@ import pytest
 
 from redraft.base.limits import ACL_BYTES_MAX, ACL_LEASE_MS
 from redraft.base.resp import CommandError
-from redraft.commands import semantics
 from redraft.commands.acl.rules import apply_rules, new_user, with_password
 from redraft.node.control.acl_file import Users
 from redraft.node.startup.startup_state import AccessSettings, StartupState
-from redraft.topology.records import encode_topology
 from redraft.topology.state import TOPOLOGY_GROUP
 from redraft.topology.users import DEFAULT_USER, OPEN_DEFAULT, UserRecord
 from tests.rules import checks, cluster_rules, request_rules
 from tests.support.campaign import seeds
-from tests.support.node.cluster_in_memory import Cluster, Link
+from tests.support.node.cluster_in_memory import Cluster
 
 
 def running(size: int = 3, seed: int = 1) -> Cluster:
@@ -228,14 +226,6 @@ def test_users_and_their_version_are_in_snapshots() -> None:
     cluster.start(3)
     assert lets_in(cluster, 3, b"u")
     assert cluster.nodes[3].users.acl == cluster.nodes[1].users.acl
-
-
-def test_users_wait_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Until then the topology has the bytes that older nodes give it."""
-    monkeypatch.setattr(Link, "semantics", semantics.OLDEST)
-    cluster = running()
-    assert b"once the upgrade of the cluster is complete" in change(cluster, 1, b"u")
-    assert b"acl" not in encode_topology(cluster.nodes[1].topology.current)
 
 
 def test_users_have_a_limited_size() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -13,7 +12,6 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.base.configuration.config import Config
-from redraft.commands import semantics
 from redraft.node.balancer.facts import ClusterFacts
 from redraft.node.balancer.load_reports import NodeReport
 from redraft.node.balancer.thresholds import Thresholds
@@ -26,8 +24,7 @@ from redraft.simulation.world.patching import replaced
 from redraft.topology.records import Topology
 from redraft.topology.slots import SLOTS
 from redraft.topology.state import TOPOLOGY_GROUP, Drain, Place, Remove
-from tests.support.node.cluster_in_memory import Cluster, Link
-from tests.support.node.engines import Mixed
+from tests.support.node.cluster_in_memory import Cluster
 
 DEAD_MS = 3000
 ON: dict[str, Any] = {"controller": True, "controller_dead_node_ms": DEAD_MS}
@@ -371,24 +368,6 @@ def test_learners_on_a_full_disk_hold_up_no_others(monkeypatch: pytest.MonkeyPat
     assert {1, 2} <= set(leader.topology.reconfiguring)
     files.capacity = capacity
     assert cluster.run(20_000, until=lambda: {1, 2}.isdisjoint(leader.topology.reconfiguring))
-
-
-def test_sizes_on_disk_are_reported_as_by_older_nodes_until_the_switch(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They report only what is unwritten: beside true sizes their groups would seem empty, and get slots."""
-    monkeypatch.setattr(Link, "semantics", semantics.RELEASE_0_2)
-    settings = ON | {"upgrade_delay_ms": 1000}
-    cluster = Mixed(settings=settings, path=tmp_path, engines=("btree",) * 3)
-    cluster.elect()
-    cluster.call(1, [b"SET", b"k", bytes(5000)], write=True)
-    keyspace = cluster.nodes[cluster.leader(1)].replicas[1].applier.keyspace
-    cluster.run(3000)
-    assert facts_of(cluster).groups[1].bytes == keyspace.used_bytes != keyspace.stored_bytes
-    monkeypatch.setattr(Link, "semantics", semantics.NEWEST)
-    assert cluster.run(10_000, until=lambda: facts_of(cluster).groups[1].bytes == keyspace.stored_bytes)
-    for number in list(cluster.nodes):
-        cluster.crash(number)
 
 
 def test_status_keeps_the_fields_of_earlier_releases() -> None:

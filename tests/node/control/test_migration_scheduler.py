@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import NEWEST
 from redraft.node.control import migration_driver, migration_scheduler
 from redraft.node.control.migration_driver import FULL_MS, SlotMigration
 from redraft.node.runtime.health import Health
@@ -125,7 +124,7 @@ def test_group_clock_continues_after_slots_from_a_clock_ahead() -> None:
 def test_keys_keep_their_time_in_a_group_founded_after_a_step(monkeypatch, is_recorded: bool) -> None:
     """Unless the step was recorded, only the older group's clock stays ahead of the corrected wall clocks."""
     if not is_recorded:
-        monkeypatch.setattr("redraft.node.peers.clock_sync.RECORDED_CLOCK_STEPS", NEWEST + 1)
+        monkeypatch.setattr("redraft.node.runtime.cluster_time.ClusterTime.allow_records", lambda *_: None)
     cluster = Cluster(groups=1, seed=3)
     for clock in cluster.clocks.values():
         clock.offset_ms = 4e10

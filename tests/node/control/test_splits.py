@@ -10,7 +10,6 @@ from unittest.mock import patch
 import pytest
 
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import NEWEST
 from redraft.node.control.divisions import Divisions
 from redraft.node.control.split_driver import SplitDriver
 from redraft.node.hosting import weigher
@@ -20,6 +19,7 @@ from redraft.node.runtime.scheduler import wait_until
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.messages import AppendEntries
 from redraft.replica import snapshot_conversion
+from redraft.replica.apply import Applier
 from redraft.replica.state.splits import is_over, outgoing_of
 from redraft.storage.engine import disk_engine
 from redraft.storage.engine.store_format import HEADED_BYTES_MIN, HEADS, WITH_HEADS
@@ -274,6 +274,15 @@ def test_voter_that_has_missed_the_cancelling_still_votes_after_a_restart(
     assert (raft.last_index, raft.is_uninitialized, raft.abstains) == (1, True, False)
 
 
+def checkpoint_of_release_0_2(applier: Applier, group: int, term: int, configuration: bytes) -> bytes:
+    """Encode a checkpoint without the sizes of the slots."""
+    weights = applier.keyspace.weights
+    known, weights.known = weights.known, False
+    encoded = snapshot_conversion.encode_checkpoint(applier, group, term, configuration)
+    weights.known = known
+    return encoded
+
+
 @pytest.mark.parametrize("seed", seeds(1, 10))
 def test_store_of_an_older_release_is_weighed_while_it_is_written(
     made: Make, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -290,7 +299,7 @@ def test_store_of_an_older_release_is_weighed_while_it_is_written(
         return cluster.start(1).replicas[1].applier.keyspace
 
     with monkeypatch.context() as old:
-        old.setattr(snapshot_conversion, "SLOT_WEIGHTS", NEWEST + 1)
+        old.setattr("redraft.replica.replica.encode_checkpoint", checkpoint_of_release_0_2)
         keyspace = restart()
     assert not keyspace.weights.known
     cluster.elect()
@@ -376,7 +385,7 @@ def test_store_that_is_weighed_after_begin_is_divided_from_a_checkpoint_with_wei
     """The weigher's own checkpoint is after BEGIN too, and has none."""
     cluster = filled(made, "rocksdb", size=1)
     with monkeypatch.context() as old:
-        old.setattr(snapshot_conversion, "SLOT_WEIGHTS", NEWEST + 1)
+        old.setattr("redraft.replica.replica.encode_checkpoint", checkpoint_of_release_0_2)
         old.setattr(Divisions, "_is_ready", lambda *_: False)
         put(cluster, SplitGroup(1))
         assert cluster.catch(WITHIN_MS, step_reached(cluster, 1, "begun"))

@@ -46,7 +46,7 @@ def test_lease_needs_a_quorum_of_promises():
         restart(cluster, follower, read_mode="index")
         cluster.run(1000)
         assert (cluster.leader(), has_lease(cluster)) == (leader, remaining)
-    assert cluster.config.lease_ms(UNKNOWN_TIMING) == 0  # A node of an earlier release states no timing.
+    assert cluster.config.lease_ms(UNKNOWN_TIMING) == 0
 
 
 @checks(raft_rules.VOTE_DELAYED_AFTER_RESTART)

@@ -68,12 +68,6 @@ def test_only_leaders_ask_with_every_heartbeat_and_others_ask_one_peer_in_turn(c
     assert all(answering(cluster, node) == set(cluster.nodes) for node in cluster.nodes)
 
 
-def test_all_peers_are_asked_while_older_releases_may_run(cluster, pings):
-    cluster.nodes[LAST].context.semantics = semantics.RELEASE_0_2
-    cluster.run(3 * HEARTBEAT_MS)
-    assert sent_by(pings, LAST) == dict.fromkeys(range(1, LAST), 3)
-
-
 def test_new_link_wakes_no_other(cluster, pings):
     cluster.connect(OTHER, LAST)
     cluster.settle()

@@ -13,7 +13,7 @@ import pytest
 from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.resp import error
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
-from redraft.commands.gates import DISK_DENIAL
+from redraft.commands.semantics import FLOOR
 from redraft.node.runtime.disk_room import PLENTY_MS, STORE_WORKING_BYTES, YIELD_MS, DiskRoom
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.replica.request_batch import decode_header, encode_payload
@@ -273,15 +273,11 @@ def test_controller_starts_only_a_move_that_the_receiver_accepts(
     assert (4 in leader.replicas[1].raft.configuration.voters) == moves
 
 
-@pytest.mark.parametrize(("version", "denial"), [(DISK_DENIAL, NO_DISK_ROOM), (DISK_DENIAL - 1, True)])
-def test_entry_names_the_disks_only_to_releases_that_know_of_them(version: int, denial: object) -> None:
-    assert decode_header(encode_payload(1, 2, NO_DISK_ROOM, [], version)).deny_oom == denial
+def test_entry_names_the_disks() -> None:
+    assert decode_header(encode_payload(1, 2, NO_DISK_ROOM, [], FLOOR)).deny_oom == NO_DISK_ROOM
 
 
-@pytest.mark.parametrize("old_nodes", [(), (3,)])
-def test_file_holds_no_space_for_keys_while_a_rollback_is_possible(old_nodes: tuple[int, ...]) -> None:
-    """An earlier release would keep the file, and lack that space for its own snapshots."""
-
+def test_file_grows_with_the_keys() -> None:
     def script(stage: Stage) -> None:
         node, files = stage.process(1).node, stage.cluster.machines[1].files
         stage.wait(1500)
@@ -292,11 +288,10 @@ def test_file_holds_no_space_for_keys_while_a_rollback_is_possible(old_nodes: tu
         del node.room.file_bytes
 
     held: list[int] = []
-    shape = Shape(groups=1, old_nodes=old_nodes, old_semantics=DISK_DENIAL - 1)
-    stage = Stage(1, Scenario("rollback", shape, script))
+    stage = Stage(1, Scenario("growth", Shape(groups=1), script))
     stage.cluster.has_reserves = True
     stage.execute()
-    assert held[0] == 0 if old_nodes else held[0] >= 100_000
+    assert held[0] >= 100_000
 
 
 class AmpleDisk:
@@ -387,7 +382,6 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
     with closing(Mixed(path=tmp_path, size=1, engines=("btree",))) as cluster:
         cluster.elect()
         node = cluster.nodes[1]
-        node.context.semantics = DISK_DENIAL
         room = DiskRoom(node.context, log, {1: node.replicas[1]}, store, Path("reserve"))
         room.is_writing, room.is_denying, room.of_siblings, room.changed = lambda: True, bool, int, int
         room.measure()

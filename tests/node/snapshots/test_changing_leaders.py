@@ -12,7 +12,6 @@ from unittest.mock import Mock
 import pytest
 
 from redraft.base.limits import KIB
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.node.control import reconciler
 from redraft.node.runtime import pacer
 from redraft.node.snapshots import outgoing_snapshot, snapshot_sender
@@ -22,7 +21,6 @@ from redraft.storage.stores.rocksdb_compaction import Compactions
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.state import Place
 from tests.rules import checks, raft_rules
-from tests.support.node.cluster_in_memory import Link
 from tests.support.node.engines import Mixed, check_equal
 from tests.support.node.snapshots import led_where_it_belongs, restarts
 
@@ -203,17 +201,6 @@ def test_voters_free_the_log_when_the_notices_end(half_sent: Begin) -> None:
     finish(cluster)
     cluster.run(snapshot_sender.NOTICE_MS)
     assert not any(node.snapshots.sender.pinned_index(1) for node in cluster.nodes.values())
-
-
-def test_transfer_among_earlier_releases_ends_with_its_leader(
-    half_sent: Begin, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Link, "semantics", RELEASE_0_5)
-    cluster = half_sent("rocksdb")
-    assert cluster.nodes[2].snapshots.sender.pinned_index(1) is None
-    hand_over(cluster)
-    finish(cluster)
-    assert restarts(cluster)
 
 
 def test_halves_of_a_split_carry_only_their_own_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,6 @@ import msgspec
 import pytest
 
 from redraft.base.limits import KIB
-from redraft.commands.semantics import RELEASE_0_2
 from redraft.node.hosting import transfer_directories
 from redraft.node.hosting.engine_conversion import find_checkpoints
 from redraft.node.runtime.pacer import FILES_BYTES_PER_S, FLOOR_BYTES_PER_S, REPAIR_BYTES_PER_S
@@ -39,7 +38,6 @@ from redraft.storage.stores.rocksdb import RocksDBStore
 from redraft.storage.stores.rocksdb_compaction import BLOB_BYTES_MIN
 from redraft.topology.state import Place
 from tests.rules import checks, storage_rules
-from tests.support.node.cluster_in_memory import Link
 from tests.support.node.engines import Mixed, check_equal
 from tests.support.node.snapshots import restarts, tag_of, votes
 from tests.support.storage.stores import is_paused
@@ -433,16 +431,6 @@ def test_names_of_files_are_plain_and_different(name: str) -> None:
     files = [("CURRENT", 16), ("000008.sst", 9), ("MANIFEST-000005", 1)]
     assert not check_file_list(StoreFileList("f", 1, files), "f")
     assert check_file_list(StoreFileList("f", 1, [*files, (name, 1)]), "f")
-
-
-def test_peer_of_an_earlier_release_gets_a_stream_without_offers(
-    begin: Begin, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Link, "semantics", RELEASE_0_2)
-    transfer = begin()
-    transfer.finish()
-    assert not transfer.offers
-    assert transfer.sent_bytes > DATA_BYTES
 
 
 @pytest.mark.slow

@@ -31,7 +31,6 @@ class Network:
         monkeypatch.setattr(trio, "open_tcp_stream", self._connect)
         monkeypatch.setattr(handshake_io, "DIAL_TIMEOUT_MS", 600_000)  # nothing may depend on these
         monkeypatch.setattr(handshake_io, "HANDSHAKE_TIMEOUT_MS", 600_000)
-        monkeypatch.setattr(peers, "KEEPALIVE_CONNECTIONS", 0)
         monkeypatch.setattr(peers, "KEEPALIVE_AGAIN_S", 0.001)
 
     async def _connect(self, host, _port):

@@ -104,7 +104,6 @@ async def test_peers_link_and_exchange_messages(host: str) -> None:
 
 async def test_peers_open_a_keepalive_connection_once_both_can(monkeypatch: pytest.MonkeyPatch) -> None:
     """The peer may have been busy, or without open files, when the link was new."""
-    monkeypatch.setattr(peers, "KEEPALIVE_CONNECTIONS", 0)
     monkeypatch.setattr(peers, "KEEPALIVE_AGAIN_S", 0.001)
     refused: list[Purpose] = []
 

@@ -15,7 +15,7 @@ import trio
 from redraft.accel.keepalive import encode_message
 from redraft.base.configuration.config import Config
 from redraft.base.errors import ConfigError, PeerRefusedError
-from redraft.node.transport import link, peers
+from redraft.node.transport import link
 from redraft.node.transport.certificates import TlsContexts
 from redraft.node.transport.handshake import Admitted, NodeDescriptor, SessionKeys
 from redraft.node.transport.keepalive import KeepaliveConnections
@@ -61,9 +61,8 @@ async def test_link_delivers_what_the_tls_layer_holds(ca: Authority, monkeypatch
         assert [message for _, _, message in two.messages] == sent
 
 
-async def test_links_follow_the_setting(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_links_follow_the_setting(ca: Authority) -> None:
     """Plain links are replaced, new certificates cost no link, and a busy node is still heard."""
-    monkeypatch.setattr(peers, "KEEPALIVE_CONNECTIONS", 1)
     async with two_nodes(**ca.settings()) as (one, two, nursery):
         nursery.start_soon(one.keep_linked, two)
         nursery.start_soon(two.keep_linked, one)
