@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import ssl
 import threading
@@ -20,6 +21,7 @@ from redraft.base.address import Address
 from redraft.base.errors import RedraftError
 from redraft.base.limits import KIB, MIB
 from redraft.base.local_login import LOCAL_USER
+from redraft.commands.semantics import FLOOR_RELEASE
 from redraft.node.transport.certificates import explain
 
 CONNECT_SECONDS_MAX: Final = 10.0
@@ -35,6 +37,8 @@ _TEMPORARY: Final = ("CLUSTERDOWN", "TRYAGAIN", "TIMEOUT", "LOADING", "BUSY ", "
 _NO_ACCESS: Final = ("NOAUTH", "NOPERM", "WRONGPASS", "DENIED")
 _FAREWELLS: Final = ("DENIED", "ERR max number of clients")
 """The errors with which a server turns a connection away, whatever its first command is."""
+_LACKS_QUESTION: Final = "ERR wrong number of arguments for 'redraft|status'"
+"""How releases 0.1 and 0.2 reply to `OneCluster.QUESTION`."""
 
 Word = bytes | str | int
 Command = Sequence[Word]
@@ -61,12 +65,28 @@ class OtherClusterError(TransferError):
     """An address leads to another cluster than the one that the command has talked to so far."""
 
 
-class _ClusterName(msgspec.Struct):
+class OldReleaseError(TransferError):
+    """A node runs a release that this release's tools can't work with."""
+
+    def __init__(self, address: Address) -> None:
+        super().__init__(
+            f"The node at {address.client} runs a release before {FLOOR_RELEASE}. Run this command with the "
+            f"node's own release, or upgrade the cluster to {FLOOR_RELEASE} first."
+        )
+
+
+def release_numbers(release: str) -> list[int]:
+    """Return the numbers in a release's name, by which releases are ordered."""
+    return list(map(int, re.findall(r"\d+", release)))
+
+
+class _Identity(msgspec.Struct):
     cluster_id: str
+    version: str = ""
 
 
 class OneCluster:
-    """Keeps all connections of a command with the cluster that has answered first."""
+    """Keeps all connections of a command with the cluster that has answered first, and from old nodes."""
 
     QUESTION: Final = ("REDRAFT", "STATUS", "OWN")
 
@@ -76,15 +96,21 @@ class OneCluster:
         self._lock = threading.Lock()
 
     def check(self, address: Address, reply: object) -> None:
-        """Raise OtherClusterError if a status report names another cluster.  Other replies show nothing."""
+        """Raise OldReleaseError or OtherClusterError if the reply to QUESTION calls for it.
+
+        A refusal shows nothing, and neither does the reply of another kind of server.
+        """
+        if isinstance(reply, Exception) and str(reply).startswith(_LACKS_QUESTION):
+            raise OldReleaseError(address)
         try:
-            found = (
-                msgspec.json.decode(reply, type=_ClusterName).cluster_id if isinstance(reply, bytes) else ""
-            )
+            node = msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=_Identity)
         except msgspec.MsgspecError:
             return
-        if not found:
+        if not (found := node.cluster_id):
             return
+        # The semantics version can't tell, because a new node of 0.9 has the oldest at first.
+        if release_numbers(node.version) < release_numbers(FLOOR_RELEASE):
+            raise OldReleaseError(address)
         with self._lock:
             first, meant = self.first = self.first or (address, found)
         if found != meant:
@@ -121,7 +147,7 @@ class Endpoint:
     greeting: Command = ()
     """Each new connection sends this command after its login."""
     cluster: OneCluster | None = field(default=None, compare=False)
-    """If set, each new connection first asks for the cluster's ID.  Copies of the endpoint share this."""
+    """If set, each new connection first checks the cluster and release.  Copies of the endpoint share it."""
 
     @property
     def login_elsewhere(self) -> tuple[str, ...] | None:

@@ -54,6 +54,7 @@ def status() -> bytes:
     report = {
         "node": NUMBER,
         "cluster_id": "c" * 40,
+        "version": "0.9.0",
         "ready": BEHAVIOUR not in ("late", "outvoted"),
         "nodes": nodes,
         "groups": groups,

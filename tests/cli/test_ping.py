@@ -27,7 +27,7 @@ NO_QUORUM, DENIED = (AccessDeniedError(AT, Exception(text)) for text in (NOT_CUR
         ("node --wait 600", [DOWN, NO_QUORUM, BEHIND, answer()], 0, "node 2 at 127.0.0.1:1 is ready"),
         ("node", [BEHIND], 1, "is running but not ready: it is behind."),
         ("node --wait 600", [DENIED], 1, "WRONGPASS"),
-        ("node --wait 600", [Exception("ERR syntax error")], 1, "needs redraft 0.3"),
+        ("node --wait 600", [Exception("ERR unknown command")], 1, "is not a redraft node"),
         ("safe-to-stop", [answer(processes=2)], 0, "machine at 127.0.0.1:1 is safe to stop"),
         ("safe-to-stop --wait 600", [answer("it is alone", is_final=True)], 3, "never safe to stop: it is"),
     ],
@@ -58,7 +58,7 @@ CHECK, RESERVE = "STATUS", "STOPPING"
             0,
             "is safe to stop",
         ),
-        ([(CHECK, answer()), (RESERVE, Exception("ERR unknown subcommand"))], 1, "needs redraft 0.9"),
+        ([(CHECK, answer()), (RESERVE, Exception("ERR unknown subcommand"))], 1, "is not a redraft node"),
     ],
 )
 def test_ping_reserves_only_a_stop_that_is_safe(monkeypatch, capsys, steps, code, text):

@@ -17,7 +17,7 @@ from tests.support.cluster.ports import HOST
 
 
 @contextmanager
-def balancer(turns, old_release):
+def balancer(turns):
     """Answer each connection as the next node in `turns`.  Only node 1 is upgraded, and none is reachable.
 
     Yields the address, and the nodes that have received an order.
@@ -27,7 +27,7 @@ def balancer(turns, old_release):
     class Node(socketserver.BaseRequestHandler):
         def handle(self):
             number, reader = next(numbers), hiredis.Reader()
-            releases = ["0.10.0" if number == 1 or old_release else "", old_release, old_release]
+            releases = ["0.10.0", "0.9.0", "0.9.0"]
             rows = [NodeRow(at, address=closed, release=each) for at, each in enumerate(releases, 1)]
             while data := self.request.recv(1000):
                 reader.feed(data)
@@ -48,10 +48,8 @@ def balancer(turns, old_release):
             server.shutdown()
 
 
-@pytest.mark.parametrize("old_release", ["", "0.6.0"])
 @pytest.mark.parametrize("turns", [(1, 2, 3), (2, 3, 1), (2, 3)])
-def test_only_an_upgraded_node_gets_the_order(turns, old_release):
-    """Releases before 0.6 report no node's release."""
-    with balancer(turns, old_release) as (address, ordered):
+def test_only_an_upgraded_node_gets_the_order(turns):
+    with balancer(turns) as (address, ordered):
         code = run(["upgrade", "hold", "--at", address])
     assert (code, ordered) == ((0, [1]) if 1 in turns else (1, []))

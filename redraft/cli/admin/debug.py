@@ -32,7 +32,6 @@ from redraft.cli.client.node_client import NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import CONCURRENT_QUERIES_MAX, address_of, fetch_report
 from redraft.cli.client.tls_options import uses_tls
-from redraft.commands.gates import OWN_STATUS
 from redraft.node.startup.directory_layout import IDENTITY, PEERS, SEMANTICS
 from redraft.node.startup.machine_directory import process_directories
 
@@ -143,11 +142,7 @@ class _Bundle:
         report = await fetch_report(address, self._timeout_s)
         async with trio.open_nursery() as nursery:
             for row in report.nodes:
-                is_brief = (
-                    row.id != report.node
-                    and report.semantics >= OWN_STATUS
-                    and len(report.nodes) > FULL_STATUS_NODES_MAX
-                )
+                is_brief = row.id != report.node and len(report.nodes) > FULL_STATUS_NODES_MAX
                 nursery.start_soon(self._add_node, row.id, address_of(report, row, address), is_brief)
 
     async def _add_node(self, node_id: int, address: Address, is_brief: bool) -> None:

@@ -96,9 +96,7 @@ async def _compare(address: Address, timeout_s: float) -> tuple[dict[int, int], 
                     "see `redraft status`, or set a longer --timeout."
                 )
             if groups_due := comparison.due():
-                entries = await _request_digests(address, groups_due)
-                comparison.asks_all |= not entries.keys() <= set(groups_due)
-                comparison.requested |= {g: at for g, at in entries.items() if g not in comparison.digests}
+                comparison.requested |= await _request_digests(address, groups_due)
             await trio.sleep(POLL_S)
 
 
@@ -113,8 +111,6 @@ class _Comparison:
         """Maps each group whose digest was requested to the log index of the request."""
         self._attempts = Counter[int]()
         self._retry_s: dict[int, float] = {}
-        self.asks_all = False
-        """Whether the node runs release 0.2, where any digest request restarts the digests of all groups."""
         self.unfinished: list[GroupRow] = []
         self._groups: list[GroupRow] = []
         self._sizes: dict[int, GroupRow] = {}
@@ -151,8 +147,6 @@ class _Comparison:
 
     def due(self) -> list[int]:
         """Return the groups whose digests should be requested now."""
-        if self.asks_all and any(group.id in self.requested for group in self.unfinished):
-            return []
         counts, sizes, due = Counter[int](), Counter[int](), []
         for group in sorted(self.unfinished, key=lambda group: group.id not in self.requested):
             if group.id not in self.requested:
@@ -198,8 +192,6 @@ def _keys_read(report: Report) -> dict[int | None, int]:
 async def _request_digests(address: Address, groups: list[int]) -> dict[int, int]:
     """Request new digests, and return the log index at which each group will compute its digest."""
     reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST", *map(str, groups))
-    if isinstance(reply, Exception) and "wrong number of arguments" in str(reply):
-        reply = await send_command(address, REQUEST_TIMEOUT_S, "REDRAFT", "DIGEST")
     if isinstance(reply, Exception):
         raise DigestError(f"The node at {address.client} answered: {reply}")
     if not isinstance(reply, list):
@@ -214,7 +206,7 @@ async def _fetch_reports(address: Address, answered_s: dict[int, float]) -> list
     """
     first = await fetch_report(address, REQUEST_TIMEOUT_S)
     rows, now_s = [row for row in first.nodes if row.id != first.node], trio.current_time()
-    others, errors = await fetch_others(first, rows, NODE_TIMEOUT_S)
+    others, errors = await fetch_others(rows, NODE_TIMEOUT_S)
     voters = {voter for group in first.groups for voter in group.voters}
     answered_s |= {each.node: trio.current_time() for each in (first, *others)}
     for node, error in sorted(errors.items()):

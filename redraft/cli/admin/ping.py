@@ -13,7 +13,7 @@ import trio
 from redraft.base.address import Address
 from redraft.base.checks import Check, Verdict
 from redraft.base.errors import RedraftError
-from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, send_command
+from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, UnsupportedError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.own_node import own_node
 from redraft.cli.client.status_report import fetch_report
@@ -34,10 +34,6 @@ class PermanentCheckError(RedraftError):
     """A health check failed permanently, so waiting would not help."""
 
     exit_code = 3
-
-
-class UnknownCheckError(NoAnswerError):
-    """The server does not support the requested health check."""
 
 
 @click.command()
@@ -87,7 +83,7 @@ async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: fl
             return _conclusion(answer, address, check)
         except NoAnswerError as error:
             is_refused = isinstance(error, AccessDeniedError) and NOT_CURRENT.rstrip(".") not in str(error)
-            if is_refused or isinstance(error, UnknownCheckError) or not trio.current_time() < deadline:
+            if is_refused or isinstance(error, UnsupportedError) or not trio.current_time() < deadline:
                 raise
         await trio.sleep(RETRY_S)
 
@@ -95,19 +91,19 @@ async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: fl
 async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:
     """Run a health check on the node or machine at an address.  Raises NoAnswerError."""
     via = _only_socket()
-    if check is Check.CLUSTER and via is None:  # Releases before 0.3 support only the cluster check.
+    if check is Check.CLUSTER and via is None:  # Unlike /readyz, this passes at a sick or retired node.
         report = await fetch_report(address, timeout_s)
         if not (report.nodes and report.nodes[0].machine):
             is_loading = any(row.loading for row in report.nodes)
             reason = "a leader is applying its log" if is_loading else "it knows no leader for some groups"
             return Answer("" if report.ready else reason, node=report.node)
     reply = await send_command(address, timeout_s, "REDRAFT", "STATUS", "CHECK", check, via=via)
-    return _decode(reply, address, f"--check {check}, which needs redraft 0.3")
+    return _decode(reply, address)
 
 
 async def _reserve_stop(address: Address, timeout_s: float) -> Answer:
     reply = await send_command(address, timeout_s, "REDRAFT", "STOPPING", "RESERVE", via=_only_socket())
-    return _decode(reply, address, "--reserve, which needs redraft 0.9")
+    return _decode(reply, address)
 
 
 def _only_socket() -> Path | None:
@@ -116,13 +112,11 @@ def _only_socket() -> Path | None:
     return own.unixsocket if own is not None and not (own.plain_ports or own.tls_port) else None
 
 
-def _decode(reply: object, address: Address, feature: str) -> Answer:
+def _decode(reply: object, address: Address) -> Answer:
     try:
         return msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=Answer)
     except msgspec.MsgspecError:
-        raise UnknownCheckError(
-            f"The server at {address.client} does not support {feature} or later."
-        ) from None
+        raise UnsupportedError(f"The server at {address.client} is not a redraft node.") from None
 
 
 def _conclusion(answer: Answer, address: Address, check: Check) -> str:

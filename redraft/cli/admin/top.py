@@ -88,10 +88,7 @@ class OverviewSource:
             return view
 
     def _ask(self) -> Overview:
-        other = TransferError(
-            f"The server at {self._client.endpoint.address.client} is not a redraft node, or runs a release "
-            "without this view: try `redraft status`."
-        )
+        other = TransferError(f"The server at {self._client.endpoint.address.client} is not a redraft node.")
         try:
             return msgspec.json.decode(self._client.call("REDRAFT", "OVERVIEW"), type=Overview)
         except RefusedError as error:

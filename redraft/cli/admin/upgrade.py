@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import closing
 from typing import Final
 
@@ -15,7 +14,7 @@ from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.program import runnable
 from redraft.cli.client.status_report import client_address, fetch_merged_report, read_report
 from redraft.cli.client.topology_change import ChangeRefusedError
-from redraft.tools.client import Client, OtherClusterError, UnavailableError
+from redraft.tools.client import Client, OtherClusterError, UnavailableError, release_numbers
 from redraft.tools.status import NodeRow, Report
 
 ATTEMPTS_PER_NODE: Final = 8
@@ -56,7 +55,7 @@ def _order(action: str, address: Address, release: str, timeout_s: float) -> boo
         except (UnavailableError, OtherClusterError):
             return False
         row = newest_node(report)
-        if not row.release or row.id != report.node or _numbers(row.release) < _numbers(release):
+        if row.id != report.node or release_numbers(row.release) < release_numbers(release):
             return False
         [reply] = client.pipeline([("REDRAFT", "UPGRADE", action)])
         if str(reply).startswith("ERR "):
@@ -65,10 +64,6 @@ def _order(action: str, address: Address, release: str, timeout_s: float) -> boo
     return True
 
 
-def _numbers(release: str) -> list[int]:
-    return list(map(int, re.findall(r"\d+", release)))
-
-
 def newest_node(report: Report) -> NodeRow:
-    """Return a node of the newest release, if possible the reporting one.  Older ones know of no upgrade."""
-    return max(report.nodes, key=lambda row: (_numbers(row.release), row.id == report.node))
+    """Return a node of the newest release, if possible the reporting one."""
+    return max(report.nodes, key=lambda row: (release_numbers(row.release), row.id == report.node))

@@ -28,7 +28,7 @@ from redraft.cli.client.own_node import own_node
 from redraft.cli.client.tls_options import given_context, given_server_name
 from redraft.commands.errors import NOT_CURRENT
 from redraft.node.transport.certificates import explain
-from redraft.tools.client import Client, Endpoint, OneCluster, OtherClusterError, no_answer
+from redraft.tools.client import Client, Endpoint, OldReleaseError, OneCluster, OtherClusterError, no_answer
 
 REPLY_BYTES_MAX: Final = 16 * MIB
 TIMEOUT_SECONDS_MAX: Final = 1_000_000
@@ -40,6 +40,10 @@ class NoAnswerError(RedraftError):
 
 class NotRunningError(NoAnswerError):
     """The connection to a node could not be established."""
+
+
+class UnsupportedError(NoAnswerError):
+    """The server can't do what the command asks, so waiting would not help."""
 
 
 class AccessDeniedError(NoAnswerError):
@@ -101,6 +105,8 @@ async def send_command(
     except OtherClusterError as error:
         _warn_once(address, error)
         raise NoAnswerError(str(error)) from None
+    except OldReleaseError as error:
+        raise UnsupportedError(str(error)) from None
     except trio.TooSlowError:
         raise NoAnswerError(f"The {endpoint} did not answer within {timeout_s:g} s.") from None
     if isinstance(reply, Exception) and str(reply).startswith(("NOAUTH", "NOPERM", "DENIED", NOT_CURRENT)):

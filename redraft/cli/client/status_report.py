@@ -12,7 +12,6 @@ from redraft.base.address import Address
 from redraft.cli.client.credentials import Credentials, share_local_login
 from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, fetch
 from redraft.cli.client.tls_options import uses_tls
-from redraft.commands.gates import OWN_STATUS
 from redraft.tools.status import NodeRow, Report
 
 OTHERS_TIMEOUT_S: Final = 1.0
@@ -50,20 +49,18 @@ def read_report(reply: bytes, address: Address) -> Report:
 
 
 async def fetch_others(
-    report: Report, rows: Iterable[NodeRow], timeout_s: float
+    rows: Iterable[NodeRow], timeout_s: float
 ) -> tuple[list[Report], dict[int, NoAnswerError]]:
     """Ask the given nodes about their own replicas.  Return the reports, and any errors by node ID."""
     reports: list[Report] = []
     errors: dict[int, NoAnswerError] = {}
-    words = ("REDRAFT", "STATUS", "OWN") if report.semantics >= OWN_STATUS else ("REDRAFT", "STATUS")
     limiter = trio.CapacityLimiter(CONCURRENT_QUERIES_MAX)
 
     async def fetch_one(row: NodeRow) -> None:
         async with limiter:
             try:
-                reports.append(
-                    read_report(await fetch(client_address(row), timeout_s, *words), client_address(row))
-                )
+                reply = await fetch(address := client_address(row), timeout_s, "REDRAFT", "STATUS", "OWN")
+                reports.append(read_report(reply, address))
             except NoAnswerError as error:
                 errors[row.id] = error
 
@@ -81,7 +78,7 @@ async def fetch_merged_report(address: Address, timeout_s: float) -> Report:
 async def merge_with_others(report: Report) -> Report:
     """Merge a node's report with those of the other nodes that answer."""
     rows = [row for row in report.nodes if row.alive and row.id != report.node]
-    others, errors = await fetch_others(report, rows, OTHERS_TIMEOUT_S)
+    others, errors = await fetch_others(rows, OTHERS_TIMEOUT_S)
     for row in rows:  # Groups whose leader didn't respond are shown as the first node sees them.
         row.refuses_login = isinstance(errors.get(row.id), AccessDeniedError)
     return merge_reports(report, others)
@@ -92,9 +89,8 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
 
     Each group is taken from its leader's report, and each migration from that of the source group's leader.
     The transfers, the long-running operations, the refusals and the reads of all nodes are included.
-    Upgraded nodes supply what a first node of an older release doesn't report.
+    Upgraded nodes report the upgrade, of which a first node of the previous release doesn't know.
     """
-    releases = {report.node: report.version for report in others}
     groups = {group.id: group for group in first.groups}
     migrations = {migration.id: migration for migration in first.migrations}
     for report in others:
@@ -109,10 +105,6 @@ def merge_reports(first: Report, others: list[Report]) -> Report:
         groups[group.id] = msgspec.structs.replace(groups[group.id], snapshot_sending=sending)
     return msgspec.structs.replace(
         first,
-        nodes=[
-            msgspec.structs.replace(row, release=row.release or releases.get(row.id, ""))
-            for row in first.nodes
-        ],
         upgrade=first.upgrade or max((each.upgrade for each in others), default=""),
         groups=[groups[number] for number in sorted(groups)],
         migrations=list(migrations.values()),

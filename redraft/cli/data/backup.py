@@ -106,14 +106,10 @@ class _WithDefault(click.Group):
         elif args and self._is_short_form(ctx, args):
             for word in _arguments_of_save(args)[:1]:
                 check_not_a_question(word, ctx)
-            if args[0] == "list":
-                click.echo("Saving a backup to ./list. To list backups, name their directory.", err=True)
             args = ["save", *args]
         return super().parse_args(ctx, args)
 
     def _is_short_form(self, ctx: click.Context, args: list[str]) -> bool:
-        if args[0] == "list" and os.path.isdir("list"):  # Release 0.4 had no such command.
-            return _arguments_of_save(args) == ["list"] and not {*args} & {*ctx.help_option_names}
         return args[0] not in (*self.commands, *ctx.help_option_names) and not _has_command(args)
 
 
@@ -351,7 +347,7 @@ def _cluster_id(endpoint: Endpoint) -> str:
 def _record(endpoint: Endpoint, unix_ms: int) -> None:
     """Record the time of a verified backup in the cluster, for its metrics.
 
-    A failure is only printed, because older clusters and restricted users lack the command.
+    A failure is only printed, because restricted users lack the command.
     """
     try:
         with closing(Client(endpoint)) as client:

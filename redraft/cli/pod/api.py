@@ -153,7 +153,7 @@ class Api:
         """Return whether the deletion of the namespace is known to have begun."""
         try:
             found = await self._get(self._namespace, _Object)
-        except ApiError:  # Charts before 0.8 don't allow this request.
+        except ApiError:
             return False
         return found is not None and found.metadata.deletion_timestamp is not None
 

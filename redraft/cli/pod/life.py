@@ -234,7 +234,7 @@ class Pod:
 
     async def _suggest_ips(self) -> None:
         """Tell the server where the members' pods are now (rule 3)."""
-        with suppress(ApiError, NoAnswerError):  # Charts before 0.9 don't allow the request.
+        with suppress(ApiError, NoAnswerError):  # The addresses are only hints.
             members = await self._read_members() or {}
             ips = await self._api.pod_ips() if members else {}
             if found := {row.id: ip for ordinal, ip in ips.items() for row in members.get(ordinal, ())}:

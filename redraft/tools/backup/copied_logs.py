@@ -56,7 +56,7 @@ class DirectoryLogs:
             files[path.name] = sha256_of(path)
         fsync_path(self._directory)
         fsync_path(self._directory.absolute().parent)
-        return files, FORMAT if self._state.salt else 1
+        return files, FORMAT
 
 
 class BucketLogs:

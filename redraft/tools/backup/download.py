@@ -24,7 +24,6 @@ from msgspec import UNSET
 from redraft.base.limits import KIB
 from redraft.base.units import format_size
 from redraft.commands.arguments import INT64_MAX
-from redraft.commands.gates import FILE_BACKUPS
 from redraft.node.snapshots.backup_copy import UNFIT
 from redraft.node.snapshots.snapshot_sources import NO_ROOM
 from redraft.raft.history import Position
@@ -39,7 +38,7 @@ from redraft.tools.backup.copied_logs import BucketLogs, DirectoryLogs
 from redraft.tools.backup.file_pool import REUSE_MS, FilePool, is_whole
 from redraft.tools.backup.files_copy import FilesCopy, Target
 from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
-from redraft.tools.backup.group_file import GroupWriter, PlainWriter
+from redraft.tools.backup.group_file import GroupWriter
 from redraft.tools.backup.manifest import FILES_FORMAT, UNFINISHED, BackupError, Manifest, write_json
 from redraft.tools.backup.snapshot_copy import SnapshotCopy
 from redraft.tools.backup.sources import Sources
@@ -128,8 +127,6 @@ def take_backup(
     with closing(Sources(endpoint, connect)) as sources:
         if since is not None:
             check_parent(since, sources.cluster_id, keys)
-        if as_files and sources.semantics < FILE_BACKUPS:
-            raise BackupError("A backup of files needs release 0.8 on all nodes: finish the upgrade first.")
         pool = FilePool.beside(directory, sources.cluster_id) if as_files else None
         with locked(directory):
             download = _Download(
@@ -175,10 +172,7 @@ def check_parent(since: Chain, cluster_id: str, keys: Keys) -> None:
     if since.manifest.stores:
         raise BackupError(f"{since.directory} is a backup of files, which --files reuses without --since.")
     if not since.manifest.salt:
-        raise BackupError(
-            f"{since.directory} has the format of release 0.2 and can't be a parent. Complete the upgrade "
-            "to 0.3, and then take a full backup."
-        )
+        raise BackupError(f"{since.directory} has the format of release 0.2: take a full backup first.")
 
 
 class _Download:
@@ -272,15 +266,7 @@ class _Download:
         files, version = self._logs.finish(sorted(self._indexes))
         parent = parent_of(self._directory, self._since) if self._since else UNSET
         manifest = Manifest(
-            version,
-            self._state.cluster_id,
-            unix_ms,
-            topology,
-            indexes,
-            files,
-            "",
-            self._state.salt or UNSET,
-            parent,
+            version, self._state.cluster_id, unix_ms, topology, indexes, files, "", self._state.salt, parent
         )
         if self._pool is not None:
             manifest = self._with_stores(manifest, self._pool)
@@ -354,13 +340,9 @@ class _Download:
         if self._target is not None and group != TOPOLOGY_GROUP:
             self._state.nodes[group] = node
             return FilesCopy(self._sources, self.name, group, node, self._target)
-        path, salt = new_file(self._directory, f"group-{group}.snapshot"), self._state.salt
+        path = new_file(self._directory, f"group-{group}.snapshot")
         size = SIZE_MARGIN * self._sources.bytes_of(group, node) if isinstance(path, ObjectPath) else 0
-        writer = (
-            GroupWriter(path, group, salt, self._since, self._keys, bytes_max=size)
-            if salt
-            else PlainWriter(path, group, self._keys, size)
-        )
+        writer = GroupWriter(path, group, self._state.salt, self._since, self._keys, bytes_max=size)
         return SnapshotCopy(self._sources, self.name, group, node, writer, reads_ahead=self._spreads)
 
     @contextmanager
@@ -465,13 +447,11 @@ class _Download:
             self._sources.node_of(group),
             self._state.snapshots[group],
         )
-        if not anchor and (self._sources.has_timelines or snapshot.timeline):
-            anchor = self._position(group).index, snapshot.timeline
+        anchor = anchor or (self._position(group).index, snapshot.timeline)
         with self._restarting_if_gone(group):
-            reply = self._sources.call(
+            index, body, timeline = self._sources.call(
                 node, "BACKUP-LOG", self.name, group, after, last, *anchor, group=group
             )
-        index, body, timeline = reply[0], reply[1], reply[2] if anchor else 0
         self._sources.holders[group] = node
         if index == after:
             return 0

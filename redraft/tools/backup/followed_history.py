@@ -48,18 +48,16 @@ class FollowedHistory:
         """Ask where the logs end.  Raises DivergedError unless `positions` and the previous ends lead there.
 
         `call` sends the command, followed by the words that it is given.  The reply's item `ends_at` is
-        returned as a map from groups to indexes.  Without timelines, only a shortened log is noticed.
+        returned as a map from groups to indexes.
         """
         known = dict.fromkeys([*positions.items(), *self._ends.items()])
-        has_timelines = self._sources.has_timelines or any(each.timeline for _, each in known)
         numbers = [number for group, each in known for number in (group, each.index, each.timeline)]
         with noticing_divergence():
-            reply = call("FROM", *numbers) if has_timelines else call()
+            reply = call("FROM", *numbers)
         indexes = {row[0]: row[1] for row in reply[ends_at]}
         if any(group in indexes and indexes[group] < each.index for group, each in known):
             raise DivergedError
-        if has_timelines:
-            self._ends |= {group: Position(index, timeline) for group, index, timeline in reply[ends_at]}
+        self._ends |= {group: Position(index, timeline) for group, index, timeline in reply[ends_at]}
         reply[ends_at] = indexes
         return reply
 

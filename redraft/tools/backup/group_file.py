@@ -79,17 +79,6 @@ class Earlier(Protocol):
         """Return a group's uncompressed non-key state in the parent backup, or b"" if the group is absent."""
 
 
-class PlainWriter(FrameFile):
-    """Writes a snapshot in backup format 1, which release 0.2 can restore: its raw bytes in frames."""
-
-    keys = _offset = 0
-
-    def take(self, data: bytes, items: Iterable[Item]) -> None:
-        self.keys += sum(len(item.keys) for item in items if isinstance(item, Chunk) and not item.id)
-        self.append(Frame(Kind.SNAPSHOT, data, self._group, self._offset, self._offset + len(data)))
-        self._offset += len(data)
-
-
 class GroupWriter(FrameFile):
     """Writes a snapshot as it arrives, omitting what the parent backup contains.  Methods raise OSError."""
 
@@ -115,8 +104,8 @@ class GroupWriter(FrameFile):
         self._unseen = FingerprintSet()
         """The parent backup's fingerprints for the current slot that the new snapshot has not matched yet."""
 
-    def take(self, _data: bytes, items: Iterable[Item]) -> None:
-        """Add the next decoded snapshot items.  Only the writer for format 1 needs the raw bytes."""
+    def take(self, items: Iterable[Item]) -> None:
+        """Add the next decoded snapshot items."""
         for item in items:
             if not isinstance(item, Chunk | Footer):
                 self._state.append(item)

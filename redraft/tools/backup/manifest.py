@@ -40,12 +40,9 @@ from redraft.storage.archive.shared_files import FileName, SharedFile
 
 FORMAT: Final = 2
 BUCKET_FORMAT: Final = 3
-"""The format version of encrypted backups and backups in a bucket.
-
-Release 0.3 rejects it, so other backups keep the older format.
-"""
+"""The format version of encrypted backups and backups in a bucket."""
 FILES_FORMAT: Final = 4
-"""The newest format version, that of backups of files.  Releases before 0.8 reject it."""
+"""The newest format version, that of backups of files."""
 HASHED_FILES_MAX: Final = 4
 """The number of local files whose checksums are computed at the same time, each on a core."""
 MANIFEST: Final = "manifest.json"

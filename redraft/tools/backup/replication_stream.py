@@ -12,7 +12,6 @@ import math
 import shutil
 import threading
 import time
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
@@ -21,15 +20,14 @@ from typing import Any, Final, TypeVar
 
 from redraft.base.limits import PUBLISHED_BYTES_MAX
 from redraft.base.resp import encode_request
-from redraft.commands.gates import TIMELINES
 from redraft.commands.semantics import NEWEST
 from redraft.node.snapshots.backup_pins import PIN_MS
-from redraft.raft.entry import Entry, EntryKind
+from redraft.raft.entry import Entry
 from redraft.raft.history import Position
 from redraft.storage.archive.frames import entries_of
 from redraft.tools.backup.download import pinned_backup
 from redraft.tools.backup.export import exported_records
-from redraft.tools.backup.followed_history import DivergedError, FollowedHistory, noticing_divergence
+from redraft.tools.backup.followed_history import FollowedHistory, noticing_divergence
 from redraft.tools.backup.group_replay import GroupReplay
 from redraft.tools.backup.manifest import read_manifest
 from redraft.tools.backup.merged_logs import WORD_BYTES, MergedLogs, SavedMerge, StreamError
@@ -43,8 +41,6 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 ROUND_S: Final = 0.025
 """The interval at which the replication stream polls the groups for new entries."""
-OLD_NODE_S: Final = 10.0
-"""How long a node that has rejected a newer option is assumed not to have been upgraded."""
 PING_S: Final = 10.0
 """The interval between PINGs on an idle stream.  A replica disconnects after `repl-timeout` of silence."""
 LAG_S_MAX: Final = 5.0
@@ -131,12 +127,7 @@ class LogReader:
         self.received = dict(indexes)
         """Maps each group to the index of the last entry that has arrived."""
         self._kept_after: Mapping[int, int] = {}
-        self._rejected_until: dict[str | int, float] = {}
         self._history = FollowedHistory(sources)
-        self.checksums: dict[int, tuple[int, int]] = {}
-        """The index and CRC of each group's latest batch of writes, if the source has no timelines."""
-        self._to_reread: set[int] = set()
-        """The groups whose checksum must be checked before the next read, because a connection was lost."""
         self._ahead: dict[int, list[Entry]] = {}
         """Maps each group to its prefetched log entries."""
         self._connections_lock = threading.Lock()
@@ -164,18 +155,11 @@ class LogReader:
             self._kept_after = indexes
             self._renew_kept()
 
-    def expect(self, checksums: Mapping[int, tuple[int, int]]) -> None:
-        """Require the logs to match the `checksums` of an earlier reader."""
-        self.checksums, self._to_reread = dict(checksums), set(checksums)
-
     def _renew_kept(self) -> None:
         self._call_each({group: (self.name + _KEPT, group, at, at) for group, at in self._kept_after.items()})
 
     def _call_each(self, arguments: dict[int, Command]) -> dict[int, Any]:
-        replies = self._sources.call_each({group: ("BACKUP-LOG", *each) for group, each in arguments.items()})
-        if len(replies) < len(arguments):
-            self._to_reread.update(self.checksums)
-        return replies
+        return self._sources.call_each({group: ("BACKUP-LOG", *each) for group, each in arguments.items()})
 
     def _read_each(self, lasts: dict[int, int]) -> None:
         after, anchor = self.received, self._history.anchor
@@ -188,19 +172,13 @@ class LogReader:
 
     def _note_arrival(self, group: int, entries: list[Entry]) -> list[Entry]:
         self.received[group] = entries[-1].index
-        if self._sources.semantics >= TIMELINES:
-            self.checksums.pop(group, None)
-        elif batch := next((each for each in reversed(entries) if each.kind == EntryKind.BATCHES), None):
-            self.checksums[group] = max(
-                self.checksums.get(group, (0, 0)), (batch.index, zlib.crc32(batch.data))
-            )
         return entries
 
     def read_ahead(self, known: dict[int, int]) -> None:
         """Prefetch the next entries of all groups in one round trip.  `entries` retries any failed reads."""
         behind = {group for group, after in self.received.items() if after < known.get(group, 0)}
         with self._connections_lock:
-            self._read_each({group: known[group] for group in behind - self._ahead.keys() - self._to_reread})
+            self._read_each({group: known[group] for group in behind - self._ahead.keys()})
 
     def indexes(self, positions: Mapping[int, Position], *, stamps: bool) -> dict[int, int]:
         """Return, for each group, a log index that covers all acknowledged writes.
@@ -208,7 +186,8 @@ class LogReader:
         With `stamps`, each group first logs an entry with its current time.  Like `cut` and `news`, this
         raises DivergedError unless `positions` lie in the cluster's history.
         """
-        call = self._stamp if stamps else partial(self._call, "BACKUP-NEWS")
+        # The cluster postpones its switch to a new release for a reader that doesn't know the new version.
+        call = partial(self._call, "BACKUP-NEWS", *(("STAMP", "KNOWS", NEWEST) if stamps else ()))
         return dict(self._retry(lambda: self._history.ask(call, positions))[0])
 
     def cut(self, positions: Mapping[int, Position]) -> dict[int, int]:
@@ -222,21 +201,6 @@ class LogReader:
             lambda: self._history.ask(partial(self._sources.first.call, "REDRAFT", "BACKUP-NEWS"), positions)
         )
         return indexes, messages
-
-    def _stamp(self, *words: str | int) -> Any:
-        """Use the newest form that the node knows, or the cluster would postpone its upgrade for us.
-
-        Nodes of release 0.6 recognize a current replicator by KNOWS, and those of 0.5 by FROM.
-        """
-        for form in (("KNOWS", NEWEST, *words), words or ("FROM",)):
-            if time.monotonic() >= self._rejected_until.get(form[0], 0.0):
-                try:
-                    return self._call("BACKUP-NEWS", "STAMP", *form)
-                except RefusedError as error:
-                    if not error.reply.startswith("ERR syntax"):
-                        raise
-                    self._rejected_until[form[0]] = time.monotonic() + OLD_NODE_S
-        return self._call("BACKUP-NEWS", "STAMP", *words)
 
     def _call(self, *words: str | int) -> Any:
         return self._sources.call(self._sources.node_of(TOPOLOGY_GROUP), *words)
@@ -260,24 +224,7 @@ class LogReader:
     def _read_entries(self, group: int, after: int, last: int) -> list[Entry]:
         if group not in self._sources.groups and group not in self._sources.refresh():
             raise StreamError(f"Group {group} was merged away before its log was read.")
-        if group in self._to_reread:
-            self._reread(group, last)
-            self._to_reread.remove(group)
         return self._note_arrival(group, self._fetch(group, after, last))
-
-    def _reread(self, group: int, last: int) -> None:
-        """Raise DivergedError if a group's latest batch has changed.  Its clock and seed make it unique."""
-        index, checksum = self.checksums.get(group, (0, 0))
-        if index > last:
-            raise DivergedError
-        try:
-            entries = self._fetch(group, index - 1, index) if index else []
-        except RefusedError as error:
-            if error.reply.startswith("GONE"):
-                return
-            raise
-        if any(each.kind != EntryKind.AMENDED and zlib.crc32(each.data) != checksum for each in entries):
-            raise DivergedError
 
     def _fetch(self, group: int, after: int, last: int) -> list[Entry]:
         node, deadline = self._sources.node_of(group), time.monotonic() + LAG_S_MAX
@@ -301,7 +248,6 @@ class LogReader:
                     if self._failure is not None:
                         raise self._failure
                     if has_failed:
-                        self._to_reread.update(self.checksums)
                         self._sources.refresh()
                     return attempt()
             except UnavailableError as error:

@@ -76,9 +76,9 @@ def restore(
             count = rehearsal.run(state.loadable(), meter.update)
         check_permissions(client, rehearsal.examples.values())
         if indexes := state.indexes():
-            _call(client, "FT._LIST")  # A cluster without search fails here, before anything is deleted.
+            _call(client, "FT._LIST")  # A user who may not search fails here, before anything is deleted.
         if (change_rules := state.change_rules()).rules:
-            _call(client, "CHANGES", "LIST")  # So does one without change streams.
+            _call(client, "CHANGES", "LIST")  # So does one who may not use change streams.
         if flushes:
             drop_rules(client, kept={})
             _call(client, "FLUSHALL")

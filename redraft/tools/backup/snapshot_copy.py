@@ -10,7 +10,7 @@ from typing import Any
 
 from redraft.raft.history import History
 from redraft.storage.snapshot.format import Decoder, SnapshotCorruptionError
-from redraft.tools.backup.group_file import GroupWriter, PlainWriter
+from redraft.tools.backup.group_file import GroupWriter
 from redraft.tools.backup.sources import Sources
 
 
@@ -23,7 +23,7 @@ class SnapshotCopy:
         name: str,
         group: int,
         node: int,
-        writer: GroupWriter | PlainWriter,
+        writer: GroupWriter,
         *,
         reads_ahead: bool,
     ) -> None:
@@ -80,7 +80,7 @@ class SnapshotCopy:
         self.timeline = next(
             (each.end.timeline for each in items if isinstance(each, History)), self.timeline
         )
-        self.writer.take(reply, items)
+        self.writer.take(items)
         if self.is_complete:
             self._reply()  # The final, empty read lets the node close the snapshot.
         return len(reply)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from redraft.commands.gates import TIMELINES
+from redraft.commands.semantics import FLOOR, FLOOR_RELEASE
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.client import (
     Client,
@@ -55,6 +55,12 @@ class Sources:
         self._connect = connect
         client = connect(self._endpoint)
         self._status = _status_of(client)
+        if self._status.semantics < FLOOR:  # Its logs may lack timelines, so a fork would go unnoticed.
+            client.close()
+            raise UnavailableError(
+                f"The cluster of the {endpoint} has not switched to release {FLOOR_RELEASE} yet. Wait for "
+                f"that, or run this command with {FLOOR_RELEASE}."
+            )
         self._endpoint = replace(self._endpoint, cluster=None)  # `_reaches` checks the later connections.
         self._first_login = client.endpoint.login
         self.cluster_id, self.semantics = cluster_id or self._status.cluster_id, self._status.semantics
@@ -116,11 +122,6 @@ class Sources:
         self.semantics = self._status.semantics
         self._learn(self._status)
         return self.groups
-
-    @property
-    def has_timelines(self) -> bool:
-        """Whether the cluster could check positions at the last `refresh`."""
-        return self.semantics >= TIMELINES
 
     @property
     def groups(self) -> list[int]:

@@ -15,11 +15,10 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
-from redraft.commands.gates import SALTED_BACKUPS
 from redraft.storage.archive.encryption import Keys, show_encryption
 from redraft.storage.archive.frames import intact_frames, open_to_append
 from redraft.storage.archive.locations import (
@@ -72,13 +71,12 @@ class Unfinished(msgspec.Struct):
     cluster_id: str
     name: str
     """The random ID by which nodes identify this backup."""
-    salt: bytes
-    """The salt of the backup's key fingerprints.  Empty for format 1."""
+    salt: Annotated[bytes, msgspec.Meta(min_length=1)]
+    """The salt of the backup's key fingerprints.  A partial backup in format 1 has none, and is refused."""
     parent: str | None
     """The checksum of the parent backup's manifest.
 
-    A full backup has "", or None if it is encrypted.  Release 0.3 rejects None, and would otherwise resume
-    the backup without encryption.  A backup of files has OF_FILES, which no earlier release resumes.
+    A full backup has "", or None if it is encrypted.  A backup of files has OF_FILES.
     """
     snapshots: dict[int, CopiedGroup] = {}
     recipients: tuple[str, ...] = ()
@@ -120,9 +118,7 @@ def begin_or_resume(
     if not path.exists():
         if {each.name for each in directory.iterdir()} - {"lost+found", KEEP, "unfinished.new"}:
             raise BackupError(f"{directory} is not empty: choose a new directory.")
-        # Use format 1, which has no salt, while the cluster can still roll back to release 0.2.
-        salt = secrets.token_bytes(16) if sources.semantics >= SALTED_BACKUPS else b""
-        salt = (since.manifest.salt if since else None) or salt
+        salt = (since.manifest.salt if since else None) or secrets.token_bytes(16)
         write_json(path, Unfinished(cluster_id, secrets.token_hex(16), salt, parent, recipients=keys.labels))
     try:
         unfinished = msgspec.json.decode(path.read_bytes(), type=Unfinished)

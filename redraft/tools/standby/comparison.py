@@ -95,7 +95,7 @@ def _ask_for_cuts(standby: Endpoint, wanted: _Copy, found: _Copy) -> Cuts | None
         tell(client, "ATTACH", owner := role_of(client).owner)
         client.endpoint = replace(standby, greeting=("REDRAFT", "STANDBY", "ATTACH", owner))
         key = StandbyKey(client)
-        # Only a replicator of release 0.5 or later names its working copy, and understands the request.
+        # Only a replicator that has a working copy can answer.
         while (position := key.read()).copy and time.monotonic() < deadline:
             if (cuts := position.cuts) and wanted.precedes(cuts.source) and found.precedes(cuts.standby):
                 return cuts

@@ -13,6 +13,7 @@ from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.restore import set_users
 from redraft.tools.backup.state import BackupState
 from redraft.tools.client import Client, RefusedError
+from redraft.tools.standby.role import tell
 from redraft.tools.standby.staged_writes import Write
 from redraft.tools.standby.writer import Writer
 from redraft.tools.transfer.change_rules import add_rules, drop_rules
@@ -110,7 +111,7 @@ class Definitions(NamedTuple):
             client.call_in(0, [("FUNCTION", "RESTORE", dump_libraries(self.libraries or ()), "FLUSH")])
         was_flushed = self.script_flushes != old.script_flushes or bool(old.scripts - self.scripts)
         if was_flushed or (self.scripts, self.indexes) != (old.scripts, old.indexes):
-            shas, aliases = _shas_and_aliases(client, old)
+            shas, aliases = map(set, tell(client, "DEFINITIONS"))
             _write_scripts(client, self.scripts, shas, was_flushed=was_flushed)
             for alias in aliases - aliases_of(self.indexes or []).keys():
                 change_index(client, 0, [b"FT.ALIASDEL", alias], say)
@@ -128,15 +129,6 @@ class Definitions(NamedTuple):
 def aliases_of(indexes: list[Definition]) -> dict[bytes, bytes]:
     """Return the name of the index that each alias stands for."""
     return {alias: each.name for each in indexes for alias in each.aliases}
-
-
-def _shas_and_aliases(client: Client, written: Definitions) -> tuple[set[bytes], set[bytes]]:
-    """Return a standby's loaded scripts and aliases, or those last written if its node can't list them."""
-    [reply] = client.pipeline_in(0, [("REDRAFT", "STANDBY", "DEFINITIONS")])
-    if str(reply) == "ERR syntax error":
-        return set(map(sha1hex, written.scripts)), set(aliases_of(written.indexes or []))
-    shas, aliases = client.checked(reply)
-    return set(shas), set(aliases)
 
 
 def _write_scripts(client: Client, scripts: frozenset[bytes], shas: set[bytes], *, was_flushed: bool) -> None:

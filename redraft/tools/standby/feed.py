@@ -61,7 +61,6 @@ class Feed:
         """Advance a checkpoint to the standby's position, without writing."""
         writer, stream, position = self._writer, self._stream, self._writer.position
         self._logs.keep_after(self._state.indexes_by_group())
-        self._logs.expect(position.checksums)
         self._logs.indexes(position.ends, stamps=False)
         stream.begin_round(stream.news(stamps=True))
         if position.checked is not None:
@@ -117,13 +116,11 @@ class Feed:
         return replace(
             before,
             phase=Phase.FOLLOW,
-            history="",
             load=None,
             copy=self._logs.name,
             taken=taken or current,
             checked=before.checked if self._writer.suspects else checked,
             ends=self._state.positions(),
-            checksums=self._logs.checksums.copy(),
         )
 
     def _apply(self, units: Sequence[_Unit]) -> None:

@@ -34,7 +34,7 @@ import msgspec
 from redraft.base.errors import CorruptionError, RedraftError
 from redraft.tools.backup.download import InterruptedBackupError, pinned_backup
 from redraft.tools.backup.followed_history import DivergedError
-from redraft.tools.backup.manifest import MANIFEST, BackupError, read_manifest, show_time
+from redraft.tools.backup.manifest import BackupError, read_manifest, show_time
 from redraft.tools.backup.merged_logs import StreamError
 from redraft.tools.backup.replication_stream import RENEW_S, LogReader, UnitStream, release_pins, repeating
 from redraft.tools.backup.restore import check_is_empty
@@ -174,23 +174,13 @@ class _Replicator:
 
         Another directory's load may have a running replicator, which a mistyped command must not displace.
         """
-        backup = self._directory.backup
-        if role.loading and (self._directory.load.exists() or (backup / MANIFEST).exists()):
+        if role.loading and self._directory.load.exists():
             self._client.spares = self._writer.take_over(role, role.source)
-            position = self._writer.position
             try:
                 self._finish_load()
-                # Release 0.4 kept the backup instead of staging the writes.
-                if (
-                    position.history
-                    and (backup / MANIFEST).exists()
-                    and position.history == read_manifest(backup).checksum
-                ):
-                    with open_backup(backup, self._directory.keys) as state:
-                        self._mirror.equalize(state, position)
             except (StreamError, UnavailableError) as error:
                 self._say(str(error))
-        shutil.rmtree(backup, ignore_errors=True)
+        shutil.rmtree(self._directory.backup, ignore_errors=True)
 
     def _finish_load(self) -> None:
         if (load := self._writer.position.load) is None:
@@ -220,7 +210,7 @@ class _Replicator:
             if not writer.clock_ms or role.source != primary.cluster_id:
                 self._client.spares = writer.take_over(role, primary.cluster_id)
             if flush and confirmation == str(writer.instant_ms):
-                writer.note(copy="", indexes={}, ends={}, checksums={}, has_diverged=False)
+                writer.note(copy="", indexes={}, ends={}, has_diverged=False)
             return client.retry(partial(Sources, self._source, connect, primary.cluster_id))
 
     # ---- following ----
@@ -257,9 +247,9 @@ class _Replicator:
             try:
                 yield
             except DivergedError:
-                if not (ends := writer.position.ends):
+                if not writer.position.ends:
                     raise
-                writer.note(indexes={}, has_diverged=not any(each.timeline for each in ends.values()))
+                writer.note(indexes={})
         raise TransferError(
             "The source has another history than the standby: its disks may have been rolled back or cloned. "
             f"The standby keeps its data as of {show_time(writer.instant_ms)}, and may have the only copy of "

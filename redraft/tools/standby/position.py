@@ -1,4 +1,4 @@
-"""The position that a standby stores with each transaction.  Release 0.4 ignores the fields added here."""
+"""The position that a standby stores with each transaction."""
 
 from __future__ import annotations
 
@@ -45,10 +45,8 @@ class StandbyPosition(Position, frozen=True):
     """The value of `taken` up to which all commands are known to have succeeded, or else None."""
     ends: dict[int, timelines.Position] = {}
     """A position in each of the source's logs, at or after the last entry that the standby has applied."""
-    checksums: dict[int, tuple[int, int]] = {}
-    """The value of `LogReader.checksums`, for a source without timelines."""
     has_diverged: bool = False
-    """Whether a source without timelines has shown another history, of which it may keep no evidence."""
+    """Whether an earlier release has seen another history of a source that had no timelines to show it."""
     load: Load | None = None
     cuts: Cuts | None = None
     script_flushes: int | None = None

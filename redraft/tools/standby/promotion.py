@@ -23,7 +23,7 @@ from redraft.tools.backup.followed_history import DivergedError, noticing_diverg
 from redraft.tools.backup.manifest import BackupError, show_time
 from redraft.tools.backup.replication_stream import ROUND_S
 from redraft.tools.backup.unfinished import locked
-from redraft.tools.client import Client, Command, TransferError
+from redraft.tools.client import Client, TransferError
 from redraft.tools.standby.position import StandbyKey, StandbyPosition
 from redraft.tools.standby.role import Role, role_of, tell
 from redraft.tools.standby.staged_writes import is_intact
@@ -38,7 +38,7 @@ _FOLLOW_AGAIN: Final = "Check that `redraft standby follow` is running, and repe
 def switch(source: Client, standby: Client, say: Callable[[str], None]) -> str:
     """Perform or resume a planned switch to the standby, and return a message for the operator."""
     old, new = _roles(source, standby)
-    cut = old.last_indexes or {}
+    cut = old.last_indexes
     if old.owner != RETIRED:
         cut = _retire(source, standby, old, new, say)
     elif new.follows:
@@ -75,10 +75,7 @@ def _retire(
     tell(source, "BEGIN", FENCED, new.cluster_id, old.owner)
     if not (cut := _catches_up(source, standby, standby.endpoint.timeout_s)):
         raise TransferError(f"The standby has not received the last writes. {_FOLLOW_AGAIN}")
-    if old.last_indexes is None:
-        tell(source, "BEGIN", RETIRED, new.cluster_id, FENCED)
-    else:
-        tell(source, "RETIRE", new.cluster_id, *chain.from_iterable(cut.items()))
+    tell(source, "RETIRE", new.cluster_id, *chain.from_iterable(cut.items()))
     return cut
 
 
@@ -192,9 +189,8 @@ def _checked_indexes(source: Client, position: StandbyPosition) -> dict[int, int
     The standby's position was read before, so it cannot be beyond those entries.
     """
     numbers = [number for group, end in position.ends.items() for number in (group, end.index, end.timeline)]
-    words: Command = ["FROM", *numbers] if any(end.timeline for end in position.ends.values()) else []
     with noticing_divergence():
-        [(rows, _)] = source.call_in(0, [("REDRAFT", "BACKUP-NEWS", "STAMP", *words)])
+        [(rows, _)] = source.call_in(0, [("REDRAFT", "BACKUP-NEWS", "STAMP", "FROM", *numbers)])
     indexes = {group: index for group, index, *_ in rows}
     if position.has_diverged or any(position.indexes.get(group, 0) > indexes[group] for group in indexes):
         raise DivergedError

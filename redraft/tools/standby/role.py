@@ -1,12 +1,12 @@
 """The client side of REDRAFT STANDBY, and the checks before a cluster is made a standby.
 
     STATE                           Return a `Role` as JSON.
-    LIMITS                          Return the settings that are raised on a standby, as JSON.  New in 0.5.
-    DEFINITIONS                     Return the SHA1s of the loaded scripts, and the aliases.  New in 0.9.
+    LIMITS                          Return the settings that are raised on a standby, as JSON.
+    DEFINITIONS                     Return the SHA1s of the loaded scripts, and the aliases.
     BEGIN owner source [previous]   Make the cluster a standby with this owner, replacing `previous`.  Other
                                     clients' writes and blocked pops get -READONLY.
     RETIRE source [group index ...] BEGIN for the owner RETIRED after FENCED, which also stores where the last
-                                    writes are.  New in 0.6.  Reads then get -MASTERDOWN.
+                                    writes are.  Reads then get -MASTERDOWN.
     ATTACH owner                    Let this connection read and write, until a takeover or a promotion.
     LOADING owner                   Fail other clients' reads and backups with -LOADING, and close connections
                                     that have a read in flight.
@@ -54,8 +54,8 @@ class Role(msgspec.Struct, frozen=True):
     """The ID of the cluster that this cluster follows, or followed until it was promoted."""
     instant_ms: int
     loading: bool
-    last_indexes: dict[int, int] | None = None
-    """What RETIRE has stored, or None if the cluster lacks that subcommand."""
+    last_indexes: dict[int, int]
+    """What RETIRE has stored."""
 
     @property
     def follows(self) -> str:
@@ -70,15 +70,12 @@ def tell(client: Client, *words: Word) -> Any:
 
 def role_of(client: Client) -> Role:
     """Ask a cluster whether it is a primary or a standby."""
-    [reply] = client.pipeline_in(0, [("REDRAFT", "STANDBY", "STATE")])
-    return msgspec.json.decode(client.checked(reply, "REDRAFT STANDBY, which needs redraft 0.4"), type=Role)
+    return msgspec.json.decode(tell(client, "STATE"), type=Role)
 
 
 def limits_of(client: Client) -> dict[str, str]:
     """Return the values that replace some of a cluster's settings while it is a standby."""
-    [reply] = client.pipeline_in(0, [("REDRAFT", "STANDBY", "LIMITS")])
-    limits = {} if isinstance(reply, Exception) else msgspec.json.decode(reply)
-    return {name: str(value) for name, value in limits.items()}
+    return {name: str(value) for name, value in msgspec.json.decode(tell(client, "LIMITS")).items()}
 
 
 def check_is_source(owner: str) -> None:

@@ -15,7 +15,7 @@ from redraft.topology.change_rules import ChangeRule, RuleTable
 def drop_rules(client: Client, *, kept: Mapping[bytes, ChangeRule]) -> None:
     """Drop every rule, unless `kept` has one that records the same changes in the same stream."""
     [rows] = client.pipeline_in(0, [("CHANGES", "LIST")])
-    for row in rows if isinstance(rows, list) else ():  # Older releases and users lack the command.
+    for row in rows if isinstance(rows, list) else ():  # A restricted user lacks the command.
         found = dict(zip(row[::2], row[1::2], strict=True))
         rule = kept.get(prefix_of(found[b"stream-db"]) + found[b"stream"])
         recorded = found[b"db"], tuple(found[b"prefixes"]), found[b"values"]

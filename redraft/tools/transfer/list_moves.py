@@ -1,8 +1,8 @@
 """Rewrites LMOVE and RPOPLPUSH in a replication stream as a pop and a push.
 
 Job queues move elements constantly, and a transaction containing such a move can't be split by group.
-Release 0.2 even copies whole lists for it.  The stream doesn't name the moved element, so the import reads
-the ends of the lists and simulates the commands on them.  This is safe because the import is the only writer.
+The stream doesn't name the moved element, so the import reads the ends of the lists and simulates the
+commands on them.  This is safe because the import is the only writer.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from redraft.base.databases import has_prefix
 from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.base.long_reply import all_whole
 from redraft.commands.context import Context
-from redraft.commands.semantics import NEWEST, OLDEST
+from redraft.commands.semantics import NEWEST
 from redraft.replica.state.execute import execute_batch
 from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.hash_engine import HashEngine
@@ -93,7 +93,7 @@ class Capacity(NamedTuple):
         node_bytes = int(config["maxmemory"]) if config["engine"] == b"hash" else 0
         return capacity._replace(
             memory_bytes=node_bytes * len(status["nodes"]) // replicas or math.inf,
-            semantics=status.get("semantics", OLDEST),
+            semantics=status["semantics"],
         )
 
     def check_database(self, database: int) -> None:

@@ -39,8 +39,8 @@ class KeyspaceReads:
     Methods raise AbortError if a read exceeds the request budget, and CommandError for other error replies.
     """
 
-    def __init__(self, reads: GuessingReads, semantics: int) -> None:
-        self._reads, self._semantics = reads, semantics
+    def __init__(self, reads: GuessingReads) -> None:
+        self._reads = reads
         self._counts: dict[tuple[bytes, ...], int] = {}
         self._next_arguments: list[bytes] = []
         """The arguments of the SCAN that would continue the last one."""
@@ -93,7 +93,7 @@ class KeyspaceReads:
         # No cursor lies between keys with the same position.
         while ahead and _place_of(prefix + ahead[0]) == _place_of(prefix + names[-1]):
             names.append(ahead.popleft())
-        cursor = shown_cursor(*_place_of(prefix + ahead[0]), self._semantics) if ahead else self._end
+        cursor = shown_cursor(*_place_of(prefix + ahead[0])) if ahead else self._end
         self._next_arguments = [] if cursor == _FINISHED else [stored_cursor(cursor), *words[2:]]
         return cursor, names
 

@@ -524,7 +524,7 @@ class Workspace:
 
     @cached_property
     def _stored(self) -> KeyspaceReads:
-        return KeyspaceReads(self.reads, self._node.semantics)
+        return KeyspaceReads(self.reads)
 
     def _on_all_keys(self, name: bytes, words: list[bytes]) -> bytes:
         if self.reads.locked is not None:

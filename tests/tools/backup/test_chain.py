@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import json
 import random
 import shutil
 from contextlib import closing
 from functools import partial
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from redraft.base.errors import CorruptionError
 from redraft.cli.main import run
-from redraft.commands.semantics import NEWEST
 from redraft.storage.archive.frames import Kind, frames_of
 from redraft.storage.engine.interface import Chunk
 from redraft.tools.backup import fingerprints, group_file, unfinished
@@ -21,8 +21,10 @@ from redraft.tools.backup.group_file import GroupWriter, rows_of
 from redraft.tools.backup.manifest import (
     FORMAT,
     MANIFEST,
+    UNFINISHED,
     BackupError,
     Manifest,
+    read_manifest,
     sha256_of,
     snapshot_path,
     write_json,
@@ -109,15 +111,19 @@ def test_what_watch_needs_is_not_stored_again(site):
     assert site.restored()["{b}7"] == "changed"
 
 
-def test_release_0_2_can_restore_what_is_taken_before_the_switch(site, monkeypatch):
-    site.client().call("MSET", "a", 1, "b", 1)
-    monkeypatch.setattr(unfinished, "SALTED_BACKUPS", NEWEST + 1)
+def test_a_backup_in_format_1_is_no_parent(site):
     site.back_up()
-    fields = json.loads((site.backup_dir / MANIFEST).read_text())
-    assert (fields["format"], list(fields)[-1]) == (1, "checksum")
-    assert site.restored() == {"a": "1", "b": "1"}
+    manifest = replace(read_manifest(site.backup_dir), format=1, salt=UNSET)
+    write_json(site.backup_dir / MANIFEST, manifest.sealed())
     with pytest.raises(BackupError, match=r"format of release 0\.2"):
         site.back_up_changes("later")
+
+
+def test_a_partial_backup_in_format_1_is_not_resumed(site):
+    site.backup_dir.mkdir()
+    write_json(site.backup_dir / UNFINISHED, unfinished.Unfinished("any", "name", b"", ""))
+    with pytest.raises(BackupError, match="written by another release"):
+        site.back_up()
 
 
 def test_a_point_in_time_after_a_chain(site):
@@ -191,7 +197,7 @@ def write_backup(directory, groups, earlier):
     for group, chunks in groups.items():
         writer = GroupWriter(snapshot_path(directory, group), group, b"salt", earlier)
         with closing(writer):
-            writer.take(b"", chunks)
+            writer.take(chunks)
             assert writer.finish() == sha256_of(snapshot_path(directory, group))
     parent = {"parent": parent_of(directory, earlier)} if earlier else {}
     files = {path.name: sha256_of(path) for path in directory.iterdir()}

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.commands.semantics import RELEASE_0_5
 from redraft.tools.backup.followed_history import DivergedError
 from redraft.tools.client import TransferError
 from redraft.tools.standby import promotion
 from redraft.tools.standby.role import tell
 from redraft.tools.transfer.reporter import SILENT
-from tests.support.node.cluster_in_memory import Link
 
 
 def switch(source, standby):
@@ -30,13 +28,9 @@ def switch_until_retired(source, standby, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_rolled_back_standby_is_promoted_only_with_its_lost_writes(sites, monkeypatch, is_old):
-    if is_old:
-        monkeypatch.setattr(Link, "semantics", RELEASE_0_5)
-    pair = source, standby = sites.add(size=3 if is_old else 1, groups=1), sites.add(size=1, groups=1)
+def test_a_rolled_back_standby_is_promoted_only_with_its_lost_writes(sites, small_pair):
+    pair = source, standby = small_pair
     sites.follow(*pair)
-    assert (source.role.last_indexes is None) == is_old
     disks = standby.copy_disks()
     source.do("SET late 1")
     assert "no write was lost" in switch(*pair)

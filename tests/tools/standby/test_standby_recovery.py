@@ -10,11 +10,10 @@ import pytest
 
 from redraft.base.address import Address
 from redraft.base.limits import MIB
-from redraft.commands.semantics import RELEASE_0_4
 from redraft.server.execution import queued_commands
 from redraft.tools.backup.followed_history import DivergedError
 from redraft.tools.backup.manifest import BackupError
-from redraft.tools.client import Client, Endpoint, TransferError
+from redraft.tools.client import Endpoint, TransferError
 from redraft.tools.standby.comparison import compare
 from redraft.tools.standby.patient_client import renewed
 from redraft.tools.standby.promotion import promote_alone, switch
@@ -23,7 +22,6 @@ from redraft.tools.standby.staged_writes import delaying_sigterm
 from redraft.tools.standby.work_directory import work_directory
 from redraft.tools.transfer.reporter import SILENT
 from redraft.topology.role import RETIRED
-from tests.support.node.cluster_in_memory import Link
 
 
 def test_a_restart_sends_only_the_missing_writes(sites, pair):
@@ -103,13 +101,9 @@ def test_sigterm_waits_for_the_end_of_a_load():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("has_timelines", [True, False])
-def test_another_history_needs_consent(sites, monkeypatch, has_timelines, restarts):
+def test_another_history_needs_consent(sites, small_pair, restarts):
     """The new log is longer than the old one, so the indexes alone reveal nothing."""
-    if not has_timelines:
-        monkeypatch.setattr(Link, "semantics", RELEASE_0_4)
-    pair = source, standby = sites.add(size=1 if has_timelines else 3, groups=1), sites.add(size=1, groups=1)
-    assert (source.fronts[1].node.semantics > RELEASE_0_4) == has_timelines
+    pair = source, standby = small_pair
     sites.follow(*pair)
     disks = source.copy_disks()
     source.do("RPUSH a lost")
@@ -293,21 +287,3 @@ def test_a_first_copy_deletes_the_clusters_own_scripts_and_aliases(sites, small_
     sites.follow(*small_pair, flush=True)
     assert standby.tool.call("SCRIPT", "EXISTS", sha) == [0]
     assert "Unknown" in str(standby.tool.pipeline([("FT.INFO", "own")]))
-
-
-def test_a_standby_that_cannot_list_its_definitions_still_follows_deletions(sites, small_pair, monkeypatch):
-    """A node before release 0.9 replies to the question as it does to any unknown subcommand."""
-    source, standby = small_pair
-    pipeline_in = Client.pipeline_in
-
-    def renaming(client, database, commands):
-        renamed = [("REDRAFT", "STANDBY", "NEWER") if "DEFINITIONS" in each else each for each in commands]
-        return pipeline_in(client, database, renamed)
-
-    monkeypatch.setattr(Client, "pipeline_in", renaming)
-    sha = source.tool.call("SCRIPT", "LOAD", "return 1")
-    sites.follow(*small_pair)
-    assert standby.tool.call("SCRIPT", "EXISTS", sha) == [1]
-    source.do("SCRIPT FLUSH")
-    sites.check_equal(*small_pair)
-    assert standby.tool.call("SCRIPT", "EXISTS", sha) == [0]
