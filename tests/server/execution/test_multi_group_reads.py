@@ -17,7 +17,6 @@ from redraft.commands.errors import (
     SLOT_UNSERVED,
     TRANSACTION_REPLIES_TOO_LARGE,
 )
-from redraft.commands.semantics import OLDEST
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
 from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import Request
@@ -84,10 +83,13 @@ def _in_any_order(words: Sequence[str], reply: bytes) -> bytes | list[bytes]:
 @checks(transaction_rules.CROSS_GROUP_READ_IS_ATOMIC)
 @pytest.mark.parametrize("replicas", [True, False], ids=["all replicas here", "none here"])
 @pytest.mark.parametrize("seed", seeds(2, 5))
-def test_reads_are_of_one_instant(site: Site, keys: tuple[str, str], seed: int, replicas: bool) -> None:
+def test_reads_are_of_one_instant(
+    site: Site, keys: tuple[str, str], seed: int, replicas: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A writer increments one key, then the other: no read finds the second one ahead of the first."""
     rng = random.Random(seed)
-    site.node.semantics = OLDEST  # else the reader locks the keys at last
+    for limit in ("READ_TRIES", "WRITE_TRIES"):  # Otherwise the reader would lock the keys in the end.
+        monkeypatch.setattr(f"redraft.transactions.coordinator.{limit}", 1000)
     if not replicas:
         site.node.replicas.clear()
     first, second = keys
