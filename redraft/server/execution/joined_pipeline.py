@@ -124,6 +124,7 @@ class JoinedPipeline(LightTask):
         self._may_divide = connection.port.splits_commands and not is_taken_over
         self._held_bytes_max = REPLIES_BYTES_MAX if is_taken_over else 0
         """The replies that may wait for later steps.  A bundle's statistics see only the first delivery."""
+        self._may_use_workspace = not self._was_fenced
         self._kept_apart: set[int] = set()
         """The commands that may no longer share a batch."""
         self._scripts_max: int = SHARED_OUTCOME_OPERATIONS_MAX
@@ -189,7 +190,7 @@ class JoinedPipeline(LightTask):
 
     def _refuse_writes(self) -> None:
         """Fail the remaining writes, because the cluster has become a standby.  Scripts check that anyway."""
-        self._was_fenced = True
+        self._was_fenced, self._may_use_workspace = True, False
         for each in self._undelivered:
             if each.writes and each.reply is None:
                 each.reply = error(READ_ONLY)
@@ -243,7 +244,7 @@ class JoinedPipeline(LightTask):
         if self._may_divide:
             kinds = _DIVIDED_IN_ORDER if self._node.orders_pipelines else _DIVIDED
             divided = max(self._count_leading(steps, each) for each in kinds)
-        if not self._was_fenced:
+        if self._may_use_workspace:
             on_workspace = self._count_leading(steps, _JOBS_WITHOUT_ROOM if self._node.denial else _JOBS)
         first_two = {steps[0][0].group, steps[1][0].group}
         steps_min = 2 if first_two == {SCRIPTS} else WORKSPACE_STEPS_MIN

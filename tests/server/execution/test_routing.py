@@ -123,6 +123,9 @@ def test_split_write_says_not_executed_only_if_no_group_executed_its_part(
     client = site.client(site.front.primary_port)
     site.node.held = True
     client.send(request("FLUSHALL"))
+    site.node.release(1)  # The flush first reads the version of the search indexes.
+    site.cycle()
+    assert len(site.node.waiting) == 3
     for reply in (first, *[others] * (len(site.node.waiting) - 1)):
         if reply is None:
             site.node.release(1)
