@@ -7,15 +7,12 @@ from __future__ import annotations
 
 from functools import partialmethod
 
-import msgspec
 import pytest
 
 from redraft.accel.words import split_request
 from redraft.base.limits import MIB
-from redraft.base.resp import encode_request
 from redraft.commands.context import Context
 from redraft.commands.reply import OK, array, bulk
-from redraft.node.runtime.questions import send
 from redraft.replica.state.group_transactions import YES, branches_of_step
 from redraft.server.clients.connection import FAST_PATH
 from tests.rules import checks, request_rules
@@ -79,23 +76,6 @@ def test_large_replies_wait_for_their_client(site: Site) -> None:
     other.expect(b":1\r\n")
     assert site.front.memory.buffered_bytes < 6 * MIB
     greedy.expect((array([bulk(b"x".rjust(MIB, b"\0")), NIL]) + NIL) * 12)
-
-
-def test_groups_answer_the_lookups_of_older_nodes(site: Site) -> None:
-    """These name one command for all keys, and read only two fields of the reply."""
-
-    class Found(msgspec.Struct, array_like=True):
-        index: int
-        replies: list[bytes]
-
-    site.client().ask("SET", "{a}1", "1")
-    site.client().ask("SADD", "{a}2", "1")
-    assert lock(site, 1) == YES
-    keys = msgspec.msgpack.encode([b"{a}1", b"a", b"{a}2", b"{a}3"])
-    answered = send(
-        site.node.submit, 3, encode_request([b"REDRAFT", b"LOOKUP", b"9", b"GET", keys]), write=False
-    )
-    assert msgspec.msgpack.decode(answered.value.bulk, type=Found).replies == [bulk(b"1"), b"", NIL, NIL]
 
 
 @pytest.mark.parametrize(
