@@ -12,7 +12,7 @@ from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.machine import Process
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
 from redraft.storage.engine.interface import scan_name
 from redraft.topology.slot_migrations import BeginMigration, CancelMigration
@@ -82,6 +82,12 @@ def second_attempt(stage: Stage) -> None:
     stage.reconnect()
 
 
+def _start_over(begin: Callable[..., object], migration: SlotMigration, status: object) -> object:
+    """Act as if the target had refused an import of the last attempt."""
+    migration._starts_over = True
+    return begin(migration, status)
+
+
 @scenario(Shape(groups=2, front_ends=True))
 def deletion_between_attempts(stage: Stage) -> None:
     """A key is deleted after it was copied, and then the source's next leader has to start over."""
@@ -93,7 +99,7 @@ def deletion_between_attempts(stage: Stage) -> None:
     )
     stage.network.block([(2, 1)])
     stage.call(1, [b"DEL", key])
-    with replaced(SlotMigration, _may_resume=False):  # Act as if a node still ran release 0.2.
+    with wrapped(SlotMigration, _begin=_start_over):
         stage.transfer(3)
         stage.reconnect()
         await_migrations(stage)

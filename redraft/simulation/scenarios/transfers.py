@@ -9,7 +9,6 @@ import msgspec
 
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.peers.peer_links import Links
-from redraft.node.runtime.context import NodeContext
 from redraft.node.snapshots import outgoing_snapshot, snapshot_sender
 from redraft.node.transport.snapshot_messages import DelegatedOffer, SnapshotNotice, SnapshotOffer
 from redraft.raft.messages import InstallSnapshot
@@ -293,11 +292,11 @@ def sender_returns_damaged(stage: Stage) -> None:
 
 
 @scenario(Shape(settings=SHORT_LOGS), is_swept=False)
-def older_sender_returns_damaged(stage: Stage) -> None:
-    """Such a sender resumes, as it does in releases 0.6 and 0.7, and the follower must keep its own state."""
+def damaged_sender_resumes(stage: Stage) -> None:
+    """Such a sender resumes through a bug, and the follower must keep its own state."""
 
-    def may_send(context: NodeContext, replica: Replica, peer: int, links: Links) -> bool:
-        return replica.raft.is_uninitialized or checked(context, replica, peer, links)
+    def may_send(replica: Replica, peer: int, links: Links) -> bool:
+        return replica.raft.is_uninitialized or checked(replica, peer, links)
 
     checked = outgoing_snapshot.may_send
     with replaced(outgoing_snapshot, may_send=may_send), replaced(snapshot_sender, may_send=may_send):

@@ -272,7 +272,7 @@ class DrawnEntries:
         def is_unusual() -> bool:
             return not is_plain and rng.random() < self._pressure
 
-        denials: list[Denial] = [True, True, {ANY_TYPE: (b"{0}",), "hash": (b"{0}",)}]
+        denials: list[Denial] = [True, True, (b"{0}",), {ANY_TYPE: (b"{0}",), "hash": (b"{0}",)}]
         batch = encode_batch(
             ORIGIN, INCARNATION, number, number, True, [mark(len(requests), proto)], requests
         )
@@ -281,8 +281,7 @@ class DrawnEntries:
             "settings": SMALL_SETTINGS if is_unusual() else DEFAULT_SETTINGS,
             "memory_bytes_max": is_unusual() * rng.choice(request_batch.MEMORY_LEVELS[:4]),
             "on_disk": is_unusual(),
-            "reserved": [WaitCondition(key, LIST) for key in rng.sample(self._keys, 3)]
-            * (is_unusual() and version >= gates.KEY_RESERVATIONS),
+            "reserved": [WaitCondition(key, LIST) for key in rng.sample(self._keys, 3)] * is_unusual(),
         }
         payload = encode_payload(self._now_ms, number, batches=[batch], version=version, **terms)
         skipped = (rng.randint(1, 3),) * (may_fail and is_unusual())
@@ -470,14 +469,6 @@ class DrawnEntries:
                     filter(None, group_reads.decode_found(found).replies) if found[:1] == b"$" else ()
                 ):
                     Checker.REPLIES.require(reply == logged, f"a lookup of {request!r} finds {reply!r}")
-        key = self._rng.choice(self._keys)
-        with suppress(ExpiredKeyError):  # Release 0.1 names one command for all keys of a lookup.
-            words = [b"REDRAFT", group_reads.NAME, b"%d" % UNLIMITED, b"GET", msgspec.msgpack.encode([key])]
-            found, plain = self._ask(encode_request(words)), self._ask(encode_request([b"MGET", key]))
-            if found.startswith(b"$") and all(replies := group_reads.decode_found(found).replies):
-                Checker.REPLIES.require(
-                    b"*1\r\n" + replies[0] == plain, f"a lookup of {key!r} finds {replies}"
-                )
 
     def _list(self) -> None:
         """List keys as a transaction does that has locked them, which keeps them from being removed."""
