@@ -30,7 +30,7 @@ from redraft.commands.semantics import (
 Replay: TypeAlias = int
 """A gate that apply reads.  Old entries in logs and archives need the old branch for ever."""
 Peers: TypeAlias = int
-"""A gate whose old branch is needed only beside nodes or tools of an older release, or for a rollback."""
+"""A gate whose old branch is needed only beside the previous release.  It goes when the floor reaches it."""
 Founding: TypeAlias = int
 """A gate for a default.  A cluster that an older release founded keeps the old default for ever."""
 
@@ -66,42 +66,6 @@ CROSS_GROUP_TRANSACTIONS: Final[Replay] = RELEASE_0_2
 """Groups apply transaction steps and write sets, so a transaction can lock and write several groups."""
 SHARED_LOCKS: Final[Replay] = RELEASE_0_2
 """Transactions whose commands commute can lock a key together."""
-STORED_READS: Final[Peers] = RELEASE_0_2
-"""Groups answer internal requests for their log index and their stored records."""
-UPLOADS: Final[Peers] = RELEASE_0_2
-"""A long argument is uploaded in parts before its command is logged."""
-KEY_RESERVATIONS: Final[Peers] = RELEASE_0_2
-"""A key is reserved for the blocked client that it has woken."""
-POSTPONED_READS: Final[Peers] = RELEASE_0_2
-"""A node can tell a peer to send the rest of its forwarded reads again later."""
-CLOCK_OFFSETS: Final[Peers] = RELEASE_0_2
-"""A leader logs a new offset for its group's clock when the wall clocks step."""
-CLUSTER_SETTINGS: Final[Peers] = RELEASE_0_2
-"""CONFIG SET changes cluster-wide settings, and entries carry those that commands read."""
-CLUSTER_USERS: Final[Peers] = RELEASE_0_2
-"""The topology stores the ACL users, and nodes confirm the version that they have saved."""
-PROTECTED_MODE: Final[Peers] = RELEASE_0_2
-"""A new cluster is founded with protected mode."""
-NUMBERED_DATABASES: Final[Peers] = RELEASE_0_2
-"""Clients can use other databases than 0."""
-EVICTION: Final[Peers] = RELEASE_0_2
-"""Nodes tell each other which keys are used, and evict keys above `maxmemory`."""
-CHANGE_FEED: Final[Peers] = RELEASE_0_2
-"""Nodes pass on changed keys for keyspace events and CLIENT TRACKING."""
-BACKUP_REQUESTS: Final[Peers] = RELEASE_0_2
-"""Nodes serve snapshots and consistent cuts of the logs to the backup tools."""
-PROGRESS_REQUESTS: Final[Peers] = RELEASE_0_2
-"""A node can ask a peer how far its replicas have got, as WAIT and the readiness check do."""
-PEER_VITALS: Final[Peers] = RELEASE_0_2
-"""A node can ask a peer for its statistics."""
-KEEPALIVE_CONNECTIONS: Final[Peers] = RELEASE_0_2
-"""Nodes accept a second connection from each peer, which only shows that the peer is alive."""
-LOCALITIES: Final[Peers] = RELEASE_0_2
-"""The topology records each node's locality."""
-ADDRESS_CHANGES: Final[Peers] = RELEASE_0_2
-"""A member can come back at another address."""
-SILENT_NODES_IN_REMOVALS: Final[Peers] = RELEASE_0_2
-"""The command that removes a node lists the members that don't answer."""
 
 # ---- release 0.3 ----
 
@@ -153,42 +117,6 @@ SPLITS_AND_LARGE_CLUSTERS: Final[Replay] = RELEASE_0_3
 """A group can be split in place, and the topology allows more nodes and groups."""
 INCREMENTAL_TOPOLOGY: Final[Replay] = RELEASE_0_3
 """A topology is stored as a full version followed by changes."""
-FIELD_EXPIRY: Final[Peers] = RELEASE_0_3
-"""Hash fields can have expiry times."""
-MORE_ENTRY_SETTINGS: Final[Peers] = RELEASE_0_3
-"""Entries carry the settings that were added after release 0.2."""
-SMALL_EXPIRY_ENTRIES: Final[Peers] = RELEASE_0_3
-"""A leader with a disk engine limits an expiry entry to fewer keys."""
-EXPIRY_OF_NAMED_KEYS: Final[Peers] = RELEASE_0_3
-"""A read that finds expired keys has just these keys removed."""
-EARLY_UNLOCK: Final[Peers] = RELEASE_0_3
-"""A transaction can release the keys that it has only read, with UNLOCK or with its vote."""
-LEADER_VIEWS: Final[Peers] = RELEASE_0_3
-"""A transaction views a group that its node leads without a linearizable read."""
-WAITING_LISTS: Final[Peers] = RELEASE_0_3
-"""A node repeats the list of its blocked requests to each leader, which drops those of silent nodes."""
-REQUESTED_EVENTS: Final[Peers] = RELEASE_0_3
-"""A node gets keyspace events only if it asks for them."""
-PEER_QUESTIONS: Final[Peers] = RELEASE_0_3
-"""A node can ask its peers questions on behalf of a client."""
-SPARSE_HEARTBEATS: Final[Peers] = RELEASE_0_3
-"""A heartbeat goes only to some peers, and the topology's leader reports the nodes that it misses."""
-SNAPSHOT_OFFERS: Final[Peers] = RELEASE_0_3
-"""A snapshot is offered first, can consist of a store's files, and comes with a minimum rate."""
-SLOT_WEIGHTS: Final[Peers] = RELEASE_0_3
-"""Checkpoints store the size of each slot."""
-DETAILED_LOAD_REPORTS: Final[Peers] = RELEASE_0_3
-"""Load reports include the clients' traffic and the bytes stored on disk."""
-SEVERAL_NODES_PER_CHANGE: Final[Peers] = RELEASE_0_3
-"""One topology command can remove or drain several nodes."""
-SIBLING_PROCESSES: Final[Peers] = RELEASE_0_3
-"""Several processes of a machine share a port, and commands about clients and logs reach them all."""
-OWN_STATUS: Final[Peers] = RELEASE_0_3
-"""REDRAFT STATUS OWN reports only on the node's own replicas."""
-SLOT_STATISTICS: Final[Peers] = RELEASE_0_3
-"""Groups report the statistics of their slots for CLUSTER SLOT-STATS."""
-SALTED_BACKUPS: Final[Peers] = RELEASE_0_3
-"""A new backup has a salt, which the first format lacks."""
 ADAPTIVE_LAYOUT: Final[Founding] = RELEASE_0_3
 """The controller can arrange slots to suit the load, and does so by default."""
 REDIS_8_VERSION: Final[Founding] = RELEASE_0_3
@@ -210,32 +138,8 @@ PREDICTED_REPLIES: Final[Replay] = RELEASE_0_4
 """A vote fixes the version and settings of its COMMIT, so that a coordinator can predict the replies."""
 SLOT_RECOVERY: Final[Replay] = RELEASE_0_4
 """Recovery from a lost quorum can repair which group owns which slots."""
-PREPARE_TIME_LIMITS: Final[Peers] = RELEASE_0_4
-"""PREPARE can name a time after which the group refuses it."""
-CONTENTION_NOTICES: Final[Peers] = RELEASE_0_4
-"""A CONTEND step tells all coordinators that a command is waiting for a group's locks."""
-SHARED_LOOKUPS: Final[Peers] = RELEASE_0_4
-"""Light reads of several groups share their requests to the groups."""
-REMOTE_KEY_USAGE: Final[Peers] = RELEASE_0_4
-"""A transaction can fetch a key's idle time and frequency from a group that its node doesn't host."""
 CRASH_LOOP_RECOVERY: Final[Replay] = RELEASE_0_4
 """Nodes report an entry that keeps crashing them, and its requests can be skipped."""
-FREE_SPACE_REPORTS: Final[Peers] = RELEASE_0_4
-"""Load reports include a node's free memory, and the controller can ask for one at once."""
-LEADERS_FOLLOW_CLIENTS: Final[Peers] = RELEASE_0_4
-"""The controller can move all leaders to the node that receives the most commands."""
-GATHERED_FOUNDING: Final[Peers] = RELEASE_0_4
-"""A cluster can be founded with nearly all slots in one group."""
-SEARCH_INDEXES: Final[Peers] = RELEASE_0_4
-"""The topology group stores search indexes, which FLUSHALL and FLUSHDB drop."""
-UPGRADE_ORDERS: Final[Peers] = RELEASE_0_4
-"""The topology group can store an order to hold or finish an upgrade, although only 0.6 acts on it."""
-STANDBY_CLUSTERS: Final[Peers] = RELEASE_0_4
-"""A cluster can be the standby of another."""
-BACKUP_VERIFICATIONS: Final[Peers] = RELEASE_0_4
-"""The topology group records when a backup was last verified."""
-MORE_SIBLING_COMMANDS: Final[Peers] = RELEASE_0_4
-"""Commands about saves, scripts, latency, memory and the ACL log reach all processes of a machine."""
 RECORDED_PLACEMENTS: Final[Founding] = RELEASE_0_4
 """Manual placements are recorded, so the layout adapts by default even with a chosen number of groups."""
 
@@ -255,26 +159,6 @@ INDEX_MEMORY_DENIAL: Final[Replay] = RELEASE_0_5
 """An entry can refuse writes to the key prefixes of search indexes that are full."""
 TIMELINES: Final[Replay] = RELEASE_0_5
 """Each term begins a timeline with a random id, by which tools tell a group's histories apart."""
-DELEGATION: Final[Peers] = RELEASE_0_5
-"""A node can send transactions and scripts to a group's leader, which runs them."""
-CANCELLED_READS: Final[Peers] = RELEASE_0_5
-"""A node cancels a forwarded read that has timed out or lost its clients."""
-EXPIRY_BEFORE_EVICTION: Final[Peers] = RELEASE_0_5
-"""A node over its memory limit has leaders remove expired keys first."""
-REACHABILITY_PROBES: Final[Peers] = RELEASE_0_5
-"""Nodes probe silent members for each other, and report which peers they can't reach."""
-SICK_NODES: Final[Peers] = RELEASE_0_5
-"""A node that stalls steps aside, and a leader holds writes while its log is backed up."""
-SPREAD_LAYOUT: Final[Peers] = RELEASE_0_5
-"""The setting `controller_layout` can be `spread`."""
-LAST_CHANGE_WATERMARKS: Final[Peers] = RELEASE_0_5
-"""An archive's watermark names a group's last change, so stamps alone needn't be archived."""
-INDEX_HEALTH: Final[Peers] = RELEASE_0_5
-"""Nodes report on the state of their search indexes."""
-NEWER_SEARCH_FEATURES: Final[Peers] = RELEASE_0_5
-"""Search has GEO fields, index filters, SKIPINITIALSCAN, dialect 3 on JSON and cluster-wide settings."""
-PAGED_SEARCH: Final[Peers] = RELEASE_0_5
-"""A query whose results are too large to load at once fetches them in pages."""
 
 # ---- release 0.6 ----
 
@@ -288,116 +172,45 @@ LREM_COUNT_RANGE: Final[Replay] = RELEASE_0_6
 """LREM refuses a count that can't be negated."""
 EDIT_FORECASTS: Final[Replay] = RELEASE_0_6
 """The forecast of a transaction counts its edits of a string by key."""
-DENIAL_BY_TYPE: Final[Peers] = RELEASE_0_6
-"""An entry that refuses writes to full indexes lists their prefixes by data type."""
-DEFERRED_READS: Final[Peers] = RELEASE_0_6
-"""A node can tell the peer that runs its forwarded read to defer it."""
-BLOCKING_IN_SCRIPTS: Final[Peers] = RELEASE_0_6
-"""Scripts can call blocking commands, which then don't wait."""
-STANDBY_RETIREMENT: Final[Peers] = RELEASE_0_6
-"""REDRAFT STANDBY RETIRE records the last index of each group, which STATE reports."""
-ANNOUNCED_TIMING: Final[Peers] = RELEASE_0_6
-"""A node tells its peers its timing settings in the handshake."""
 MOVES_OF_NEW_GROUPS: Final[Replay] = RELEASE_0_6
 """A group that gets other voters in the entry that created it counts as moving."""
-READ_LEASES: Final[Peers] = RELEASE_0_6
-"""A follower can ask its leader for a read lease."""
-REMOTE_WAKING_AHEAD: Final[Peers] = RELEASE_0_6
-"""A leader wakes the blocked clients of other nodes too before the push is applied, and tells them so."""
-DELEGATED_SNAPSHOTS: Final[Peers] = RELEASE_0_6
-"""A node goes on sending a snapshot after it has lost the leadership, and the voters keep the log for it."""
-LOCKED_RANGES: Final[Peers] = RELEASE_0_6
-"""A transaction on all keys names the slots that it locks as ranges, not one by one."""
 
 # ---- release 0.7 ----
 
-LOCATED_FOUNDING: Final[Peers] = RELEASE_0_7
-"""A new cluster's first topology has the founders' localities, and replicas that are placed by them."""
-EMPTINESS_PROBES: Final[Peers] = RELEASE_0_7
-"""A node can ask a group with one read whether its blocked clients would find nothing."""
-POP_RUNS: Final[Peers] = RELEASE_0_7
-"""A node can send a pipeline with blocking pops as one request, which ends where a pop finds nothing."""
-EVICTION_ROOM_REPORTS: Final[Peers] = RELEASE_0_7
-"""A node's load report says how much more it can store before it evicts keys."""
 SIGNED_STREAM_COUNTS: Final[Replay] = RELEASE_0_7
 """XINFO wraps `entries-added` and `lag` around to signed 64-bit integers, as Redis does."""
 COUNTED_MIGRATIONS: Final[Replay] = RELEASE_0_7
 """The target of a migration accepts the slots only if it has as many keys in them as the source."""
-TIME_REPORTS: Final[Peers] = RELEASE_0_7
-"""A node tells its peers its estimate of the cluster time."""
-LAYOUT_TRIALS: Final[Peers] = RELEASE_0_7
-"""Every node reports its commands that span slots, and the layout can have a trial and several leaders."""
-MIXED_WRITES: Final[Peers] = RELEASE_0_7
-"""The writes of one transaction over several groups may each have an outcome of their own."""
 COPIED_RESTS: Final[Replay] = RELEASE_0_7
 """Where writes are buffered, a long trim that leaves few members copies them and drops the old collection."""
-GATHERED_READS: Final[Peers] = RELEASE_0_7
-"""One query fetches all records and members that a batch of jobs has missed in a group."""
 CHANGE_STREAMS: Final[Replay] = RELEASE_0_7
 """Groups record changes in an outbox, and deliver them to streams."""
-DATABASE_RULES: Final[Peers] = RELEASE_0_7
-"""An ACL selector can be limited to some databases."""
 
 # ---- release 0.8 ----
 
-GROUPS_FOLLOW_MACHINES: Final[Peers] = RELEASE_0_8
-"""No controller splits groups by size alone, leaders report their cuts, and a node can be departing."""
-PIPELINES_AS_JOBS: Final[Peers] = RELEASE_0_8
-"""A delegated job can have PUBLISH among its commands, and one without scripts is declined if it is large."""
-SEQUENCER: Final[Peers] = RELEASE_0_8
-"""A mixed transaction can follow LOCK and carry receipts, and a delegate needn't lead the session group."""
-LOCK_NOTICES: Final[Peers] = RELEASE_0_8
-"""A leader takes WaitingBatch, and sends Unlocked."""
-RANDOM_KEYS: Final[Peers] = RELEASE_0_8
-"""One query fetches the keys for several RANDOMKEYs of a script."""
-RECORDED_CLOCK_STEPS: Final[Peers] = RELEASE_0_8
-"""The topology records the steps of the wall clocks, groups log them, and a TimeReport gets an answer."""
-LONG_READ_NOTICES: Final[Peers] = RELEASE_0_8
-"""A node sends StillReading while it builds the reply to a forwarded read in slices."""
 ORDERED_MESSAGES: Final[Replay] = RELEASE_0_8
 """Transactions stamp their messages with log positions, whose era a split passes on to its new group."""
-RELAYED_HOSTS: Final[Peers] = RELEASE_0_8
-"""A node sends PeerHosts to a peer that asks it to probe others.  Only that peer needs the version."""
 VALKEY_9_2_PAYLOADS: Final[Replay] = RELEASE_0_8
 """RESTORE accepts the RDB versions of Valkey 9.2 and 10, and names their types that redraft lacks."""
 ENDED_CHANGE_STREAMS: Final[Replay] = RELEASE_0_8
 """A change stream records only changes, causes no evictions, and marks every loss and its end."""
-FILE_BACKUPS: Final[Peers] = RELEASE_0_8
-"""Nodes supply the files of their stores to a backup."""
 
 # ---- release 0.9 ----
 
-LOG_HANDOVER: Final[Peers] = RELEASE_0_9
-"""A replica that may not campaign sends OfferEntries.  Only the receiver needs the version."""
 IMPORTS_BY_ONE_BASE: Final[Replay] = RELEASE_0_9
 """A new base of a group's clock ends the attempts of the migrations to that group."""
 COSTS_PER_WORD: Final[Replay] = RELEASE_0_9
 """A transaction is rehearsed if its commands build much memory for their many arguments."""
-LOGGED_LAGS: Final[Peers] = RELEASE_0_9
-"""A group's clock can have more steps than the topology.  The difference is a lag that it makes up."""
-RULES_FOLLOW_STEPS: Final[Peers] = RELEASE_0_9
-"""The table of change rules notes the steps of the clocks, so that temporary rules keep their time."""
 LOSSLESS_CHANGE_RULES: Final[Replay] = RELEASE_0_9
 """A change stream begins after all groups record and ends before any stops, and write sets hide no change."""
-LISTEN_EPOCHS: Final[Peers] = RELEASE_0_9
-"""A report of key changes names the `Listen` that it answers."""
 KEPT_POSITIONS: Final[Replay] = RELEASE_0_9
 """Votes and receipts keep their commit's positions, so that messages get exact stamps after a lost reply."""
 RESERVED_ENDS: Final[Replay] = RELEASE_0_9
 """A reserved element also delays flushes, and the pushes that would get ahead of it."""
-COUNTED_UPLOADS: Final[Peers] = RELEASE_0_9
-"""An upload gets a name by which its group counts it, and snapshots contain these counts."""
 EXACT_STREAM_PARTS: Final[Replay] = RELEASE_0_9
 """A partial RESTORE can set a stream's highest deleted ID, which XSETID can't set back to 0-0."""
 UNIX_STREAM_TIMES: Final[Replay] = RELEASE_0_9
 """The payload of a stream has the times of consumers and deliveries in Unix time, not by a group's clock."""
-MANUAL_LAYOUTS: Final[Peers] = RELEASE_0_9
-"""The topology records that a manual change has fixed the layout, so that groups aren't split by size."""
-DISK_DENIAL: Final[Peers] = RELEASE_0_9
-"""An entry can name the disks as the reason that it denies the writes that add data, and a node holds its
-whole reserve in a file."""
-REPLICA_ROOM_REPORTS: Final[Peers] = RELEASE_0_9
-"""A load report says how large a new replica the node would accept."""
 
 # ---- release 0.10 ----
 

@@ -134,7 +134,7 @@ class RequestEntries(msgspec.Struct, frozen=True, gc=False, array_like=True):
     hint_term: int
 
 
-# ---- read leases (read_leases.py), since release 0.6 ----
+# ---- read leases (read_leases.py) ----
 
 
 class LeaseRequest(msgspec.Struct, frozen=True, gc=False, array_like=True):

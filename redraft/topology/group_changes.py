@@ -56,14 +56,14 @@ class SplitGroup(msgspec.Struct, frozen=True, tag="split_group"):
 
 
 class SplitDecided(msgspec.Struct, frozen=True, tag="split_decided"):
-    """Record whether the parent group splits in place or by copying.  Requires release 0.3 semantics."""
+    """Record whether the parent group splits in place or by copying."""
 
     migration_id: int
     in_place: bool
 
 
 class AdoptSplit(msgspec.Struct, frozen=True, tag="adopt_split"):
-    """Record a split that only its parent's log knows, with the same ids.  Requires release 0.3 semantics."""
+    """Record a split that only its parent's log knows, with the same ids."""
 
     migration_id: int
     slots: SlotRanges
@@ -72,7 +72,7 @@ class AdoptSplit(msgspec.Struct, frozen=True, tag="adopt_split"):
 
 
 class AssignSlots(msgspec.Struct, frozen=True, tag="assign_slots"):
-    """Set the slots of all groups, and forget the `ended` migrations.  Requires release 0.4 semantics."""
+    """Set the slots of all groups, and forget the `ended` migrations."""
 
     slots: dict[int, SlotRanges]
     ended: tuple[int, ...]

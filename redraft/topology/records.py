@@ -56,7 +56,7 @@ class NodeRecord(msgspec.Struct, frozen=True):
     stored_process: int | msgspec.UnsetType = field(name="process", default=msgspec.UNSET)
     """The node's process number.  It and the machine id are omitted for a machine's first process."""
     stored_departing: bool | msgspec.UnsetType = field(name="departing", default=msgspec.UNSET)
-    """Whether the node `is_departing`.  It is omitted when false, and requires release 0.8 semantics."""
+    """Whether the node `is_departing`.  It is omitted when false."""
 
     @property
     def is_departing(self) -> bool:
@@ -179,12 +179,12 @@ class Gathering(msgspec.Struct, frozen=True):
     changes: int = 0
     """The number of times that slots were gathered or the shared leader moved, decayed in calm periods."""
     leader: int | msgspec.UnsetType = msgspec.UNSET
-    """The node that leads every group of which it has a replica.  It requires release 0.4 semantics.
+    """The node that leads every group of which it has a replica.
 
     The value is 0 while the groups return to their own leaders, and unset afterward.
     """
     other_leaders: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The nodes that lead the groups that `leader` lacks.  This and `trial` require release 0.7 semantics."""
+    """The nodes that lead the groups that `leader` lacks."""
     trial: Trial | msgspec.UnsetType = msgspec.UNSET
 
     @property
@@ -220,7 +220,7 @@ class Topology(msgspec.Struct, frozen=True):
     settings: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     """The cluster-wide settings from CONFIG SET, omitted from the encoding until one is set."""
     stored_gathering: Gathering | msgspec.UnsetType = field(name="gathering", default=msgspec.UNSET)
-    """The controller's slot layout, omitted until first set, which needs release 0.3 on all nodes."""
+    """The controller's slot layout, omitted until first set."""
     stored_clock_steps_ms: int | msgspec.UnsetType = field(name="clock_steps_ms", default=msgspec.UNSET)
     keeps_groups: bool | msgspec.UnsetType = msgspec.UNSET
     """Whether a manual change has fixed a layout whose groups may have any size, as they still may."""

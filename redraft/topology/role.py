@@ -35,7 +35,7 @@ class ClusterRole(msgspec.Struct, frozen=True, omit_defaults=True):
     held_ms: int = 0
     """The Unix time beyond which the clocks of a standby's groups do not advance."""
     last_indexes: tuple[tuple[int, int], ...] = ()
-    """Each group of a RETIRED primary, and a log index after which it has no writes.  New in release 0.6."""
+    """Each group of a RETIRED primary, and a log index after which it has no writes."""
 
     @property
     def name(self) -> str:

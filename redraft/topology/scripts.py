@@ -46,7 +46,7 @@ class ChangeLibraries(msgspec.Struct, frozen=True, tag="change_libraries"):
 
 
 class ChangeIndexes(msgspec.Struct, frozen=True, tag="change_indexes"):
-    """Add, replace and delete encoded index definitions, if `version` is current.  It needs release 0.4."""
+    """Add, replace and delete encoded index definitions, if `version` is current."""
 
     version: int
     put: dict[bytes, bytes]
@@ -54,7 +54,7 @@ class ChangeIndexes(msgspec.Struct, frozen=True, tag="change_indexes"):
 
 
 class StoreNewer(msgspec.Struct, frozen=True, tag="store_newer"):
-    """Set a key of the topology group, unless it has this version or a later one.  It needs release 0.4."""
+    """Set a key of the topology group, unless it has this version or a later one."""
 
     key: bytes
     version: int

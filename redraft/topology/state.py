@@ -85,7 +85,7 @@ TOPOLOGY_GROUP: Final[Format] = 0
 class Join(msgspec.Struct, frozen=True, tag="join", omit_defaults=True):
     """Add a member, and reply with its id, which stays the same if the node asks again.
 
-    `machine` and `process` (`redraft.topology.machines`) need the semantics of release 0.3.
+    `redraft.topology.machines` explains `machine` and `process`.
     """
 
     hex_id: str
@@ -127,7 +127,7 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
     """Take a member out of all placements; it is forgotten once its groups have settled elsewhere.
 
     `avoid` are nodes that don't answer: they get its replicas only where no other node can.  `together` are
-    other members that are removed at the same time, and so get no replicas (semantics of release 0.3).
+    other members that are removed at the same time, and so get no replicas.
     """
 
     node_id: int
@@ -138,8 +138,8 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
 class Drain(msgspec.Struct, frozen=True, tag="drain"):
     """Set whether a member is drained: whether its replicas are to be moved to other nodes.
 
-    `together` are other members to which the change also applies (semantics of release 0.3).  With
-    `departing`, the controller removes them once they are empty (semantics of release 0.8).
+    `together` are other members to which the change also applies.  With
+    `departing`, the controller removes them once they are empty.
     """
 
     node_id: int
@@ -193,17 +193,17 @@ class ChangeSettings(msgspec.Struct, frozen=True, tag="change_settings"):
 
     values: tuple[tuple[str, str], ...]
     keeps_groups: bool | msgspec.UnsetType = msgspec.UNSET
-    """The new `Topology.keeps_groups`, if the values include the layout.  Requires release 0.9 semantics."""
+    """The new `Topology.keeps_groups`, if the values include the layout."""
 
 
 class SetGathering(msgspec.Struct, frozen=True, tag="set_gathering"):
-    """Store the controller's slot layout, without moving anything.  Requires release 0.3 semantics."""
+    """Store the controller's slot layout, without moving anything."""
 
     gathering: Gathering
 
 
 class SetClockSteps(msgspec.Struct, frozen=True, tag="set_clock_steps"):
-    """Record the sum of all jumps of the wall clocks.  Requires release 0.8 semantics."""
+    """Record the sum of all jumps of the wall clocks."""
 
     steps_ms: int
 

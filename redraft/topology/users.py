@@ -34,7 +34,7 @@ class SelectorRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     all_channels: bool = False
     channels: tuple[bytes, ...] = ()
     databases: tuple[int, ...] | None = None
-    """The allowed databases in ascending order, or None for all.  Releases before 0.7 would ignore them."""
+    """The allowed databases in ascending order, or None for all."""
 
 
 class UserRecord(msgspec.Struct, frozen=True, omit_defaults=True):
