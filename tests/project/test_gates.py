@@ -23,7 +23,6 @@ USERS = [module for module in MODULES if module not in {TABLE, "redraft.commands
 FIXED_RELEASES = {
     ("redraft.replica.state.admission", "_fits_in_release_0_4"): "It uses the costs of that release.",
     ("redraft.replica.state.request_slots", "_slot_of_cursor"): "All entries must get the same answer.",
-    ("redraft.server.node_commands.backup", "_news"): "A follower that names no version is of that release.",
 }
 """The functions that may pass a release as a value, although not compare with it."""
 RELEASED = {
