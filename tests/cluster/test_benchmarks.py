@@ -135,10 +135,10 @@ def test_benchmarks_scaling_measures_every_size_beside_its_control(directory: Pa
 
 
 @pytest.mark.campaign
-@pytest.mark.skipif(
-    not (shutil.which("sidekiq") and find_spec("celery") and find_spec("rq")), reason="needs the job queues"
-)
 def test_benchmarks_growth_samples_every_step(directory: Path) -> None:
+    has_bullmq = (ROOT / "tests/programs/node/node_modules/bullmq").exists()
+    if not (has_bullmq and find_spec("celery") and find_spec("rq") and shutil.which("sidekiq")):
+        pytest.skip("needs BullMQ, Celery, RQ and Sidekiq")
     out = directory / "growth.json"
     page.run("growth", "--load", "queues", "--add", "3", "--share", "0", "--json", out, "--dir", directory)
     samples = json.loads(out.read_text())["samples"]

@@ -21,7 +21,6 @@ from redraft.node.node import Node
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.transport.node_messages import NO_GROUP
 from redraft.raft.messages import LeaderClaims
-from redraft.replica.sessions import Session
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.server.ports.known_leaders import KnownLeaders
 from redraft.simulation.world.clock import SimulatedClock
@@ -162,12 +161,3 @@ def saved(topology: Topology, parent: Path) -> dict[str, float]:
         times.append(time.perf_counter() - begun)
     directory.close()
     return {"save a change of the topology, by the clock, ms": min(times) * 1000}
-
-
-def session_bytes(count: int) -> float:
-    """The bytes of a session (one origin in one group)."""
-    tracemalloc.start()
-    sessions = {number: Session(number) for number in range(count)}
-    size = tracemalloc.get_traced_memory()[0] / len(sessions)
-    tracemalloc.stop()
-    return size
