@@ -85,8 +85,25 @@ class _Identity(msgspec.Struct):
     version: str = ""
 
 
+def identify(address: Address, reply: object) -> str:
+    """Return the cluster ID in a status report, or raise OldReleaseError.
+
+    Return "" for a refusal, and for the reply of another kind of server.
+    """
+    if isinstance(reply, Exception) and str(reply).startswith(_LACKS_QUESTION):
+        raise OldReleaseError(address)
+    try:
+        node = msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=_Identity)
+    except msgspec.MsgspecError:
+        return ""
+    # The semantics version can't tell, because a new node of 0.9 has the oldest at first.
+    if node.cluster_id and release_numbers(node.version) < release_numbers(FLOOR_RELEASE):
+        raise OldReleaseError(address)
+    return node.cluster_id
+
+
 class OneCluster:
-    """Keeps all connections of a command with the cluster that has answered first, and from old nodes."""
+    """Keeps all connections of a command with the cluster that has answered first."""
 
     QUESTION: Final = ("REDRAFT", "STATUS", "OWN")
 
@@ -96,21 +113,9 @@ class OneCluster:
         self._lock = threading.Lock()
 
     def check(self, address: Address, reply: object) -> None:
-        """Raise OldReleaseError or OtherClusterError if the reply to QUESTION calls for it.
-
-        A refusal shows nothing, and neither does the reply of another kind of server.
-        """
-        if isinstance(reply, Exception) and str(reply).startswith(_LACKS_QUESTION):
-            raise OldReleaseError(address)
-        try:
-            node = msgspec.json.decode(reply if isinstance(reply, bytes) else b"", type=_Identity)
-        except msgspec.MsgspecError:
+        """Raise OtherClusterError if a status report names another cluster.  Also raises OldReleaseError."""
+        if not (found := identify(address, reply)):
             return
-        if not (found := node.cluster_id):
-            return
-        # The semantics version can't tell, because a new node of 0.9 has the oldest at first.
-        if release_numbers(node.version) < release_numbers(FLOOR_RELEASE):
-            raise OldReleaseError(address)
         with self._lock:
             first, meant = self.first = self.first or (address, found)
         if found != meant:

@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from redraft.base.errors import RedraftError
-from redraft.tools.client import Client, TransferError, Word
+from redraft.tools.client import Client, OneCluster, TransferError, Word, identify
 from redraft.topology.role import FENCED, RETIRED
 
 
@@ -69,7 +69,9 @@ def tell(client: Client, *words: Word) -> Any:
 
 
 def role_of(client: Client) -> Role:
-    """Ask a cluster whether it is a primary or a standby."""
+    """Ask a cluster whether it is a primary or a standby.  Raises OldReleaseError."""
+    # A replicator's connections don't ask by themselves, because it outlives a replaced cluster.
+    identify(client.endpoint.address, *client.pipeline_in(0, [OneCluster.QUESTION]))
     return msgspec.json.decode(tell(client, "STATE"), type=Role)
 
 

@@ -172,7 +172,7 @@ def test_unknown_order_is_refused(site):
 
 
 def test_status_of_an_old_node_gets_the_upgrade_from_the_others():
-    old = Report(node=1, nodes=[NodeRow(1), NodeRow(2)])
-    text = printed(merge_reports(old, [Report(node=2, version="7.1.0", upgrade="It waits for node 1.")]))
+    old = Report(node=1, nodes=[NodeRow(1), NodeRow(2, release="7.1.0")])
+    text = printed(merge_reports(old, [Report(node=2, upgrade="It waits for node 1.")]))
     assert "It waits for node 1." in text
     assert "7.1.0" in text
