@@ -38,6 +38,7 @@ from redraft.replica.request import Client
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.batching.batches import Done, RunningBatch
+from redraft.transactions.batching.contended_keys import PERIOD_MS
 from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.coordinator import Coordinator
@@ -57,8 +58,6 @@ from redraft.transactions.requests.transaction import WRITE_TRIES, LockedError, 
 
 REPEATED_MS_MAX: Final = 20.0
 """An optimistic attempt that has taken longer isn't repeated, because the next would meet writes too."""
-CONTENDED_MS: Final = 1000.0
-"""After a read has lost its optimistic attempts, the reads of its kind skip them for this long."""
 TOO_LONG_TO_LOCK: Final = error(
     f"TRYAGAIN The transaction's queries would hold up other clients for over {LOCKED_QUERIES_MS_MAX} ms; "
     "send them without MULTI"
@@ -276,7 +275,7 @@ class WholeReads:
                     break
             except AbortError as failure:
                 return outcome_of_error(failure.reply)
-        self._contended_until_ms[changed_groups_max] = node.now_ms() + CONTENDED_MS
+        self._contended_until_ms[changed_groups_max] = node.now_ms() + PERIOD_MS
         return None
 
     def _read_confirmed(self, read: Read, *, changed_groups_max: int) -> Outcome:

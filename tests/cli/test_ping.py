@@ -42,7 +42,7 @@ def test_ping_waits_only_for_what_may_pass(monkeypatch, capsys, *, arguments, re
         return reply
 
     monkeypatch.setattr(ping, "send_command", send_command)
-    monkeypatch.setattr(ping, "RETRY_S", 0)
+    monkeypatch.setattr(ping, "POLL_S", 0)
     assert run(["ping", "--at", AT.client, "--check", *arguments.split()]) == code
     assert (text in "".join(capsys.readouterr()), left) == (True, [])
 
@@ -70,7 +70,7 @@ def test_ping_reserves_only_a_stop_that_is_safe(monkeypatch, capsys, steps, code
         return reply
 
     monkeypatch.setattr(ping, "send_command", send_command)
-    monkeypatch.setattr(ping, "RETRY_S", 0)
+    monkeypatch.setattr(ping, "POLL_S", 0)
     assert run(["ping", "--at", AT.client, "--check=safe-to-stop", "--reserve", "--wait=600"]) == code
     assert (text in "".join(capsys.readouterr()), left) == (True, [])
 

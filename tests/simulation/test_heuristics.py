@@ -1,7 +1,7 @@
 """Each heuristic of transactions, scripts and the write path lowers a counted cost under some load.
 
-A heuristic affects only speed or fairness.  Its row measures a load with it and without it.  If a change
-makes a row fail, find a load on which the heuristic still gains, or delete the heuristic.
+A heuristic affects only speed or fairness.  Its row measures a load with it and without it, which must
+cost a fifth more.  If a row fails, find a load on which the heuristic still gains, or delete the heuristic.
 `pytest -n0 -s tests/simulation/test_heuristics.py` prints the figures.
 
 Two mutations show that transactions or queries would starve without the order of the lock queues and without
@@ -440,7 +440,7 @@ HEURISTICS = {
     # The write path
     "batch-delay": Heuristic(returning(BatchDelay, "is_over", True), MANY_WRITERS, "entries", 1.5),
     "overlapping-entries": Heuristic(
-        setting(batch_delay, LONG_ROUND_MS=inf), Load((INCR,), (1,), pause_us=600), "rounds", 1.15
+        setting(batch_delay, LONG_ROUND_MS=inf), Load((INCR,) * 3, (1,), pause_us=600), "rounds", 1.5
     ),
     "eager-entries": Heuristic(setting(holds, EAGER_DIVISOR=1e-6), LARGE_WRITES, "rounds", 1.3),
     "thrifty-replication": Heuristic(returning(Thrifty, "spare", ()), nearby((INCR,), (1,)), "messages", 1.4),
@@ -448,6 +448,28 @@ HEURISTICS = {
         returning(Replica, "wake_ahead"), at_one_node((POP, POP, "@2 " + PUSH), (1,)), "entries", 1.5
     ),
 }
+
+GAIN_MIN = 1.2
+WEAK = {
+    "backoff-of-delayed-commit",
+    "barrier-waits-for-clients",
+    "barrier-waits-longer-in-long-rounds",
+    "barrier-waits-only-for-prompt-jobs",
+    "batched-forget",
+    "commit-joins-wave",
+    "forget-joins-wave",
+    "keep-free",
+    "locks-from-the-start",
+    "ok-without-prediction",
+    "overlapping-batches",
+    "read-waits-for-commit",
+    "writes-await-wave",
+}
+"""The heuristics of transactions that haven't shown GAIN_MIN yet.  Never add one."""
+
+
+def test_every_heuristic_must_gain_a_fifth() -> None:
+    assert {name for name, each in HEURISTICS.items() if each.gain_min < GAIN_MIN} == WEAK
 
 
 @cache

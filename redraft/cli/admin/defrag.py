@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import click
 import msgspec
 import trio
 
 from redraft.base.address import Address
 from redraft.base.errors import RedraftError
-from redraft.cli.client.node_client import send_command
+from redraft.cli.client.node_client import POLL_S, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.status_report import address_of, fetch_report
 from redraft.node.hosting.defrag import DefragProgress
-
-POLL_S: Final = 0.1
 
 
 @click.command()

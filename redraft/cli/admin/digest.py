@@ -13,14 +13,13 @@ from rich.table import Table
 from redraft.base.address import Address
 from redraft.base.errors import RedraftError
 from redraft.base.plurals import format_numbers
-from redraft.cli.client.node_client import NoAnswerError, send_command
+from redraft.cli.client.node_client import POLL_S, NoAnswerError, send_command
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_others, fetch_report
 from redraft.cli.client.status_view import stdout_console
 from redraft.tools.status import GroupRow, Report
 
-POLL_S = 0.2
 RETRY_S_MAX = 3.0
 """The upper limit of the backoff before a busy group's digest is requested again.
 

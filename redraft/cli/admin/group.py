@@ -13,13 +13,12 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import ConfigError
 from redraft.cli.admin.slots import find_migration
-from redraft.cli.client.node_client import NoAnswerError
+from redraft.cli.client.node_client import POLL_S, NoAnswerError
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.client.status_lags import with_lags
 from redraft.cli.client.status_report import fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import groups_table, stdout_console
 from redraft.cli.client.topology_change import (
-    POLL_S,
     WHY_CANCELLED,
     ChangeRefusedError,
     ChangeStalledError,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 import click
 import msgspec
@@ -13,14 +12,17 @@ import trio
 from redraft.base.address import Address
 from redraft.base.checks import Check, Verdict
 from redraft.base.errors import RedraftError
-from redraft.cli.client.node_client import AccessDeniedError, NoAnswerError, UnsupportedError, send_command
+from redraft.cli.client.node_client import (
+    POLL_S,
+    AccessDeniedError,
+    NoAnswerError,
+    UnsupportedError,
+    send_command,
+)
 from redraft.cli.client.options import at_option, timeout_option
 from redraft.cli.client.own_node import own_node
 from redraft.cli.client.status_report import fetch_report
 from redraft.commands.errors import NOT_CURRENT
-
-RETRY_S: Final = 0.25
-"""The delay between health check attempts with --wait."""
 
 
 class Answer(Verdict, frozen=True):
@@ -85,7 +87,7 @@ async def _wait_for(address: Address, check: Check, wait_s: float, timeout_s: fl
             is_refused = isinstance(error, AccessDeniedError) and NOT_CURRENT.rstrip(".") not in str(error)
             if is_refused or isinstance(error, UnsupportedError) or not trio.current_time() < deadline:
                 raise
-        await trio.sleep(RETRY_S)
+        await trio.sleep(POLL_S)
 
 
 async def ask_check(address: Address, check: Check, timeout_s: float) -> Answer:

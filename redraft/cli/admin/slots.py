@@ -11,14 +11,13 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import ConfigError
 from redraft.base.plurals import counted
-from redraft.cli.client.node_client import NoAnswerError, fetch, send_command
+from redraft.cli.client.node_client import POLL_S, NoAnswerError, fetch, send_command
 from redraft.cli.client.options import at_option, stall_option, timeout_option, wait_option
 from redraft.cli.client.program import runnable
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_merged_report, fetch_report
 from redraft.cli.client.status_view import migrations_table, stdout_console
 from redraft.cli.client.topology_change import (
-    POLL_S,
     WHY_CANCELLED,
     ChangeRefusedError,
     ChangeStalledError,

@@ -30,6 +30,8 @@ from redraft.commands.errors import NOT_CURRENT
 from redraft.node.transport.certificates import explain
 from redraft.tools.client import Client, Endpoint, OldReleaseError, OneCluster, OtherClusterError, no_answer
 
+POLL_S: Final = 0.25
+"""The pause before a command that waits for something asks the node again."""
 REPLY_BYTES_MAX: Final = 16 * MIB
 TIMEOUT_SECONDS_MAX: Final = 1_000_000
 

@@ -17,13 +17,11 @@ import trio
 from redraft.base.address import Address
 from redraft.base.errors import RedraftError
 from redraft.base.progress import BYTES, Countdown
-from redraft.cli.client.node_client import NoAnswerError, NotRunningError, send_command
+from redraft.cli.client.node_client import POLL_S, NoAnswerError, NotRunningError, send_command
 from redraft.cli.client.progress import Progress
 from redraft.cli.client.status_report import fetch_report, merge_with_others
 from redraft.tools.status import GroupRow, MigrationRow, Report
 
-POLL_S = 0.5
-MIGRATION_POLL_S = 0.25
 MERGE_S = 2.0
 """The interval at which all nodes are polled, because only leaders know the progress of their snapshots."""
 REPORT_TIMEOUT_S = 5.0
@@ -193,7 +191,7 @@ async def wait_for_migration(
             row = find(await merge_with_others(report)) or row
             text = stall.check(report, row.phase or "waiting", (row.phase, row.keys, row.changed, row.bytes))
             progress.update(row.keys, row.keys_to_do, f"{row.bytes_per_s / 1e6:.1f} MB/s, {text}")
-            await trio.sleep(MIGRATION_POLL_S)
+            await trio.sleep(POLL_S)
 
 
 async def _next_report(

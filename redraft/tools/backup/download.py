@@ -41,7 +41,7 @@ from redraft.tools.backup.followed_history import DivergedError, FollowedHistory
 from redraft.tools.backup.group_file import GroupWriter
 from redraft.tools.backup.manifest import FILES_FORMAT, UNFINISHED, BackupError, Manifest, write_json
 from redraft.tools.backup.snapshot_copy import SnapshotCopy
-from redraft.tools.backup.sources import Sources
+from redraft.tools.backup.sources import LAG_S_MAX, ROUND_S, Sources
 from redraft.tools.backup.unfinished import (
     CopiedGroup,
     abandon,
@@ -54,7 +54,6 @@ from redraft.tools.backup.unfinished import (
 from redraft.tools.client import Client, Endpoint, RefusedError, UnavailableError
 from redraft.topology.state import TOPOLOGY_GROUP
 
-POLL_S: Final = 0.02
 COPIES_MAX: Final = 8
 """The number of snapshots that a backup copies concurrently, each from a different node.
 
@@ -67,8 +66,6 @@ FOLLOW_S: Final = 1.0
 
 Copying them early lets the nodes compact their logs.
 """
-LOG_S_MAX: Final = 10.0
-"""The time limit for catching up on logs before a backup's cut, and for waiting on a lagging node."""
 FOLLOWED_BYTES_MIN: Final = 64 * KIB
 """A BACKUP-LOG reply smaller than this means that the backup has nearly caught up with the log."""
 SIZE_MARGIN: Final = 2
@@ -246,12 +243,12 @@ class _Download:
                 self._failing_since = self._failing_since or time.monotonic()
                 if time.monotonic() - self._failing_since >= self._timeout_s:
                     raise InterruptedBackupError(str(error)) from None
-                self._sleep(10 * POLL_S)
+                self._sleep(10 * ROUND_S)
 
     def _attempt(self) -> Manifest:
         while self._find_waiting() or self._copies:  # New groups may appear during the copy.
             self._copy_snapshots()
-        self._follow_logs(LOG_S_MAX)
+        self._follow_logs(LAG_S_MAX)
         history, node = FollowedHistory(self._sources), self._sources.node_of(TOPOLOGY_GROUP)
         positions = {group: self._position(group) for group in self._indexes}
         call = partial(self._sources.call, node, "BACKUP-INSTANT")
@@ -322,7 +319,7 @@ class _Download:
             if self._state.sent and time.monotonic() - self._saved_at >= SAVE_S:
                 self._save()
             if not has_moved:
-                self._sleep(POLL_S)
+                self._sleep(ROUND_S)
 
     def _begin_copies(self) -> None:
         for group in list(self._waiting):
@@ -426,8 +423,8 @@ class _Download:
         while self._indexes[group] < last:
             if self._copy_entries(group, last, anchor):
                 self._show_progress()
-            elif (waited_s := waited_s + POLL_S) < LOG_S_MAX:
-                self._sleep(POLL_S)
+            elif (waited_s := waited_s + ROUND_S) < LAG_S_MAX:
+                self._sleep(ROUND_S)
             else:
                 self._sources.avoid(node := self._sources.node_of(group), group)
                 raise UnavailableError(f"Node {node} lags behind in group {group}.")

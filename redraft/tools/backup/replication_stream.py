@@ -33,18 +33,14 @@ from redraft.tools.backup.manifest import read_manifest
 from redraft.tools.backup.merged_logs import WORD_BYTES, MergedLogs, SavedMerge, StreamError
 from redraft.tools.backup.propagation import Effect
 from redraft.tools.backup.recipient import Recipient
-from redraft.tools.backup.sources import Sources
+from redraft.tools.backup.sources import LAG_S_MAX, ROUND_S, Sources
 from redraft.tools.backup.state import BackupState, open_backup
 from redraft.tools.client import Client, Command, Endpoint, RefusedError, TransferError, UnavailableError
 from redraft.tools.transfer.rdb_file import write_rdb
 from redraft.topology.state import TOPOLOGY_GROUP
 
-ROUND_S: Final = 0.025
-"""The interval at which the replication stream polls the groups for new entries."""
 PING_S: Final = 10.0
 """The interval between PINGs on an idle stream.  A replica disconnects after `repl-timeout` of silence."""
-LAG_S_MAX: Final = 5.0
-"""How long to wait for a node to supply a committed entry before switching to another node."""
 RENEW_S: Final = PIN_MS / 1000 / 10
 """The interval at which the stream renews its request that the nodes retain their logs."""
 MISSES_MAX: Final = 7

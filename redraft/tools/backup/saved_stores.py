@@ -15,10 +15,10 @@ from redraft.storage.archive.shared_files import SharedFile, unpack
 from redraft.storage.stores.disk_store import DiskStore
 from redraft.tools.backup.file_pool import find_files
 from redraft.tools.backup.manifest import Manifest
+from redraft.tools.transfer.reporter import PROGRESS_INTERVAL_S
 
 FETCHED_FILES_MAX: Final = 4
 """The number of files that are fetched at the same time, each by a thread."""
-PROGRESS_INTERVAL_S: Final = 0.1
 
 OnBytes = Callable[[int], None]
 """A callback that often receives the number of stored bytes fetched so far.  It may raise to stop."""

@@ -26,6 +26,10 @@ from redraft.tools.status import Report
 from redraft.topology.role import FENCED, RETIRED
 from redraft.topology.state import TOPOLOGY_GROUP
 
+ROUND_S: Final = 0.025
+"""The interval at which a backup or a replication stream polls the nodes for new data."""
+LAG_S_MAX: Final = 5.0
+"""How long to wait for a node to supply a committed entry before switching to another node."""
 SILENCE_MAX_S: Final = 20.0
 """How long a backup waits for a node's reply before it tries another node."""
 

@@ -23,6 +23,7 @@ from redraft.replica.snapshot_conversion import checked_view
 from redraft.storage.engine.store_format import SLOT_BYTES, EngineState
 from redraft.storage.stores.disk_store import KeyRange, StoreView
 from redraft.storage.stores.rocksdb import ALL_KEYS, divide_files, verify_files
+from redraft.tools.transfer.reporter import PROGRESS_INTERVAL_S
 from redraft.topology.slots import SLOTS
 
 PART_BYTES_MIN: Final = 256 * MIB
@@ -30,7 +31,6 @@ PART_BYTES_MIN: Final = 256 * MIB
 PARTS_MAX: Final = 8
 MEMORY_BYTES_PER_PART: Final = 512 * MIB
 """The memory that the machine must have for each process, which takes a small share of that."""
-POLL_S: Final = 0.1
 INTACT: Final = b"intact"
 
 
@@ -54,7 +54,7 @@ def _succeeds(child: subprocess.Popen[bytes], on_step: Callable[[], None]) -> bo
     """Wait for a child's answer.  Its exit code is lost if this process ignores SIGCHLD."""
     while True:
         with suppress(subprocess.TimeoutExpired):
-            return child.communicate(timeout=POLL_S)[0] == INTACT
+            return child.communicate(timeout=PROGRESS_INTERVAL_S)[0] == INTACT
         on_step()
 
 

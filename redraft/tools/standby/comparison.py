@@ -23,8 +23,8 @@ from redraft.base.plurals import counted
 from redraft.search.model.schema_parser import create_words
 from redraft.tools.backup.download import pinned_backup
 from redraft.tools.backup.manifest import read_manifest, show_time
-from redraft.tools.backup.replication_stream import RENEW_S, ROUND_S, LogReader, UnitStream, repeating
-from redraft.tools.backup.sources import Sources
+from redraft.tools.backup.replication_stream import RENEW_S, LogReader, UnitStream, repeating
+from redraft.tools.backup.sources import ROUND_S, Sources
 from redraft.tools.backup.state import BackupState, open_backup
 from redraft.tools.client import Client, Endpoint, TransferError
 from redraft.tools.standby.differences import aliases_of, is_equivalent

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from redraft.tools.backup.merged_logs import size_of
 from redraft.tools.backup.propagation import Effect
-from redraft.tools.backup.replication_stream import ROUND_S, LogReader, UnitStream
+from redraft.tools.backup.replication_stream import LogReader, UnitStream
+from redraft.tools.backup.sources import ROUND_S
 from redraft.tools.backup.state import BackupState
 from redraft.tools.standby.mirror import Mirror
 from redraft.tools.standby.position import Cuts, StandbyPosition

@@ -21,7 +21,7 @@ from typing import Final
 from redraft.base.databases import STANDBY_KEY
 from redraft.tools.backup.followed_history import DivergedError, noticing_divergence
 from redraft.tools.backup.manifest import BackupError, show_time
-from redraft.tools.backup.replication_stream import ROUND_S
+from redraft.tools.backup.sources import ROUND_S
 from redraft.tools.backup.unfinished import locked
 from redraft.tools.client import Client, TransferError
 from redraft.tools.standby.position import StandbyKey, StandbyPosition

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
+
+PROGRESS_INTERVAL_S: Final = 0.1
+"""How often a tool reports its progress while it waits for threads or child processes."""
 
 
 class Meter(Protocol):

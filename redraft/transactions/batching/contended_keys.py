@@ -15,7 +15,7 @@ from typing import Final
 from redraft.node.runtime.scheduler import Scheduler
 
 PERIOD_MS: Final = 1000.0
-"""A key stays contended for one or two of these periods."""
+"""A key stays contended for one or two of these periods, and a kind of whole-keyspace read for one."""
 KEYS_MAX: Final = 1 << 15
 """A period ends early when it has this many keys."""
 SEQUENCED_KEYS_MAX: Final = 512
