@@ -8,11 +8,11 @@ The tests marked `campaign` are too long for CI.  They cover these subjects:
 - Simulator: new seeds.
 - Backups: restores to random times amid transactions, splits and merges; a split at each step of a backup;
   random backup chains against a model.
-- Copies: faults that must break their law; backups, archives and standbys through an upgrade from 0.4.
+- Copies: faults that must break their law; backups, archives and standbys through an upgrade.
 - Imports, backups and Redis replicas: steady writes while the logs are compacted many times.
 - Redis replicas: kills, splits and merges; the limit on the number of Redis replicas.
-- Compatibility: rolling upgrades from each earlier release, and rollbacks, on each engine, with snapshots and
-  splits; a 0.2 store on a nearly full disk.
+- Compatibility: rolling upgrades from the previous release, and rollbacks, on each engine, with snapshots and
+  splits; whole-cluster upgrades from each release; nodes that skip one; a 0.2 store on a nearly full disk.
 - Full disks: a tmpfs that runs out of blocks or inodes at each step of a split or transfer (needs `unshare`,
   `nsenter` and a mount namespace); the drill of full disks with larger disks and other values.
 - Slots, groups and blocked clients: `CLUSTER MIGRATION`, empty groups, splits and merges under load; random
