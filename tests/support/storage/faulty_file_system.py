@@ -6,6 +6,8 @@ directory.  `redraft.simulation.world.disk` describes the model.
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 from collections.abc import Callable
 from pathlib import PurePath
@@ -20,6 +22,8 @@ class FaultyFileSystem(SimulatedFileSystem):
     def __init__(self, seed: int = 0) -> None:
         super().__init__(random.Random(seed))
         self.writes = self.syncs = 0
+        self.write_fails_in = 0
+        """The nth write from now fails with EIO.  0 means that none does."""
         self.before_sync: Callable[[], None] = lambda: None
 
     def cut_power(self, keep: str = "some") -> None:
@@ -69,4 +73,7 @@ class FaultyFileSystem(SimulatedFileSystem):
 
     def pwrite(self, fd: int, data: memoryview, offset: int) -> int:
         self.writes += 1
+        self.write_fails_in -= 1
+        if self.write_fails_in == 0:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
         return super().pwrite(fd, data[:WRITE_BYTES_MAX], offset)
