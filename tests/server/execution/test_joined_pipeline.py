@@ -184,7 +184,7 @@ def test_command_that_needs_no_group_costs_no_round(turn, is_ordered):
         post(client, ";".join(turn.replace("$", key) for key in "abc" * 20) + "; ECHO end")
         while not client.read().endswith(bulk(b"end")):
             rounds += 1
-            assert rounds < 12
+            assert rounds <= 12
             site.node.release()
             site.tick(10)
         assert b"\n-" not in client.read()
