@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from redraft.base.apply_format import Local
 from redraft.base.errors import CorruptionError
 from redraft.raft.history import History
 from redraft.raft.log_view import LogView
@@ -49,8 +50,8 @@ from redraft.storage.snapshot.format import (
 )
 from redraft.storage.stores.disk_store import StoreView
 
-PAGE_ROWS: Final = 1000
-PAGE_BYTES: Final = 4 << 20
+PAGE_ROWS: Final[Local] = 1000
+PAGE_BYTES: Final[Local] = 4 << 20
 """The size limit of a chunk that is copied from one engine to another."""
 _COUNTS: Final = struct.Struct(">QQQ")
 """The layout of the keyspace's counts in a checkpoint.  Snapshot blocks without keys follow them."""

@@ -49,7 +49,6 @@ BESIDE_APPLY = {
     "redraft.replica.state.migration.write_": "They observe writes, and change nothing.",
     "redraft.replica.state.prediction": "It executes commands on a copy.",
     "redraft.replica.state.preload": "It only fills caches.",
-    "redraft.storage.keyspace.loading": "Snapshots are loaded between entries.",
 }
 """The modules among those of the state machine that the appliers don't import, by the start of their name."""
 

@@ -73,9 +73,8 @@ def test_unreported_replicas_and_migrations_take_room(free, migrates, fits):
 def test_a_move_leaves_the_other_processes_of_the_machine_their_keys(stored, fits):
     """Node 3's share of maxmemory would fall to a half."""
     facts = with_nodes(facts_of([(1,), (3,)]), "stored_machine", "abcc")
-    facts = replace(
-        facts, maxmemory=100 * MB, nodes={**facts.nodes, 3: NodeFacts(3, stored_bytes=stored * MB)}
-    )
+    holder = NodeFacts(3, stored_bytes=stored * MB, free_memory=(100 - stored) * MB)
+    facts = replace(facts, maxmemory=100 * MB, nodes={**facts.nodes, 3: holder})
     assert ClusterState(facts, LIMITS).headroom.fits(facts.topology.groups[0], 1, 4) == fits
 
 

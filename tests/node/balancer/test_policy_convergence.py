@@ -158,7 +158,9 @@ def test_slots_move_until_groups_are_balanced(seed: int) -> None:
     print(f"seed {seed}")
     rng = random.Random(seed)
     nodes, groups = rng.randint(4, 12), rng.randint(4, 40)
-    cluster = SimulatedCluster(topology_of(nodes, rotated(nodes, groups)), Thresholds(split_bytes=1e18))
+    cluster = SimulatedCluster(
+        topology_of(nodes, rotated(nodes, groups)), Thresholds(split_bytes=1e18, large_bytes=1e18)
+    )
     cluster.load(loads(rng, rng.uniform(3, 20)))
     mean = sum(load[0] for load in cluster.loads.values()) / groups
     surplus = sum(max(0.0, load[0] - mean) for load in cluster.loads.values())
@@ -193,7 +195,7 @@ def test_noise_during_migrations_moves_nothing_back(seed: int) -> None:
     print(f"seed {seed}")
     rng = random.Random(seed)
     cluster = SimulatedCluster(
-        topology_of(6, rotated(6, 12)), Thresholds(split_bytes=1e18, changes_at_once=2)
+        topology_of(6, rotated(6, 12)), Thresholds(split_bytes=1e18, large_bytes=1e18, changes_at_once=2)
     )
     cluster.load(loads(rng, 10))
     cluster.noise, cluster.noise_share = random.Random(seed), 0.15
@@ -260,7 +262,10 @@ def test_cluster_comes_to_rest_after_random_faults(seed: int) -> None:
     rng = random.Random(seed)
     nodes, groups = rng.randint(4, 14), rng.randint(1, 40)
     limits = Thresholds(
-        dead_after_ms=10_000, changes_at_once=rng.choice((0, 1, 4)), restores_at_once=rng.choice((0, 1, 4))
+        dead_after_ms=10_000,
+        changes_at_once=rng.choice((0, 1, 4)),
+        restores_at_once=rng.choice((0, 1, 4)),
+        large_bytes=1e18,
     )
     cluster = SimulatedCluster(topology_of(nodes, scattered(rng, nodes, groups)), limits)
     cluster.strict = False

@@ -208,7 +208,7 @@ def test_busy_nodes_only_restore_replicas() -> None:
 @pytest.mark.parametrize("kind", [DecisionKind.RESTORE, DecisionKind.REPLICAS, DecisionKind.SLOTS])
 def test_kind_that_is_switched_off_is_skipped(kind: DecisionKind) -> None:
     """The other kinds are still decided."""
-    limits = Thresholds(switched_off=frozenset({kind}))
+    limits = Thresholds(switched_off=frozenset({kind}), large_bytes=1e18)
     topology = topology_of(6, rotated(6, 10, on=5))
     sizes = {group.group_id: 4096 * MIB if group.group_id == 1 else MIB for group in topology.groups}
     plan = plan_of(topology, limits, dead={1: DEAD_MS} if kind is DecisionKind.RESTORE else None, sizes=sizes)
