@@ -154,7 +154,7 @@ def test_applier_is_whole_in_a_snapshot() -> None:
 
 @pytest.mark.parametrize(("version", "keys"), [(RELEASE_0_2, 1), (RELEASE_0_3, 3)])
 def test_applier_stores_changes_from_release_0_3_on(version: int, keys: int) -> None:
-    """Before, a node of release 0.2 may get the snapshot, and reads only the whole topology."""
+    """An older entry must give the same state as it did in its release."""
     machine = Machine(new_topology(5, 100), version)
     machine.do(Drain(1, True), Drain(2, True), Place(1, (3, 4, 5)))
     whole, *changes = records = stored(machine.applier)

@@ -228,7 +228,7 @@ def test_request_is_woken_although_a_message_was_lost(monkeypatch, lost: tuple[t
 @pytest.mark.slow
 @checks(request_rules.LOST_WAKE_UP_HEALS)
 @pytest.mark.parametrize("was_woken", [False, True])
-@pytest.mark.parametrize("restates", [False, True], ids=["as in release 0.2", "with Waiting"])
+@pytest.mark.parametrize("restates", [False, True], ids=["Waiting is lost too", "with Waiting"])
 def test_lost_cancel_keeps_no_element_from_the_next_request(monkeypatch, was_woken, restates) -> None:
     cluster, leader, follower = with_follower()
     gone = Waiter(cluster, follower)

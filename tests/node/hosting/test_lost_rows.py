@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from redraft.base.errors import DirectoryError
-from redraft.commands.gates import COUNTED_MIGRATIONS
+from redraft.commands.semantics import NEWEST
 from redraft.node.control import migration_driver
 from redraft.replica.snapshot_conversion import checked_view
 from redraft.storage.engine import count_check
@@ -35,9 +35,7 @@ def cluster(request, tmp_path):
     settings = {"log_tail_bytes": 0}
     with closing(Mixed(path=tmp_path, groups=2, engines=(request.param,), settings=settings)) as cluster:
         nodes = cluster.nodes.values()
-        assert cluster.run(
-            WITHIN_MS, until=lambda: all(each.context.semantics >= COUNTED_MIGRATIONS for each in nodes)
-        )
+        assert cluster.run(WITHIN_MS, until=lambda: all(each.context.semantics == NEWEST for each in nodes))
         cluster.elect()
         cluster.call(1, *WRITES, write=True)
         cluster.whole = check_equal(cluster)

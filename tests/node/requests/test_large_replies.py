@@ -74,17 +74,6 @@ def test_each_part_has_a_read_index_of_its_own(cluster: Cluster, kind: str) -> N
     assert reader.all_replies() == [REPLY] * 3 + [b"$3\r\nnew\r\n"] * 3
 
 
-def test_peer_of_an_older_release_gets_whole_answers(cluster: Cluster) -> None:
-    """It would take a postponed command for a reply."""
-    nodes = kinds_of_node(cluster)
-    leader, stranger = nodes["leader"], nodes["stranger"]
-    cluster.links[leader, stranger].semantics = 1
-    reader = Reader(cluster, stranger, [[b"GET", b"a"]] * 20)
-    reader.submit()
-    assert reader.all_replies() == [REPLY] * 20
-    assert not reader.parts
-
-
 def test_leader_postpones_reads_of_a_peer_for_which_much_is_queued(cluster: Cluster) -> None:
     """The answer waits in the queue like any other, and then the peer asks again."""
     nodes = kinds_of_node(cluster)

@@ -6,7 +6,7 @@ import pytest
 
 from redraft.replica.group_clock import STEP_LASTS_MS
 from tests.rules import checks, raft_rules
-from tests.support.node.cluster_in_memory import Cluster, Link
+from tests.support.node.cluster_in_memory import Cluster
 
 DAY_MS = 24 * 3_600_000
 WRONG_MS = 400 * DAY_MS
@@ -93,17 +93,6 @@ def test_clocks_that_are_wrong_for_a_moment_change_nothing() -> None:
         for clock in cluster.clocks.values():
             clock.offset_ms = offset_ms
         cluster.run(STEP_LASTS_MS / 2)
-    assert all(node.replicas[1].applier.clock_offset_ms == 0 for node in cluster.nodes.values())
-
-
-@pytest.mark.slow
-@checks(raft_rules.CLOCK_JUMP_SETS_OFFSET)
-def test_group_clock_keeps_unix_time_while_a_member_knows_no_offset(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The entry that changes the offset would mean nothing to an older release."""
-    monkeypatch.setattr(Link, "semantics", 1)
-    cluster = Cluster()
-    cluster.elect()
-    wall_clocks_step(cluster, WRONG_MS)
     assert all(node.replicas[1].applier.clock_offset_ms == 0 for node in cluster.nodes.values())
 
 

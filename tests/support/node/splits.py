@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.commands.semantics import RELEASE_0_3
+from redraft.commands.semantics import NEWEST
 from redraft.replica.digest import DigestBuilder
 from redraft.storage.keyspace import slot_deletion
 from tests.support.node.cluster_in_memory import Cluster
@@ -18,7 +18,7 @@ LOW, HIGH = b"{b}", b"{a}"
 def filled(make: Make, *engines: str, seed: int = 1, **others: object) -> Cluster:
     cluster = make(seed, *engines, **others)
     nodes = cluster.nodes.values()
-    assert cluster.run(WITHIN_MS, until=lambda: all(each.context.semantics >= RELEASE_0_3 for each in nodes))
+    assert cluster.run(WITHIN_MS, until=lambda: all(each.context.semantics == NEWEST for each in nodes))
     write_all(cluster)
     for tag in (LOW, HIGH):
         commands = [b"SADD", b"set" + tag, *MEMBERS], [b"SET", b"ttl" + tag, b"", b"EX", b"100000"]
