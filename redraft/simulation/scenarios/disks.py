@@ -37,6 +37,7 @@ def restart_from_snapshot(stage: Stage) -> None:
     stage.cluster.machines[3].chunk_keys = 1
     stage.restart(3)
     _write_and_snapshot(stage, 3)
+    stage.until(lambda: stage.process(3).node.context.measurements.snapshots_written, "the snapshot")
     stage.write(1)
     stage.restart(3)
 
