@@ -445,9 +445,7 @@ class Controller:
             "remaining": remaining(cluster)._asdict(),
             "split_size": round(size) if (size := split_size(cluster)) < math.inf else 0,
             "nodes": msgspec.to_builtins(list(facts.nodes.values())),
-            "groups": [
-                msgspec.to_builtins(each) | {"ranges": []} for each in facts.groups.values() if each.leader
-            ],
+            "groups": [msgspec.to_builtins(each) for each in facts.groups.values() if each.leader],
             "thresholds": msgspec.to_builtins(thresholds) | {"switched_off": sorted(thresholds.switched_off)},
         }
 

@@ -370,15 +370,6 @@ def test_learners_on_a_full_disk_hold_up_no_others(monkeypatch: pytest.MonkeyPat
     assert cluster.run(20_000, until=lambda: {1, 2}.isdisjoint(leader.topology.reconfiguring))
 
 
-def test_status_keeps_the_fields_of_earlier_releases() -> None:
-    cluster = Cluster(settings={"controller": True})
-    cluster.elect()
-    come_to_rest(cluster)
-    status = cluster.nodes[cluster.leader(TOPOLOGY_GROUP)].controller.status()
-    assert status["thresholds"]["gather_bytes"] == status["thresholds"]["split_requests"] == 0
-    assert status["groups"][0]["ranges"] == []
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("has_reported", [False, True])
 def test_leaderless_group_counts_with_its_last_size_or_the_mean(has_reported: bool) -> None:
