@@ -9,9 +9,8 @@ import pytest
 
 import redraft
 from redraft.accel.scan import key_slot
-from redraft.commands.semantics import NEWEST
 from redraft.node.control import migration_driver
-from redraft.node.control.semantics_upgrade import SemanticsUpgrade
+from redraft.node.runtime.cluster_time import ClusterTime
 from redraft.replica.group_clock import GAIN, NEAR_MS, STEP_LASTS_MS
 from redraft.tools.backup.state import open_backup
 from tests.rules import checks, raft_rules
@@ -115,8 +114,9 @@ def test_node_that_joins_during_a_jump_keeps_the_time_of_its_peers() -> None:
 def test_rename_keeps_a_ttl_while_groups_follow_an_unrecorded_step(
     monkeypatch: pytest.MonkeyPatch, step_ms: int
 ) -> None:
-    """The clocks jump just before the switch.  A new leader then follows the step later than the others."""
-    monkeypatch.setattr(SemanticsUpgrade, "_known_by_all", lambda _self: 0)
+    """The clocks jump just before a standby's promotion.  A new leader follows the step later than others."""
+    allow_records = ClusterTime.allow_records
+    monkeypatch.setattr(ClusterTime, "allow_records", lambda time, _is_allowed: allow_records(time, False))
     with ServedCluster() as site:
         cluster, client = site.cluster, site.client()
         began_ms = cluster.now
@@ -125,7 +125,6 @@ def test_rename_keeps_a_ttl_while_groups_follow_an_unrecorded_step(
         site.run(500)
         monkeypatch.undo()
         site.run(3500)
-        assert cluster.nodes[1].context.semantics == NEWEST
         leader = cluster.nodes[cluster.leader(1)]
         leader.replicas[1].raft.transfer(1 + cluster.leader(1) % 3, cluster.now)
         leader.work.stepped(leader.replicas[1])

@@ -35,8 +35,8 @@ import msgspec
 
 from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.limits import MIB
-from redraft.commands.gates import CHANGE_STREAMS, SLOT_RECOVERY
-from redraft.commands.semantics import OLDEST
+from redraft.commands.gates import CHANGE_STREAMS
+from redraft.commands.semantics import FLOOR
 from redraft.node.hosting.engine_conversion import find_checkpoints, open_engine_at, write_snapshot
 from redraft.node.hosting.recovered_slots import Holding, SlotRepair, plan_repair
 from redraft.node.hosting.replica_loader import align_log
@@ -467,7 +467,7 @@ def recover(survivors: Sequence[Survivor]) -> str:
         if having := [each for each in survivors if group in each.plan.present_groups]:
             _take_over(holder, group, having)
         if repair and (requests := repair.requests.get(group)):
-            _append(holder, group, requests, holder.plan.holdings[group].clock_ms, SLOT_RECOVERY)
+            _append(holder, group, requests, holder.plan.holdings[group].clock_ms)
     first = _furthest(survivors, TOPOLOGY_GROUP)
     unborn = {group for group, holder in holders.items() if group not in holder.plan.holdings}
     for group in sorted(holders.keys() - unborn):
@@ -476,7 +476,7 @@ def recover(survivors: Sequence[Survivor]) -> str:
     if first.plan.rule_renewal is not None:
         commands.append(topology_request(first.plan.rule_renewal))
     _take_over(first, TOPOLOGY_GROUP, survivors)
-    _append(first, TOPOLOGY_GROUP, commands, first.plan.clock_ms, SLOT_RECOVERY if repair else OLDEST)
+    _append(first, TOPOLOGY_GROUP, commands, first.plan.clock_ms)
     for each in survivors:
         each.log.flush()
         each.log.sync()
@@ -484,6 +484,8 @@ def recover(survivors: Sequence[Survivor]) -> str:
     for directory, plan, _log in survivors:
         held = {group for group in plan.present_groups if holders[group].plan is plan}
         dropped = directory.dropped.union(directory.discarded, plan.present_groups) - held
+        # A survivor of an older release would otherwise wait for the lost nodes to be upgraded.
+        directory.save_semantics(max(directory.semantics, FLOOR))
         directory.save(
             msgspec.structs.replace(
                 directory.identity, cluster_id=cluster_id, dropped=dropped, is_older_copy=False
@@ -522,12 +524,12 @@ def _take_over(survivor: Survivor, group: int, having: Sequence[Survivor]) -> No
     )
 
 
-def _append(survivor: Survivor, group: int, commands: list[bytes], clock_ms: int, version: int) -> None:
+def _append(survivor: Survivor, group: int, commands: list[bytes], clock_ms: int) -> None:
     view, incarnation = survivor.log.group(group), survivor.directory.identity.incarnation
     batch = encode_batch(
         survivor.plan.node_id, incarnation, 1, 1, True, [mark(1, 2)] * len(commands), commands
     )
-    payload = encode_payload(clock_ms, 0, False, [batch], version)
+    payload = encode_payload(clock_ms, 0, False, [batch], FLOOR)
     view.append([Entry(_term(view), view.last_index + 1, EntryKind.BATCHES, payload)])
 
 
