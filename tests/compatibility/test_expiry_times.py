@@ -56,7 +56,7 @@ def test_keys_keep_their_time(tmp_path, monkeypatch, code_of, number, wrong_s, u
         sent_s = time.monotonic()
         ask_each(cluster, "SET", "value", "PX", LIFE_MS)
         setting_ms, ends_ms = 1000 * (time.monotonic() - sent_s), ask_each(cluster, "PEXPIRETIME")
-        node = cluster.nodes[0]
+        node, uncounted_ms = cluster.nodes[0], 0.0
         if number == FLOOR_RELEASE:
             for count, each in enumerate([*cluster.nodes, node]):
                 if count == upgraded_before:
@@ -65,8 +65,12 @@ def test_keys_keep_their_time(tmp_path, monkeypatch, code_of, number, wrong_s, u
         else:
             is_wrong.unlink()
             wait_until(lambda: follows_the_clocks(cluster), timeout_s=45, what="the corrected time")
+            killed_s = time.monotonic()
             cluster.kill_all()
             cluster.start_all_with_today()
+            if wrong_s < 0:
+                # Its nodes save a step forward 20 s after its groups.  Until then, downtime doesn't count.
+                uncounted_ms = 1000 * (time.monotonic() - killed_s)
         cluster.wait_for_version(NEWEST)
         for key in KEYS[:6]:
             slot, groups = key_slot(key.encode()), status(cluster, node)["groups"]
@@ -79,7 +83,7 @@ def test_keys_keep_their_time(tmp_path, monkeypatch, code_of, number, wrong_s, u
         lives_ms = ask_each(cluster, "PTTL")
         after_ms = 1000 * (time.monotonic() - sent_s)
         assert min(lives_ms) >= LIFE_MS - after_ms * (1 + GAIN) - 200
-        assert max(lives_ms) <= LIFE_MS - before_ms + setting_ms + 3 * SLEW * STEP_LASTS_MS
+        assert max(lives_ms) <= LIFE_MS - before_ms + setting_ms + uncounted_ms + 3 * SLEW * STEP_LASTS_MS
         if not wrong_s:
             assert ask_each(cluster, "PEXPIRETIME") == ends_ms
         cluster.check_digests()
