@@ -24,6 +24,7 @@ from redraft.tools.backup.destinations import Catalog
 from redraft.tools.backup.manifest import show_time
 from tests.compatibility import release
 from tests.support.backup.past_states import PastStates, now_ms
+from tests.support.cluster.client_threads import Hand, stop_all
 from tests.support.cluster.harness import HOST, Cluster, server_environment
 from tests.support.cluster.operator import done, status
 from tests.support.cluster.processes import Process
@@ -148,6 +149,17 @@ def test_a_standby_goes_on(tmp_path, previous, order):
             wait_until(has_caught_up, timeout_s=WAIT_S, what="the standby catches up")
         states.check(standby, since_ms)
 
+    def push(client):
+        """This load uses another database than `states`, and two groups."""
+        number = next(numbers)
+        client.pipeline().select(1).rpush("a", number).rpush("b", number).execute()
+        acknowledged.append(b"%d" % number)
+
+    def pushed(cluster):
+        with cluster.client(0, db=1) as client:
+            return [client.lrange(key, 0, -1) for key in "ab"]
+
+    numbers, acknowledged = itertools.count(), []
     with ExitStack() as stack:
         clusters = {
             name: stack.enter_context(cluster_of(previous, tmp_path / name))
@@ -162,6 +174,8 @@ def test_a_standby_goes_on(tmp_path, previous, order):
         stack.callback(lambda: print(follower.tail()))
         stack.callback(follower.discard)
         follower.start()
+        (load := Hand(primary.nodes[0], push, rest_s=0.002)).start()
+        stack.callback(stop_all, [load])
         write_and_await()
         for name in order.split():
             if name == "follower":
@@ -182,6 +196,11 @@ def test_a_standby_goes_on(tmp_path, previous, order):
                 switch(clusters[name])
             write_and_await()
         states.write(primary)
+        stop_all([load])
+        first, second = pushed(primary)
+        assert len(acknowledged) > 100
+        assert set(acknowledged) <= set(first)
         done(redraft(release.ROOT, "standby", "promote", url, at=standby))
+        assert pushed(standby) == [first, first] == [second, second]
         states.check(standby, math.inf)
         assert follower.wait() == 0
