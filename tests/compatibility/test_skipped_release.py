@@ -5,6 +5,8 @@ Whichever node is the odd one out says what to do, and its data directory stays 
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -173,3 +175,20 @@ def test_old_node_is_refused_until_it_is_upgraded(code_of: CodeOf, tmp_path: Pat
         cluster.wait_for_version(NEWEST)
         cluster.wait_until_caught_up(late)
         cluster.check_digests()
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("number", ["0.1", TOO_OLD])
+def test_recovered_survivor_waits_for_nobody(code_of: CodeOf, tmp_path: Path, number: str) -> None:
+    with cluster_of(code_of(number), tmp_path) as cluster:
+        node = cluster.nodes[0]
+        cluster.fill_until_snapshots()
+        cluster.check_digests()
+        with cluster.client(node) as client:
+            value = client.get("filled:0")
+        cluster.kill_all()
+        recover = [sys.executable, "-m", "redraft", "recover", "--dir", str(node.directory), "--yes"]
+        subprocess.run(recover, check=True)
+        cluster.restart_with(node, today=True)
+        with cluster.client(node) as client:
+            assert client.getset("filled:0", "new") == value is not None

@@ -154,6 +154,8 @@ def _recover(machine: Machine, founding: Topology) -> set[int] | None:
         dropped=metadata.dropped,
         discarded=metadata.discarded,
         identity=_Identity(machine.incarnation, metadata.dropped),
+        semantics=metadata.semantics,
+        save_semantics=metadata.save_semantics,
         save=lambda identity: setattr(metadata, "dropped", identity.dropped),
     )
     initial: Any = SimpleNamespace(node_id=machine.number, cluster_id="", topology=founding)

@@ -34,7 +34,9 @@ def recover_survivor(cluster: Mixed, missing: tuple[int, ...] = ()) -> set[int]:
     known, log = cluster.standing(SURVIVOR), cluster.disks[SURVIVOR]
     identity = Identity(cluster.incarnations[SURVIVOR])
     directory = SimpleNamespace(path="DIR", dropped=set(), identity=identity, save=lambda _identity: None)
-    directory.discarded = cluster.memories[SURVIVOR].discarded
+    metadata = cluster.memories[SURVIVOR]
+    directory.discarded, directory.semantics = metadata.discarded, metadata.semantics
+    directory.save_semantics = metadata.save_semantics
     directory.engine_path = cluster.path / str(SURVIVOR)
     initial = SimpleNamespace(node_id=SURVIVOR, cluster_id="", topology=known.initial_topology)
     with closing(Worker(threaded=False)) as worker:

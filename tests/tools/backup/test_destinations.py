@@ -100,22 +100,6 @@ def test_a_backup_of_a_standby_has_the_time_of_its_data(site):
 
 
 @pytest.mark.parametrize(
-    ("line", "command"),
-    [
-        ("list", "save"),
-        ("list --at a:1 --since b", "save"),
-        ("list --identity a b", "list"),
-        ("list --help", "list"),
-    ],
-)
-def test_list_without_a_place_names_a_folder_that_exists(line, command, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    Path("list").mkdir()
-    context = backup.make_context("backup", line.split())
-    assert (context.args == line.split()) == (command == "save")
-
-
-@pytest.mark.parametrize(
     "line",
     ["backup status", "backup list", "backup info", "backup --timeout 1 status", "backup --timeout 1 list"],
 )

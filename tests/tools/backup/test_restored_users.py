@@ -4,8 +4,8 @@ from unittest.mock import MagicMock, patch
 
 import pytest
 
+from redraft.commands.acl.categories import known_since
 from redraft.commands.acl.rules import apply_rules, new_user
-from redraft.commands.semantics import RELEASE_0_6
 from redraft.tools.backup import restore
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.transfer.rehearsal import Capacity
@@ -20,11 +20,11 @@ def test_databases_are_restored():
 
 def test_cluster_that_would_refuse_the_rules_is_not_flushed():
     state = MagicMock()
-    state.topology.acl.users = [USER]
+    state.topology.acl.users = [apply_rules(USER, [b"+hexpire"])]
     with (
         patch.object(restore, "Client") as client,
-        patch.object(Capacity, "of", return_value=Capacity(semantics=RELEASE_0_6)),
-        pytest.raises(BackupError, match="'db=1,2', which is too new"),
+        patch.object(Capacity, "of", return_value=Capacity(semantics=known_since(b"hexpire") - 1)),
+        pytest.raises(BackupError, match="hexpire', which is too new"),
     ):
         restore.restore(state, MagicMock(), flushes=True, with_configuration=True, reporter=MagicMock())
     assert not client.return_value.__enter__.return_value.mock_calls
