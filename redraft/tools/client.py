@@ -21,7 +21,7 @@ from redraft.base.address import Address
 from redraft.base.errors import RedraftError
 from redraft.base.limits import KIB, MIB
 from redraft.base.local_login import LOCAL_USER
-from redraft.commands.semantics import FLOOR_RELEASE
+from redraft.commands.semantics import FLOOR, FLOOR_RELEASE
 from redraft.node.transport.certificates import explain
 
 CONNECT_SECONDS_MAX: Final = 10.0
@@ -83,9 +83,10 @@ def release_numbers(release: str) -> list[int]:
 class _Identity(msgspec.Struct):
     cluster_id: str
     version: str = ""
+    semantics: int = FLOOR
 
 
-def identify(address: Address, reply: object) -> str:
+def identify(address: Address, reply: object, *, must_have_switched: bool = False) -> str:
     """Return the cluster ID in a status report, or raise OldReleaseError.
 
     Return "" for a refusal, and for the reply of another kind of server.
@@ -99,7 +100,17 @@ def identify(address: Address, reply: object) -> str:
     # The semantics version can't tell, because a new node of 0.9 has the oldest at first.
     if node.cluster_id and release_numbers(node.version) < release_numbers(FLOOR_RELEASE):
         raise OldReleaseError(address)
+    if must_have_switched and node.semantics < FLOOR:
+        raise not_switched(address)
     return node.cluster_id
+
+
+def not_switched(address: Address) -> UnavailableError:
+    """Return the error for a cluster that still behaves like a release before the previous one."""
+    return UnavailableError(
+        f"The cluster at {address.client} has not switched to release {FLOOR_RELEASE} yet. Wait for that, or "
+        f"run this command with {FLOOR_RELEASE}."
+    )
 
 
 class OneCluster:

@@ -21,7 +21,7 @@ from tests.compatibility import release
 from tests.compatibility.mixed_cluster import MixedCluster
 from tests.support.cluster.harness import READY_S, Node
 from tests.support.cluster.node_logs import logged
-from tests.support.cluster.operator import status
+from tests.support.cluster.operator import done, status
 from tests.support.cluster.parameters import SEED
 from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import Workload
@@ -99,16 +99,31 @@ def test_node_that_is_upgraded_alone_exits_and_can_go_back(
 def test_upgrade_to_the_previous_release_must_be_finished_first(
     code_of: CodeOf, previous: Path, tmp_path: Path
 ) -> None:
-    """All nodes run that release, but still behave like its predecessor.  After the switch, one can go on."""
+    """All nodes run that release, but still behave like its predecessor.
+
+    After the switch, a node of today's release runs beside them even if it has no record of the switch.
+    """
+
+    def finishes() -> bool:
+        with cluster.client(0) as client:
+            return client.execute_command("REDRAFT", "UPGRADE", "FINISH")
+
     with cluster_of(code_of(TOO_OLD), tmp_path) as cluster:
         cluster.installed = previous
         for node in cluster.nodes:
             cluster.switch(node, today=False)
         upgrade_one_by_mistake(cluster)
-        with cluster.client(0) as client:
-            client.execute_command("REDRAFT", "UPGRADE", "FINISH")
+        new = cluster.join_with(cluster.nodes[0], today=True)
+        assert new.process.wait(READY_S) == 1
+        wait_for_message(new, ADVICE)
+        cluster.restart_with(new, today=False)
+        wait_until(finishes, timeout_s=READY_S, what="the switch", expected=(redis.ResponseError,))
         cluster.wait_for_version(FLOOR)
-        cluster.switch(cluster.nodes[0], today=True)
+        cluster.terminate(first := cluster.nodes[0])
+        (first.directory / SEMANTICS).unlink()
+        cluster.restart_with(first, today=True)
+        cluster.wait_ready([cluster.join_with(cluster.nodes[1], today=True)])
+        done(cluster.admin(first, "digest"))
 
 
 @pytest.mark.campaign

@@ -49,7 +49,7 @@ from redraft.node.startup.crash_marker_file import CrashMarkerFile
 from redraft.node.startup.data_directory import DataDirectory, explaining_errors
 from redraft.node.startup.directory_layout import ENGINE, IDENTITY, SNAPSHOTS
 from redraft.node.startup.discovery import LoadBackup, find_cluster, form_cluster
-from redraft.node.startup.floor_check import await_upgraded_majority, is_below_floor
+from redraft.node.startup.floor_check import await_floor
 from redraft.node.startup.initial_cluster import InitialCluster
 from redraft.node.startup.joining import JoinHandler, join_cluster
 from redraft.node.startup.other_cluster import ClusterCheck
@@ -150,7 +150,7 @@ async def _serve_as_one_node(
             await nursery.start(peers.listen, config.peer_host, config.peer_port)
             http = await _open_http_port(nursery, config, security, reactor, directory)
             load = partial(_load_backup, config, directory, access.users, heap)
-            cluster = await _form_or_join(bootstrap, peers, config, directory, stop, load)
+            cluster = await _form_or_join(bootstrap, peers, config, stop, load)
             if cluster is not None:
                 _settle_load(config, directory, bootstrap, node_log)
                 check = await _check_cluster(
@@ -343,22 +343,18 @@ def _open_snapshots(directory: DataDirectory, worker: Worker) -> SnapshotStore:
 
 
 async def _form_or_join(
-    bootstrap: Bootstrap,
-    peers: Peers,
-    config: Config,
-    directory: DataDirectory,
-    stop: trio.Event,
-    load: LoadBackup,
+    bootstrap: Bootstrap, peers: Peers, config: Config, stop: trio.Event, load: LoadBackup
 ) -> InitialCluster | None:
     """Bootstrap a cluster with the other initial nodes, or join one.  Return None if stopped first."""
     async with move_on_when(stop.wait):
-        if is_below_floor(directory):
-            await await_upgraded_majority(directory, bootstrap.known_members, peers, config.cluster)
         if config.auto_join:
-            return await find_cluster(bootstrap, peers, config.join, load)
-        if bootstrap.is_joining and config.join is not None:
-            return await join_cluster(bootstrap, peers, config.join)
-        return await form_cluster(bootstrap, peers, load)
+            cluster = await find_cluster(bootstrap, peers, config.join, load)
+        elif bootstrap.is_joining and config.join is not None:
+            cluster = await join_cluster(bootstrap, peers, config.join)
+        else:
+            cluster = await form_cluster(bootstrap, peers, load)
+        await await_floor(bootstrap, peers, _new_addresses(config))
+        return cluster
     return None
 
 

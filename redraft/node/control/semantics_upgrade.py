@@ -99,7 +99,7 @@ class SemanticsUpgrade:
         return (
             self._is_new_node
             and context.now_ms() - context.started_ms < LEARNING_MS
-            and context.semantics < min([self.newest, *map(links.semantics, links.by_peer)])
+            and self._topology.logged_semantics < min([self.newest, *map(links.semantics, links.by_peer)])
         )
 
     def switch_if_known(self) -> None:

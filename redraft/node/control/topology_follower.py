@@ -64,8 +64,9 @@ class TopologyFollower:
         self._work = work
         self._metadata = startup.metadata
         self.known_members = startup.known_members
-        self._saved_semantics = startup.metadata.semantics
-        context.semantics = self.known_members.semantics = max(FLOOR, self._saved_semantics)
+        self.logged_semantics = startup.metadata.semantics
+        """The version of the topology group's log, which may be below the floor at first."""
+        context.semantics = self.known_members.semantics = max(FLOOR, self.logged_semantics)
         self._retry_ms = 0.0
         """When to retry saving the topology, or 0 if the last save succeeded."""
         self.cache = TopologyCache(startup.metadata, context.node_id, replicas, submit)
@@ -135,8 +136,8 @@ class TopologyFollower:
         Until the save succeeds, the node keeps using the previous topology, as if it had not yet heard.
         """
         applier = self._applier
-        if applier.semantics > self._saved_semantics:
-            self._saved_semantics = applier.semantics
+        if applier.semantics > self.logged_semantics:
+            self.logged_semantics = applier.semantics
             self._metadata.save_semantics(applier.semantics)
         if applier.semantics > self._context.semantics:
             self._context.semantics = self.known_members.semantics = applier.semantics

@@ -94,6 +94,9 @@ class Bootstrap:
         self._own = own
         self.submit_save: Submit | None = None
         """Runs a save in the worker.  It is None while the node is starting, and may wait for the disk."""
+        self.has_passed_floor = False
+        """Whether the node has found that it may run at the floor or above (`floor_check`)."""
+        self._saved_semantics = directory.semantics
         self._wanted = Wanted(
             own,
             tuple(cluster),
@@ -144,6 +147,12 @@ class Bootstrap:
         return self.stage == BootstrapStage.FORMED
 
     @property
+    def is_below_floor(self) -> bool:
+        """Whether this member's cluster may not have switched to the previous release."""
+        known = max(self._saved_semantics, self._directory.identity.founding_semantics)
+        return known < semantics.FLOOR and not self.has_passed_floor
+
+    @property
     def first_start(self) -> bool:
         """Whether this is the first start of this node, so that it cannot have voted before."""
         return self._directory.identity.incarnation == 1
@@ -186,6 +195,7 @@ class Bootstrap:
             bootstrap_settings=self.stages.settings,
             software=__version__,
             semantics=semantics.NEWEST,
+            cluster_semantics=self.known_members.semantics if self.has_passed_floor else 0,
             start_id=self._directory.start_id,
             seen_starts=self._seen_starts(),
             auto_join=self._wanted.auto_join,

@@ -82,7 +82,7 @@ async def find_cluster(
         if (now.hex_id, now.stage) != (introduced.hex_id, introduced.stage):
             continue
         for address, error in failures.items():
-            _raise_if_final(error)
+            raise_if_final(error)
             if kind := _kind(error):
                 stages.refused_by(address, kind)
         members = [
@@ -155,7 +155,7 @@ async def _join_any(bootstrap: Bootstrap, peers: Peers, members: list[Address]) 
         try:
             await ask_to_join(bootstrap, peers, member)
         except (OSError, PeerRefusedError) as error:
-            _raise_if_final(error)
+            raise_if_final(error)
             reasons.append(describe(error))
     return f"waiting to join: {min(reasons)}" if reasons else ""
 
@@ -164,7 +164,8 @@ def _kind(error: Exception) -> str:
     return error.kind if isinstance(error, RemoteRefusalError) else ""
 
 
-def _raise_if_final(error: Exception) -> None:
+def raise_if_final(error: Exception) -> None:
+    """Raise an error if a peer's refusal means that this node can't go on."""
     if _kind(error) == RefusalKind.REMOVED:
         raise RemovedError(str(error))
     if _kind(error) in (RefusalKind.OLDER_COPY, RefusalKind.PASSWORD):

@@ -201,6 +201,8 @@ class NodeDescriptor(msgspec.Struct, frozen=True):
     """A fingerprint of a new node's configured users, if it has a configured secret with which to make it."""
     dialed: Annotated[str, Meta(max_length=300)] = ""
     """The address of the node that the dialer means to reach, if it knows that."""
+    cluster_semantics: int = 0
+    """The semantics version at which the node runs, or 0 while it is starting.  Release 0.9 omits it."""
 
     @property
     def address(self) -> str:

@@ -233,10 +233,17 @@ class Peers:
             result, connection = await dial(host, port, config, Purpose.JOIN, self._contacts.tls)
             return result.peer, await receive_join_reply(connection)
 
-    async def identify(self, host: str, port: int) -> NodeDescriptor:
-        """Return which node answers at a peer address, member or not.  Raises OSError or PeerRefusedError."""
+    async def identify(self, host: str, port: int, *, semantics: int = 0) -> NodeDescriptor:
+        """Return which node answers at a peer address, member or not.  Raises OSError or PeerRefusedError.
+
+        With `semantics`, this node claims to support only that version.
+        """
+        own = self._descriptor()
+        own = replace(own, semantics=semantics or own.semantics)
         with self._reactor.prioritize_tasks():
-            config = self._contacts.config._replace(check_peer=_accept_all, check_stranger=_accept_all)
+            config = self._contacts.config._replace(
+                descriptor=lambda: own, check_peer=_accept_all, check_stranger=_accept_all
+            )
             result, connection = await dial(host, port, config, Purpose.INTRODUCE, self._contacts.tls)
         connection.close()
         return result.peer

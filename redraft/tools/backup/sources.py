@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from redraft.commands.semantics import FLOOR, FLOOR_RELEASE
+from redraft.commands.semantics import FLOOR
 from redraft.tools.backup.manifest import BackupError
 from redraft.tools.client import (
     Client,
@@ -21,6 +21,7 @@ from redraft.tools.client import (
     Word,
     encode,
     encode_command,
+    not_switched,
 )
 from redraft.tools.status import Report
 from redraft.topology.role import FENCED, RETIRED
@@ -61,10 +62,7 @@ class Sources:
         self._status = _status_of(client)
         if self._status.semantics < FLOOR:  # Its logs may lack timelines, so a fork would go unnoticed.
             client.close()
-            raise UnavailableError(
-                f"The cluster of the {endpoint} has not switched to release {FLOOR_RELEASE} yet. Wait for "
-                f"that, or run this command with {FLOOR_RELEASE}."
-            )
+            raise not_switched(self._endpoint.address)
         self._endpoint = replace(self._endpoint, cluster=None)  # `_reaches` checks the later connections.
         self._first_login = client.endpoint.login
         self.cluster_id, self.semantics = cluster_id or self._status.cluster_id, self._status.semantics

@@ -71,7 +71,8 @@ def tell(client: Client, *words: Word) -> Any:
 def role_of(client: Client) -> Role:
     """Ask a cluster whether it is a primary or a standby.  Raises OldReleaseError."""
     # A replicator's connections don't ask by themselves, because it outlives a replaced cluster.
-    identify(client.endpoint.address, *client.pipeline_in(0, [OneCluster.QUESTION]))
+    [status] = client.pipeline_in(0, [OneCluster.QUESTION])
+    identify(client.endpoint.address, status, must_have_switched=True)
     return msgspec.json.decode(tell(client, "STATE"), type=Role)
 
 
