@@ -50,7 +50,7 @@ def _load(layout, mix, keys):
 @pytest.mark.parametrize("mix", MIXES)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_neighbors_differ_at_most_twofold_and_no_client_starves(layout, mix):
-    costs = [measure(_load(LAYOUTS[layout], MIXES[mix], keys)) for keys in KEYS]
+    costs = [measure(_load(LAYOUTS[layout], MIXES[mix], keys), seed=2) for keys in KEYS]
     rounds = [each.rounds for each in costs]
     print(f"{layout}, {mix}:", *(f"{each:.1f}" for each in rounds))
     assert max(rounds) <= ROUNDS_MAX

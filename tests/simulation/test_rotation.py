@@ -47,6 +47,7 @@ def test_two_hundred_plain_seeds_have_every_kind_age_site_and_threshold(first):
 def test_every_site_has_its_rare_outcome(monkeypatch):
     """A site that the server has ceased to call would rest unnoticed."""
     monkeypatch.setattr(random_run, "SITES_SHARES", [(1, 2)])
+    monkeypatch.setitem(random_run.FEATURES, "frozen clocks", (0, 1))  # A migration would wait for minutes.
     counts = Counter()
     for seed in islice(count(1), 40):
         if missing := [name for name in SITES if not counts[name]]:

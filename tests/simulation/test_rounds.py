@@ -35,7 +35,8 @@ class Row(NamedTuple):
 
 ROWS = {
     "script": Row([SCRIPT] * 3, (1,), 1.6, 1.6),
-    "script-beside-writes": Row([SCRIPT, SCRIPT, INCR], (1,), 1.6, 1.6),
+    # This load settles at 1.5 or 1.7 rounds, about equally often.
+    "script-beside-writes": Row([SCRIPT, SCRIPT, INCR], (1,), 1.65, 1.65, seeds=8),
     "multi-one-leader": Row([MULTI] * 3, (1, 1, 1), 2.6, 2.6),
     "multi-spread-leaders": Row([MULTI] * 3, (1, 2, 3), 4.3, 4.3),
     "pops-beside-pushes": Row([POP, POP, PUSH, PUSH], (1,), 1.75, 2.0, seeds=12),

@@ -84,7 +84,7 @@ class Port:
     def route(self, query: RouteQuery) -> int | bytes:
         """Return the group that a command goes to, or an error reply.
 
-        A command for a group without a leader is not redirected, but waits here for the election.
+        At a master, a command for a group without a leader is not redirected, but waits for the election.
         """
         if query.slot == SEVERAL:
             return error(CROSSSLOT)
@@ -96,6 +96,8 @@ class Port:
         if self._serves(group, query):
             return group
         leader = self.leaders.acting_leader(group)
+        if leader is None and self.role == "slave":
+            leader = self.leaders.presumed_leader(group)
         if leader is None or (self.role == "master" and self.leaders.is_electing(group)):
             return group
         shown = endpoints(leader, self.leaders.tls_ports, query.audience)

@@ -194,6 +194,13 @@ class KnownLeaders:
         usual = (each for each in (group.primary, *group.voters) if each)
         return next((each for each in usual if each in secure or own not in secure), own)
 
+    def presumed_leader(self, group: int) -> Member | None:
+        """Return the node that the slot map names for a group whose leader was never known."""
+        record = self.groups[group]
+        return self._member(
+            choose_acting_leader(self.presumed_leader_id(record), record.voters, self._answers)
+        )
+
     def is_presumed_master(self) -> bool:
         """Return whether the slot map sends clients here for slots whose leader was never known."""
         return any(

@@ -58,6 +58,14 @@ def test_nodes_lists_masters_and_replicas_by_address(shared: Site) -> None:
     assert own.startswith(f"{replica_id(one)} 127.0.0.1:8379@16379 myself,slave {two.hex_id}")
 
 
+@checks(request_rules.ONE_ROLE_PER_ADDRESS)
+def test_replica_port_redirects_a_write_although_it_has_never_known_a_leader() -> None:
+    with Site(members=THREE) as site:
+        site.node.led_by = dict.fromkeys(site.node.led_by, 0)
+        site.front.replica_port.leaders._last_leaders.clear()
+        assert site.client(site.front.replica_port).ask("SET", "b", "1").startswith(b"-MOVED 3300 ")
+
+
 def test_nodes_at_the_client_port_has_that_address_too(shared: Site) -> None:
     """It serves all slots, so it is a replica of its node's primary port, and no key counts twice."""
     lines = nodes_of(shared.client())
