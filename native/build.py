@@ -1,8 +1,8 @@
 """Builds `redraft.accel._native` from the C files in this folder (cffi, API mode).
 
 Each C file declares its functions in its header, and cffi parses the part between the `cffi` markers.  The
-functions work on bytes and offsets and contain no policy.  Each has a pure-Python implementation in
-`redraft/accel/`, which is its specification.
+functions work on bytes and offsets and contain no policy.  Their Python interfaces are in
+`redraft/accel/`.
 """
 
 from __future__ import annotations

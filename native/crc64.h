@@ -1,4 +1,4 @@
-/* CRC-64/Jones, the checksum of Redis's DUMP payloads.  Specification: redraft/accel/crc64.py. */
+/* CRC-64/Jones, the checksum of Redis's DUMP payloads.  Interface: redraft/accel/crc64.py. */
 #ifndef REDRAFT_CRC64_H
 #define REDRAFT_CRC64_H
 

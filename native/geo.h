@@ -1,6 +1,6 @@
 /* Positions of many geohashes, and their distances from the center of a search.
  *
- * redraft/accel/geohash.py has the pure-Python implementation, which is the specification of this file.
+ * Interface: redraft/accel/geohash.py.  Twin: tests/accel/test_geohash.py.
  */
 #ifndef REDRAFT_GEO_H
 #define REDRAFT_GEO_H

@@ -1,6 +1,6 @@
 /* Matches Redis's glob patterns.
  *
- * redraft/accel/glob.py has the pure-Python implementation, which is the specification of this file.
+ * `compile_pattern` in redraft/accel/glob.py is the specification of this file.
  */
 #ifndef REDRAFT_GLOB_H
 #define REDRAFT_GLOB_H

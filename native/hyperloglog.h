@@ -1,6 +1,6 @@
 /* Adds elements to HyperLogLog registers, and merges and counts registers.
  *
- * redraft/accel/twins/hyperloglog.py describes the encodings and is the specification.
+ * redraft/accel/hyperloglog.py describes the encodings.  Twin: tests/support/accel/hyperloglog_twin.py.
  */
 #ifndef REDRAFT_HYPERLOGLOG_H
 #define REDRAFT_HYPERLOGLOG_H

@@ -3,7 +3,7 @@
  * One long command can keep the main thread from answering heartbeats.  If that thread has not checked in for
  * a while but is still using the CPU, this one sends a small message on each connection.  It never needs the
  * GIL.
- * Specification: redraft/accel/keepalive.py.
+ * Interface: redraft/accel/keepalive.py.
  */
 #ifndef REDRAFT_KEEPALIVE_H
 #define REDRAFT_KEEPALIVE_H

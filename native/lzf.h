@@ -1,4 +1,4 @@
-/* Decompresses LZF, which Redis uses for strings in RDB files.  Specification: redraft/accel/lzf.py. */
+/* Decompresses LZF, which Redis uses for strings in RDB files.  Interface: redraft/accel/lzf.py. */
 #ifndef REDRAFT_LZF_H
 #define REDRAFT_LZF_H
 

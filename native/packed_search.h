@@ -1,6 +1,6 @@
 /* Searches the entries of a packed collection, whose format redraft/storage/engine/value_record.py describes.
  *
- * redraft/accel/packed_search.py has the pure-Python implementation, which is the specification of this file.
+ * Interface: redraft/accel/packed_search.py.
  * No function reads beyond `size` bytes of a body, whatever its lengths say.
  */
 #ifndef REDRAFT_PACKED_SEARCH_H

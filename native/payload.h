@@ -1,6 +1,6 @@
 /* Encodes many strings for DUMP in one call.
  *
- * redraft/accel/payload.py has the pure-Python implementation, which is the specification of this file.
+ * The `_python` functions in redraft/accel/payload.py are the specification of this file.
  */
 #ifndef REDRAFT_PAYLOAD_H
 #define REDRAFT_PAYLOAD_H

@@ -1,6 +1,6 @@
 /* Checksums, seals, scans and verifies the batches of the write-ahead log.
  *
- * redraft/accel/twins/record.py gives the grammar and is the specification.  This code knows nothing about
+ * redraft/accel/record.py has the grammar, and tests/accel/record_twin.py the twin.  This code knows nothing about
  * files or the meaning of entries.
  */
 #ifndef REDRAFT_RECORD_H

@@ -2,7 +2,7 @@
  *
  * It implements Redis's request grammar, computes key slots, and looks up command names in a table that
  * Python fills.  Only that table is allocated or kept between calls, and Python makes the routing decisions.
- * redraft/accel/twins/scan.py is the specification; property tests compare the two.
+ * redraft/accel/scan.py has the grammar, and tests/accel/scan_twin.py the twin.
  */
 #ifndef REDRAFT_SCAN_H
 #define REDRAFT_SCAN_H

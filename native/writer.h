@@ -2,7 +2,7 @@
  *
  * It is a native thread so that a write never waits for the GIL, either to start or to finish.  All batches
  * queued during one fdatasync share the next (group commit).  Nothing is written after the first failure.
- * Specification: redraft/accel/writer.py.
+ * Interface: redraft/accel/writer.py.
  */
 #ifndef REDRAFT_WRITER_H
 #define REDRAFT_WRITER_H

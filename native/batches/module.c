@@ -1,5 +1,5 @@
 /* The module redraft.accel._batches, which parses the request batches in a log entry.
- * Specification: redraft/accel/batches.py.
+ * Interface: redraft/accel/batches.py.  Twin: tests/accel/test_batches.py.
  */
 #include <stdint.h>
 

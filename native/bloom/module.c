@@ -1,6 +1,6 @@
 /* The module redraft.accel._bloom, which tests and sets the bits of many items in one layer of a Bloom
  * filter.  A layer's bit array is stored in fixed-size chunks, called pieces.
- * Specification: redraft/accel/bloom.py.
+ * Interface: redraft/accel/bloom.py.  Twin: tests/accel/test_bloom.py.
  */
 #include "../engine/apply_format.h"
 #include "../engine/bytes.h"

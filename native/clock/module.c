@@ -1,4 +1,4 @@
-/* The module redraft.accel._clock, which reads the system clocks.  Specification: redraft/accel/clock.py. */
+/* The module redraft.accel._clock, which reads the system clocks.  Interface: redraft/accel/clock.py. */
 #include <math.h>
 #include <time.h>
 

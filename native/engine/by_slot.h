@@ -1,5 +1,5 @@
 /* Per-slot counters and sets of slots, which stay small for a group that owns few slots.
- * Specification: redraft/accel/by_slot.py.
+ * Interface: redraft/accel/by_slot.py.  Twin: tests/accel/test_by_slot.py.
  *
  * Per-slot data is kept in pages of adjacent slots, each allocated on its first write.  Until then the
  * pointer refers to a shared page of zeros, so a read needs no branch.

@@ -1,4 +1,4 @@
-/* Formats doubles as text.  Specification: `double_text_python` in redraft/accel/doubles.py. */
+/* Formats doubles as text.  Specification: `double_text` in redraft/accel/_words.pyi. */
 #ifndef REDRAFT_DOUBLES_H
 #define REDRAFT_DOUBLES_H
 

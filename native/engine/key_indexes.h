@@ -1,4 +1,4 @@
-/* The class KeyIndexes, which maps key hashes to log indexes.  Specification: redraft/accel/key_indexes.py. */
+/* The class KeyIndexes, which maps key hashes to log indexes.  Interface: redraft/accel/key_indexes.py. */
 #ifndef REDRAFT_KEY_INDEXES_H
 #define REDRAFT_KEY_INDEXES_H
 

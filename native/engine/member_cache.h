@@ -1,4 +1,4 @@
-/* Caches parts of the collections that a disk engine does not hold in memory whole.  Its twin is
+/* Caches parts of the collections that a disk engine does not hold in memory whole.  Its limits are in
  * redraft/storage/engine/member_cache.py.
  *
  * A part has single members, and *intervals* of names in which it has every member.  Within an interval, the

@@ -1,5 +1,5 @@
 /* The module redraft.accel._loading, which turns small keys into the requests that create them.
- * Specification: redraft/accel/loading.py.
+ * Interface: redraft/accel/loading.py.
  */
 #include <math.h>
 

@@ -1,5 +1,5 @@
 /* The module redraft.accel._usage, which counts commands and key accesses a batch at a time.
- * redraft/accel/usage.py is the specification and describes the formats.
+ * redraft/accel/usage.py describes the formats.  Twin: tests/accel/test_usage.py.
  */
 #include "../engine/bytes.h"
 

@@ -1,5 +1,5 @@
 /* Converts the members of a collection between their stored, serialized and numeric forms.
- * Specification: redraft/accel/sorted_sets.py, words.py and payload.py.
+ * redraft/accel/_words.pyi documents the functions.
  */
 #include "../engine/sorting.h"
 #include "rdb_strings.h"

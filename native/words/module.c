@@ -1,5 +1,5 @@
 /* The module redraft.accel._words, which splits requests and records into strings, and encodes strings.
- * Specification: redraft/accel/words.py and doubles.py.
+ * redraft/accel/_words.pyi documents the functions.
  */
 #include "../engine/bytes.h"
 #include "../engine/doubles.h"

@@ -1,4 +1,4 @@
-/* Divides requests among groups, and merges their replies.  redraft/accel/request_division.py is the specification. */
+/* Divides requests among groups, and merges their replies.  Twin: tests/accel/division_twin.py. */
 #include "words.h"
 
 enum { INDIVISIBLE, FIRST, SUM, BY_KEY };
