@@ -140,7 +140,8 @@ def test_races_find_a_bug_of_release_0_8_without_a_scenario(owner, name, bug, ch
     # Both bugs need pipelines that span groups and run as transactions.
     monkeypatch.setitem(random_run.FEATURES, "gathered slots", (0, 1))
     monkeypatch.setitem(random_run.FEATURES, "ordered pipelines", (1, 1))
-    results = (run_seed(seed, RunOptions(steps=5000, kind=Kind.RACES)) for seed in range(18, 100))
+    monkeypatch.setitem(random_run.FEATURES, "frozen clocks", (0, 1))  # A migration would wait for minutes.
+    results = (run_seed(seed, RunOptions(steps=5000, kind=Kind.RACES)) for seed in range(55, 150))
     assert any(isinstance(each, Failure) and each.checker is checker for each in results)
 
 
