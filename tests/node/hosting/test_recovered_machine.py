@@ -27,6 +27,8 @@ def survivor(cluster, number, topology):
     directory = SimpleNamespace(
         path="DIR", dropped=frozenset(), discarded=frozenset(), identity=identity, save=save
     )
+    metadata = cluster.memories[number]
+    directory.semantics, directory.save_semantics = metadata.semantics, metadata.save_semantics
     initial = SimpleNamespace(
         node_id=number, cluster_id="", topology=cluster.standing(number).initial_topology
     )
