@@ -34,7 +34,7 @@ from msgspec import Struct
 
 from redraft.accel.scan import key_slot
 from redraft.base.databases import name_of
-from redraft.commands.blocking.awaited_entries import ADD, Awaited, may_remove, one_of_each_kind
+from redraft.commands.blocking.awaited_entries import Awaited, added_max, may_remove, one_of_each_kind
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import UNLIMITED, BlockingCommand, WaitCondition
 from redraft.commands.command import FIRST
@@ -82,17 +82,25 @@ class _ConditionQueue:
         self.idle_times: list[int] = []
         """The minimum idle times, in ascending order, of the waiting XREADGROUP requests with CLAIM."""
         self.additions: list[tuple[int, int]] = []
-        """The index and the number of XADDs of each recent batch on the key."""
+        """The index of each recent batch on the key, and the most stream entries that it can add."""
 
     def is_threatened(self, requests: list[list[bytes]], index: int, applier: Applier) -> bool:
-        """Note a batch's requests on a stream, and return whether they may remove an awaited entry."""
+        """Note a batch's requests on a stream, and return whether they may remove an awaited entry.
+
+        The applier may lag, so this counts what the entries in between may add.  No requests stand for a
+        change to the whole slot.
+        """
         self.additions = [each for each in self.additions if each[0] > applier.applied_index]
-        self.additions.append((index, sum([words[0].lower() == ADD for words in requests])))
+        self.additions.append((index, added_max(requests) if requests else UNLIMITED))
+        if not requests:
+            return True
         requests = one_of_each_kind(requests)
         any_entries = Awaited(b"", UNLIMITED, wants_last=self.condition.wants_last)
         if not any(may_remove(words, any_entries, NEWEST) for words in requests):
             return False
-        if self.slot in applier.keyspace.foreign:
+        # The COMMIT of a transaction that has locked the key may be among those entries, and names no key.
+        keyspace = applier.keyspace
+        if self.slot in keyspace.foreign or _is_locked(keyspace, (self.slot,), (self.condition.key,)):
             return True
         awaited = applier.awaited(self.slot, self.condition)
         awaited = awaited._replace(entries=awaited.entries + sum(count for _, count in self.additions))
@@ -215,7 +223,7 @@ class WaitQueue:
         for queue, requests in self._named_by(batches):
             queue.named_index, self._active[queue] = index, None
             is_stream = queue.condition.value_type == STREAM
-            if applier and is_stream and (not requests or queue.is_threatened(requests, index, applier)):
+            if applier and is_stream and queue.is_threatened(requests, index, applier):
                 threatened.add(queue)
         reserved, size = list[WaitCondition](), 0
         for queue in self._active:

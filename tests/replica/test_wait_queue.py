@@ -14,6 +14,7 @@ from redraft.commands.blocking.wait_conditions import UNLIMITED, BlockingCommand
 from redraft.replica.apply import Applier
 from redraft.replica.request_batch import encode_batch, mark
 from redraft.replica.state.execute import execute_batch
+from redraft.replica.state.write_sets import KeyWrite, encode_write_set
 from redraft.replica.wait_queue import SWEPT_KEYS_MAX, WOKEN_MS_MAX, Ticket, WaitQueue
 from redraft.storage.engine.value_record import LIST, STREAM, ZSET
 from redraft.storage.keyspace.group_votes import Phase, TransactionId, Vote
@@ -314,3 +315,27 @@ def test_request_is_passed_over_while_one_of_its_slots_is_not_served() -> None:
     assert state.woken() == [(1, 2)]
     state.context.keyspace.set_ownership(SlotOwnership(slots))
     assert state.woken() == [(1, 1)]
+
+
+@pytest.mark.parametrize(
+    ("unapplied", "is_locked", "is_reserved"),
+    [
+        ("XGROUP CREATE s g $", False, False),
+        ("XADD s * f v", False, True),
+        ("RENAME t{s} s", False, True),
+        pytest.param(encode_write_set(0, [b"s"], [KeyWrite(b"s", b"")]), False, True, id="write set"),
+        ("PING", True, True),
+    ],
+)
+def test_trim_awaits_a_reader_whose_entry_the_leader_may_not_have_applied(unapplied, is_locked, is_reserved):
+    """A follower may have applied that entry, and have answered the client that now trims."""
+    queue = (state := State()).queue
+    add(queue, (1, 1), 0, "XREAD BLOCK 0 STREAMS s 0")
+    if is_locked:
+        vote = Vote(Phase.PREPARED, [key_slot(b"s")], [b"s"])
+        state.applier.keyspace.transactions.set(TransactionId(1, 1, 1), vote)
+    for index, each in enumerate([unapplied, "XTRIM s MAXLEN 0"], start=1):
+        request = each if isinstance(each, bytes) else encode_request(each.encode().split())
+        batch = encode_batch(1, 1, index, 0, False, [mark(1, 2)], [request])
+        reserved = queue.reserve([batch], index, state.applier)
+    assert bool(reserved) == is_reserved

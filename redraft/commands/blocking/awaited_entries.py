@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from redraft.base.apply_format import Format
 from redraft.base.resp import CommandError
 from redraft.commands.arguments import parse_integer
-from redraft.commands.blocking.wait_conditions import WaitCondition
+from redraft.commands.blocking.wait_conditions import UNLIMITED, WaitCondition
 from redraft.commands.command import CommandKind
 from redraft.commands.context import Context
 from redraft.commands.streams import stream_id
@@ -74,6 +74,16 @@ def may_remove(words: Sequence[bytes], awaited: Awaited, version: int) -> bool:
         return any((stream_id.parse_if_valid(word, 0) or b"") > awaited.after for word in words[2:])
     if name in _UNIT_MS and len(words) > 2:
         return (parse_integer(words[2]) or 0) * _UNIT_MS[name] < AWAITED_ENTRY_MS
+    return _may_replace(name)
+
+
+def added_max(requests: Iterable[Sequence[bytes]]) -> int:
+    """Return the most entries that requests can add to a stream.  A write set or RENAME may bring any."""
+    names = [words[0].lower() for words in requests]
+    return UNLIMITED if any(map(_may_replace, set(names))) else names.count(ADD)
+
+
+def _may_replace(name: bytes) -> bool:
     row = COMMANDS_BY_NAME.get(name)
     return name not in _HARMLESS and (
         name == b"redraft" or (row is not None and row.kind is CommandKind.WRITE)
