@@ -67,7 +67,7 @@ def woken_worker_is_cut_off(stage: Stage) -> None:
 @scenario(TWO_GROUPS)
 def awaited_entries_are_removed(stage: Stage) -> None:
     """Pipelines add an entry for a blocked reader, and then remove it in every way."""
-    stage.queues.tails.play(FOLLOWERS)
+    stage.queues.tails.play(FOLLOWERS, lambda: stage.is_struck)
 
 
 @scenario(ONE_GROUP)

@@ -126,6 +126,11 @@ class Stage(Run):
 
     # ---- time ----
 
+    @property
+    def is_struck(self) -> bool:
+        """Whether a sweep has added a fault to the scenario."""
+        return False
+
     def wait(self, duration_ms: int, until: Callable[[], object] | None = None) -> bool:
         """Advance time by `duration_ms`, stopping early if `until` becomes true.  Return whether it did."""
         return self.cluster.events.run(duration_ms * MS, until)

@@ -86,13 +86,13 @@ class Trial(Stage):
         self.points.observer = None
 
     def wait(self, duration_ms: int, until: Callable[[], object] | None = None) -> bool:
-        has_happened = super().wait(duration_ms, lambda: self._is_struck or (until is not None and until()))
-        if self._is_struck:
+        has_happened = super().wait(duration_ms, lambda: self.is_struck or (until is not None and until()))
+        if self.is_struck:
             raise _StruckError
         return has_happened
 
     @property
-    def _is_struck(self) -> bool:
+    def is_struck(self) -> bool:
         return self._strike is not None and self._passed > self._strike.point
 
     def _pass(self, point: Point) -> None:

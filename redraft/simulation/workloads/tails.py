@@ -47,8 +47,11 @@ class Tails:
         self._rng = rng
         self._streams = self._open = 0
 
-    def play(self, followers: Sequence[bytes]) -> int:
-        """Block a reader for each of these writes, on a stream of its own.  Return how many were checked."""
+    def play(self, followers: Sequence[bytes], is_disturbed: Callable[[], bool] = bool) -> int:
+        """Block a reader for each of these writes, on a stream of its own.  Return how many were checked.
+
+        None is checked after a fault, which may close a reader's connection or outlast its reservation.
+        """
         cluster, rng = self._cluster, self._rng
         if any(each.node.context.semantics < RESERVED_ENTRIES for each in cluster.processes):
             return 0
@@ -71,7 +74,7 @@ class Tails:
             follows = follower.replace(b"other@", b"other%b@" % rng.choice(self._names))
             self._send(key, rng.choice(ADDITIONS) + b"|" + follows, partial(written, key))
         cluster.events.run(ANSWERED_MS * MS, until=lambda: not self._open)
-        if leaders != self._leaders():
+        if is_disturbed() or leaders != self._leaders():
             return 0
         for key in owed:
             replies, follower = read.get(key), followers[keys.index(key)]
