@@ -48,7 +48,8 @@ _MORE_TEXTS = (
     "SET $k $w [NX|XX] [GET] [KEEPTTL|EX $t|PXAT 1]; GETRANGE $k $i $i; SETRANGE $k $m $w; GETSET $k $w; "
     "GETEX $k [PERSIST|EX $t]; SETEX $k $t $v; MSETEX 2 $k $v $k $v [NX|XX] EX $t; SETBIT $k $m <0|1>; "
     "BITCOUNT $k; BITOP <AND|OR|XOR> $k ($k); LCS $k $k LEN; BITFIELD $k (INCRBY u8 $m $m)",
-    "DECRBY $k $v; INCRBYFLOAT $k 0.5; SET $k $v; GETDEL $k; PFADD $k ($v); PFCOUNT ($k); PFMERGE $k ($k)",
+    # With one key, PFCOUNT caches its estimate only if it is logged, and GET would show the difference.
+    "DECRBY $k $v; INCRBYFLOAT $k 0.5; SET $k $v; GETDEL $k; PFADD $k ($v); PFCOUNT $k ($k); PFMERGE $k ($k)",
     "<LPUSH|LPUSHX|RPUSHX> $k (<$m|$w>); LTRIM $k $i $i; LREM $k $i $m; LINSERT $k <BEFORE|AFTER> $m $v; "
     "LSET $k $i $v; LPOS $k $m; RPOPLPUSH $k $k; <BLPOP|BRPOP> ($k) 0.01; BLMOVE $k $k $e $e 0.01; "
     "BLMPOP 0.01 $K $e [COUNT $m]; SORT_RO $k ALPHA [DESC] [LIMIT $m $m]; SORT_RO $a ALPHA GET $a*",
