@@ -52,7 +52,8 @@ async def form_cluster(bootstrap: Bootstrap, peers: Peers, load: LoadBackup = un
     rounds = _Rounds()
     while not bootstrap.is_formed:
         changed = peers.stage_changed()
-        failures = await _introduce_to_all(bootstrap, peers)
+        if (failures := await _introduce_to_all(bootstrap, peers)) is None:
+            continue
         for error in failures.values():
             if _kind(error) in LOST_DATA:
                 raise error
@@ -75,11 +76,7 @@ async def find_cluster(
         changed = peers.stage_changed()
         if trio.current_time() >= listens_until:
             stages.end_listening()
-        introduced = bootstrap.descriptor()
-        failures = await _introduce_to_all(bootstrap, peers)
-        now = bootstrap.descriptor()
-        # This node's identity or stage has changed, so the rejections are outdated.
-        if (now.hex_id, now.stage) != (introduced.hex_id, introduced.stage):
+        if (failures := await _introduce_to_all(bootstrap, peers)) is None:
             continue
         for address, error in failures.items():
             raise_if_final(error)
@@ -130,9 +127,13 @@ class _Rounds:
         self._backoff_ms = DIAL_BACKOFF_FIRST_MS if changed.is_set() else longer_ms
 
 
-async def _introduce_to_all(bootstrap: Bootstrap, peers: Peers) -> _Failures:
-    """Contact all nodes concurrently, and return the errors of those that were unreachable or refused."""
+async def _introduce_to_all(bootstrap: Bootstrap, peers: Peers) -> _Failures | None:
+    """Contact all nodes concurrently, and return the errors of those that were unreachable or refused.
+
+    Return None if this node's identity or stage has changed meanwhile, which outdates the refusals.
+    """
     failures: _Failures = {}
+    introduced = bootstrap.descriptor()
 
     async def contact(address: Address) -> None:
         try:
@@ -143,7 +144,8 @@ async def _introduce_to_all(bootstrap: Bootstrap, peers: Peers) -> _Failures:
     async with trio.open_nursery() as nursery:
         for address in bootstrap.stages.contacts:
             nursery.start_soon(contact, address)
-    return failures
+    now = bootstrap.descriptor()
+    return failures if (now.hex_id, now.stage) == (introduced.hex_id, introduced.stage) else None
 
 
 async def _join_any(bootstrap: Bootstrap, peers: Peers, members: list[Address]) -> str:

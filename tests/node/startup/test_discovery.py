@@ -14,6 +14,7 @@ from redraft.node.startup.bootstrap import Bootstrap
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.discovery import form_cluster
 from redraft.node.startup.initial_cluster import InitialCluster
+from redraft.node.transport.handshake import BootstrapStage, Refusal, RefusalKind, RemoteRefusalError
 from redraft.node.transport.peers import Peers
 from redraft.node.transport.reactor import Reactor
 from tests.rules import checks, cluster_rules
@@ -76,6 +77,25 @@ async def test_three_nodes_form_a_cluster_and_restart(tmp_path: Path) -> None:
 
 
 @checks(cluster_rules.BOOTSTRAP_ONCE)
+async def test_founder_ignores_a_refusal_of_what_it_no_longer_is(tmp_path: Path, monkeypatch) -> None:
+    """Its first handshake, in which it is still new, is judged only after the others have formed."""
+    cluster, introduce, found = make_cluster(), Peers.introduce, {}
+
+    async def introduce_slowly(peers: Peers, address: Address) -> None:
+        own = peers._descriptor()
+        if own.address != cluster[0].client or own.stage != BootstrapStage.NEW:
+            return await introduce(peers, address)
+        await until_found(found, 2)
+        raise RemoteRefusalError(Refusal(RefusalKind.WIPED, "It is a member, but claims to be new."))
+
+    monkeypatch.setattr(Peers, "introduce", introduce_slowly)
+    async with trio.open_nursery() as nursery:
+        for number, own in enumerate(cluster):
+            nursery.start_soon(run_node, tmp_path / str(number), own, cluster, found)
+        await until_found(found, 3)
+        nursery.cancel_scope.cancel()
+
+
 async def test_cluster_is_formed_when_the_last_node_starts(tmp_path: Path) -> None:
     """Two of three nodes wait until the third one starts."""
     cluster = make_cluster()
