@@ -34,8 +34,9 @@ def java(module: str) -> list[str | Path]:
 
 @cache
 def go() -> list[str | Path]:
-    """Needs Go."""
-    build("go", "build", "-o", BUILD / "go", ".", directory=HERE / "go")
+    """Needs Go.  With fewer collections, and without inlining and debugging data, it builds twice as fast."""
+    quickly = ("-gcflags=all=-l -dwarf=false", "-ldflags=-w")
+    build("env", "GOGC=400", "go", "build", *quickly, "-o", BUILD / "go", ".", directory=HERE / "go")
     return [BUILD / "go"]
 
 
