@@ -13,12 +13,14 @@ import tomllib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 import redis
 from pyrage import x25519
 
+from redraft.base.configuration.config import Config
 from redraft.base.configuration.config_loader import load_config
 from redraft.base.errors import DirectoryError
 from redraft.base.limits import MIB
@@ -29,6 +31,7 @@ from redraft.cli.serve.child_process import NODE_COMMAND
 from redraft.cli.serve.kept_settings import check_conversion, check_left_out, check_redis_data, stored_engine
 from redraft.cli.serve.local_directory import LocalDirectory
 from redraft.node.memory.memory_budget import PROCESS_BYTES
+from redraft.node.runtime.scheduler import Scheduler
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.node.startup.directory_layout import CRASH_MARKER
 from redraft.node.startup.set_aside import set_aside
@@ -315,3 +318,21 @@ def test_the_last_change_of_a_cluster_wide_setting_wins(tmp_path: Path) -> None:
         client.config_set("maxmemory-policy", "allkeys-random")
     with serving(tmp_path, "--maxmemory-policy=volatile-ttl") as client:
         assert {policy(client) for _ in range(50)} == {"allkeys-random"}
+
+
+def test_a_changed_setting_is_sent_until_it_is_accepted_and_never_again(tmp_path: Path) -> None:
+    """The node never sees its value in the topology, because a CONFIG SET replaces it at once."""
+    sent, saves, scheduler = [], [], Scheduler(lambda: 0.0)
+    node = SimpleNamespace(
+        requests=SimpleNamespace(submit=sent.append),
+        topology=SimpleNamespace(current=SimpleNamespace(settings={"maxmemory_policy": "allkeys-random"})),
+        submit_save=lambda save, _then: saves.append(save),
+    )
+    changed = {"maxmemory_policy": "volatile-ttl"}
+    with closing(DataDirectory.open(tmp_path)) as directory, closing(scheduler):
+        scheduler.spawn(kept_settings.store_changed, node, Config(**changed), directory, changed)
+        for reply in (b"-CLUSTERDOWN no leader\r\n", b":7\r\n"):
+            assert not saves
+            sent.pop().complete([reply])
+            scheduler.tick()
+        assert (sent, len(saves), scheduler.tasks) == ([], 1, {})

@@ -23,11 +23,12 @@ from redraft.base.configuration.settings import SETTING_BY_NAME, SETTINGS
 from redraft.base.errors import DirectoryError, RedraftError
 from redraft.base.system_memory import system_memory
 from redraft.base.units import format_size
-from redraft.node.control.topology_client import TopologyClient
 from redraft.node.hosting.engine_conversion import engine_with_stores, snapshot_bytes, stored_sizes
 from redraft.node.hosting.quorum_recovery import replayed_bytes
 from redraft.node.memory.memory_budget import PROCESS_BYTES
 from redraft.node.node import Node
+from redraft.node.runtime.questions import ask
+from redraft.node.runtime.scheduler import sleep
 from redraft.node.startup.data_directory import (
     DataDirectory,
     explaining_errors,
@@ -40,11 +41,12 @@ from redraft.node.startup.identity_file import last_identity
 from redraft.node.startup.initial_cluster import known_members_of
 from redraft.node.startup.machine_directory import process_directories
 from redraft.node.startup.shadow import ShadowFiles, shadow
+from redraft.replica.topology_applier import topology_request
 from redraft.storage.snapshot.store import SUFFIX, SnapshotStore
 from redraft.storage.snapshot.worker import Worker, ignore
 from redraft.storage.wal.write_ahead_log import WriteAheadLog
 from redraft.topology.records import Topology
-from redraft.topology.state import ChangeSettings
+from redraft.topology.state import TOPOLOGY_GROUP, ChangeSettings
 
 _IF_LEFT_OUT: Final = {
     "archive_dir": "this node no longer archives its log",
@@ -95,11 +97,15 @@ def record_settings(config: Config, directory: DataDirectory, topology: Topology
 
 
 def store_changed(node: Node, config: Config, directory: DataDirectory, changed: dict[str, str]) -> None:
-    """Make the settings from `record_settings` the cluster's, as CONFIG SET does.  Run it as a task."""
-    TopologyClient(node.context, node.requests.submit).insist(
-        ChangeSettings(tuple(changed.items())),
-        lambda: changed.items() <= (node.topology.current.settings or {}).items(),
-    )
+    """Make the settings from `record_settings` the cluster's, as CONFIG SET does.  Run it as a task.
+
+    An accepted change is never sent again, because that would undo a CONFIG SET that has followed it.
+    """
+    request = topology_request(ChangeSettings(tuple(changed.items())))
+    while not changed.items() <= (node.topology.current.settings or {}).items():
+        if ask(node.requests.submit, TOPOLOGY_GROUP, request, write=True).is_done:
+            break
+        sleep()
     log.info("the configuration has changed %s for the whole cluster", ", ".join(changed))
     node.submit_save(partial(directory.update, settings=kept_settings(config)), ignore)
 
