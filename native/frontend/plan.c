@@ -28,7 +28,7 @@ typedef struct {
     int group; /* The group of the latest step that is not local, or 0. */
     int group_changes;
     bool in_transaction;
-    bool needs_joining, forbids_joining, has_reads, has_writes;
+    bool needs_joining, forbids_joining, has_writes;
     bool forbids_pops;
     Step first_pop; /* Empty if that pop follows a write. */
     struct {
@@ -204,7 +204,7 @@ static int plan_plain(Planner *planner, const Command *command) {
     if (group <= 0 || (command->write && client->reads_only) || has_afterwards(planner->plan)) return 0;
     planner->needs_joining |= is_divided;
     planner->forbids_joining |= command->role != JOINABLE && command->role != DIVISIBLE;
-    *(command->write ? &planner->has_writes : &planner->has_reads) = true;
+    planner->has_writes |= command->write;
     if (!planner->in_transaction) return add_request(planner, command, group);
     if (planner->transaction.count && client->one_slot && command->slot != planner->transaction.slot) return 0;
     planner->needs_joining |= planner->transaction.count && group != planner->transaction.group;
@@ -309,7 +309,7 @@ static int plan_command(Planner *planner, const Command *command, bool is_slow, 
 /* Combine all group steps into one cross-group transaction, which keeps their order whatever keys they share. */
 static int join_steps(const Planner *planner) {
     Plan *plan = planner->plan;
-    if (planner->forbids_joining || (planner->has_reads && planner->has_writes) || planner->client->watch_words) return 0;
+    if (planner->forbids_joining || planner->client->watch_words) return 0;
     if (plan->afterwards_role == EXEC) return 0; /* A divided transaction has no position for its messages. */
     for (Step *step = plan->steps; step < plan->steps + plan->count; step++)
         if (step->group < LOCAL) step->group = JOINED;
@@ -346,7 +346,7 @@ int multiplexer_plan(Multiplexer *self, const Client *client, Turn *turn, int64_
         assert(plan->unfinished_count > planner.transaction.count);
         plan->afterwards = plan->afterwards_end = 0;
     }
-    if (planner.needs_joining) return join_steps(&planner);
-    if (turn->is_ordered && planner.group_changes > 1 && !has_afterwards(plan)) return join_steps(&planner);
-    return !(planner.group_changes && (turn->is_ordered || has_afterwards(plan)));
+    bool is_ordered = turn->is_ordered && client->may_join;
+    if (planner.needs_joining || (is_ordered && planner.group_changes)) return join_steps(&planner);
+    return !(planner.group_changes && has_afterwards(plan));
 }

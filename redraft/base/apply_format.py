@@ -131,6 +131,10 @@ REPEATED_BYTES_MAX: Final = 512 * _MIB
 """The size limit of a reply that can repeat a value, such as MGET's."""
 TRANSACTION_REPLIES_BYTES_MAX: Final = 256 * _MIB
 """Once a transaction's replies exceed this size, its further reads fail."""
+SHARED_REPLIES_BYTES_MAX: Final = 32 * _MIB
+"""A group refuses a mixed transaction whose replies would exceed this size."""
+REPLY_BYTES_PER_BYTE: Final = 4
+"""The most bytes that a light command replies for each byte that is stored, with framing and formatting."""
 REPEATED_MEMBERS_MAX: Final = 1 << 20
 """The maximum number of random members that a negative count may request.  Redis has no such limit."""
 FIELD_DEADLINE_MS_MAX: Final = (1 << 46) - 1

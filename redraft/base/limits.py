@@ -286,7 +286,7 @@ SCRIPT_BATCH_MS: Final = 100
 """After this time, a batch of scripts commits its results so far and continues with the remainder."""
 SCRIPT_BATCH_BYTES: Final[Local] = 1 * MIB
 """A batch of scripts commits its results so far once it has read, written and replied this many bytes."""
-SHARED_OUTCOME_OPERATIONS_MAX: Final = 64
+STEP_SCRIPTS_MAX: Final = 64
 """The most consecutive scripts of a pipeline that form one step."""
 DELEGATED_BYTES_MAX: Final = 512 * KIB
 """A script or transaction whose request or results are larger is not sent to the leader."""

@@ -238,3 +238,7 @@ WHOLE_READS: Final[Peers] = RELEASE_0_10
 """A group says whether any key was written after an entry, and lists its keys as of an entry."""
 PROVEN_REFUSALS: Final[Peers] = RELEASE_0_10
 """A refusal in the peer handshake proves the cluster secret."""
+SEQUENCED_ROUNDS: Final[Peers] = RELEASE_0_10
+"""The sequencer takes divided writes, whose branches carry receipts, and groups repeat a COMMIT's replies."""
+MEASURED_REPLIES: Final[Replay] = RELEASE_0_10
+"""A mixed transaction is refused if the values that it reads or pops exceed a limit of their own."""

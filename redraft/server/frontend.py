@@ -340,7 +340,7 @@ class FrontEnd(Services):
         authentication.update_users(self)
         standby.update_role(self)
         self.refresh()
-        self.coordinator.quorums.review()
+        self.coordinator.jobs.review()
         self.redirects.map_changed()
         self.blocked_clients.map_changed()
         self.migrations.refresh()

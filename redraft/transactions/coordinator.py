@@ -1,15 +1,14 @@
 """The entry point for cross-group commands, which chooses a strategy for each attempt and retries.
 
-    reads that the command table can divide by group     `redraft.transactions.reads.single_reads`
-    writes that the command table can divide by group    `redraft.transactions.divided.writes`
+    reads that the command table can divide by group     `redraft.transactions.reads.lookups`
+    writes that it can divide, with any reads among them `redraft.transactions.divided.rounds`
     anything else, and scripts                           `redraft.transactions.jobs.batch`
 
 docs/internals/transactions.md has a table of all ways, with their reasons.
 
-There is one rule for conflicts.  A request that has lost its optimistic attempts runs as a job at the
-sequencer (`redraft.transactions.requests.delegation`).  If it is too large for that, or is declined, it waits
-in the groups' lock queues.  A conflict also makes a write's keys *contended*, and new writes on them skip the
-optimistic attempts.
+There is one rule for conflicts.  After one, the node's work that spans groups is *contended*, and runs at the
+sequencer (`redraft.transactions.requests.delegation`).  What can't go there, or still meets conflicts, waits
+in the groups' lock queues.
 
 A transaction gets exactly one outcome, and an attempt is retried only if it had no effect.  This module knows
 nothing of connections or pipelines.
@@ -19,7 +18,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import chain, count
 from math import inf
 from typing import Any
 
@@ -33,21 +31,18 @@ from redraft.replica.request import Request
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import Batches, Execute, Item
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums, SharedCommit, connected, positions_by_value
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.steps import Steps
-from redraft.transactions.divided import mixed_writes, ways, writes
-from redraft.transactions.divided.ways import Way
+from redraft.transactions.divided import rounds, sequencing, ways, writes
 from redraft.transactions.jobs.batch import JobContext
 from redraft.transactions.jobs.job import JobKind, JobT, TransactionKind
 from redraft.transactions.jobs.job_queues import JobQueues
 from redraft.transactions.reads import lookups, single_reads
 from redraft.transactions.requests.bundles import BundleTransaction
-from redraft.transactions.requests.delegation import Delegation
+from redraft.transactions.requests.delegation import Delegation, is_possible
 from redraft.transactions.requests.outcomes import (
     TOO_LATE,
     AbortError,
-    Executed,
     Failed,
     Outcome,
     Refused,
@@ -80,12 +75,13 @@ class Coordinator:
         self.applied, self.on_unlocked = self.lock_waits.applied, self.lock_waits.on_unlocked
         self.recovery = Recovery(self.steps)
         self.lookups = lookups.Lookups(node)
-        self.contended, self.quorums = ContendedKeys(node.scheduler), Quorums(node)
-        self.jobs = JobContext(self.steps, self.contended, self.quorums, unwired)
+        self.contended = ContendedKeys(node.scheduler)
+        self.jobs = JobContext(self.steps, self.contended, unwired)
         self.run_scripts: Callable[[Delegation], None] = unwired
         self.batches: list[Batches[Any]] = []
         self._lookups: Batches[Transaction] = self.new_batches(self.lookups.execute, only_reads=True)
-        self._writes = self.new_batches(partial(writes.execute, self.steps, self.quorums, self.contended))
+        self._rounds = self.new_batches(partial(rounds.execute, self.steps, self.contended))
+        self._tries = self.new_batches(partial(writes.execute, self.steps))
         self._on_workspace = self.new_job_queues(TransactionKind())
         node.transactions = self
 
@@ -136,15 +132,16 @@ class Coordinator:
         self.start(write)
 
     def submit(self, request: Request) -> None:
-        """Execute a bundle or pipeline of cross-group commands, which must be all reads or all writes."""
+        """Execute a bundle or a pipeline whose commands can be divided among groups, in their order."""
         self.start(BundleTransaction(self.node, self.start, request))
 
     # ---- attempts ----
 
     def start(self, transaction: Transaction) -> None:
         """Start a transaction's next attempt, using the current slot map."""
-        assert transaction.delegation is None, "only a workspace stores a receipt"
-        if transaction.writes and transaction.size > TRANSACTION_BYTES_MAX:
+        if transaction.delegation is not None and not transaction.delegation.is_wanted:
+            transaction.delegation.decline()
+        elif transaction.writes and transaction.size > TRANSACTION_BYTES_MAX:
             transaction.then(Failed(error(TRANSACTION_TOO_LARGE)))
         elif transaction.writes:
             self._start_write(transaction)
@@ -165,101 +162,32 @@ class Coordinator:
                 self._start_on_workspace(write)
         elif (outcome := writes.objection(self.node, write)) is not None:
             write.then(outcome)
-        elif write.count == write.clients or self._sort_pipelines(write):
-            self._start_divided(write)
-
-    def _sort_pipelines(self, write: Transaction) -> bool:
-        """Note whether a write's pipelines need separate outcomes.  Return False if it had to be split."""
-        are_unlike = mixed_writes.has_unlike_operations(self.quorums, write)
-        write.needs_outcomes = any(are_unlike)
-        if write.needs_outcomes and not all(are_unlike):
-            for part in chain(*write.split(are_unlike)):
-                self.start(part)
-            return False
-        if write.needs_outcomes and (
-            min(write.counts) < self.contended.locking_steps_min(write.divided_keys)
-            or self.steps.first_silent(write.branches)
-            or any(
-                SharedCommit(self.quorums).admit(own) < len(own)
-                for own in mixed_writes.operations_by_client(write)
-            )
-        ):
-            assert isinstance(write, BundleTransaction)
-            write.fall_apart()
-            return False
-        return True
-
-    def _start_divided(self, write: Transaction) -> None:
-        assert write.slot_map is self.node.group_of_slot
-        contended = self.contended.among(write.divided_keys) if self.contended.hashes else []
-        if write.conflicts and not write.absent:
-            self.contended.add(write.divided_keys)
-        elif contended and not (self.contended.is_crowded or write.needs_outcomes):
-            free, others = mixed_writes.split_off(write, contended)
-            if free:
-                for part in (*free, *others):
-                    self.start(part)
-                return
-            write.conflicts = WRITE_TRIES
-        queue = ways.queue_of(self.node, self.quorums, self.contended, write)
-        if queue.way is Way.SEQUENCED:
-            self._sequence(write)
-        elif queue.way is Way.ALONE and write.count == 1:
-            self.node.scheduler.spawn(
-                writes.execute, self.steps, self.quorums, self.contended, [write], may_write=True
-            )
-        elif queue.way is Way.ALONE or (write.clients > 1 and len(queue.quorums) > 1):
-            assert isinstance(write, BundleTransaction)
+        elif write.watched and ways.suits_workspace(write):
+            self._start_as_job(write)
+        elif isinstance(queue := ways.queue_of(self.steps, self.contended, write), ways.RoundQueue):
+            self._rounds.add(queue, [write], 0 if write.delegation else write.clients, write.size)
+        elif queue is not None:
+            self._tries.add(queue, [write], write.clients, write.size)
+        elif isinstance(write, BundleTransaction) and (write.count > 1 or write.delegation):
             write.fall_apart()
         else:
-            self._writes.add(queue, [write], write.clients, write.size)
+            self.node.scheduler.spawn(writes.execute, self.steps, [write], may_write=True)
 
-    def _sequence(self, request: Transaction) -> None:
-        """Turn a divided request into jobs.
-
-        A job counts as one operation.  If the quorums differ, it may therefore have only one chain.
-        """
-        if mixed_writes.is_held(self.steps, request):
-            return
-        if request.count == 1 or not self.quorums.differ:
-            self._start_as_job(request)
-            return
-        pipelines = mixed_writes.operations_by_client(request) if request.count > request.clients else ()
-        if any(are_loose := [any(connected(own)) for own in pipelines]):
-            linked, loose = request.split(are_loose)
-            for part in loose:
-                part.sharing = Sharing.AT_ORIGIN
-            for part in (*linked, *loose):
-                self.start(part)
-            return
-        clients = mixed_writes.NumberedClients([request], count())
-        for numbers in positions_by_value(connected(mixed_writes.keys_by_client(request))):
-            for part in clients.take(set(numbers)):
-                self._start_as_job(part)
-
-    def _start_as_job(self, request: Transaction) -> None:
-        assert not request.absent, "a workspace can't check that condition"
-        commands, then = request.as_commands()
+    def _start_as_job(self, write: Transaction) -> None:
+        """Run a divided write on a workspace, where it gets its own answer to WATCH within a batch."""
 
         def ended(outcome: Outcome) -> None:
-            self.contended.count_sequenced(-len(set(job.keys)))
             has_met_limit = isinstance(outcome, Failed) and (
                 lacks_room(outcome.reply) or outcome.reply == TransactionKind.too_large
             )
-            is_refused = isinstance(outcome, Refused) and outcome != TOO_LATE
-            if has_met_limit or is_refused or not (request.writes or isinstance(outcome, Executed)):
-                request.sharing = Sharing.AT_ORIGIN
-                self.start(request)
+            if has_met_limit or (isinstance(outcome, Refused) and outcome != TOO_LATE):
+                write.start_alone()
             else:
-                then(outcome)
+                write.then(outcome)
 
-        job = Transaction(self.node, self.start, commands, ended, request.watched, request.has_priority)
-        job.author = request.author
-        job.has_fallback = job.writes = (
-            True  # A read joins the batch of the writes that keep its keys locked.
-        )
-        self.contended.count_sequenced(len(set(job.keys)))
-        self._on_workspace.add([job], request.clients, request.size)
+        job = Transaction(self.node, self.start, write.commands, ended, write.watched, write.has_priority)
+        job.author, job.has_fallback = write.author, True
+        self._on_workspace.add([job], 1, write.size)
 
     def _start_read(self, read: Transaction) -> None:
         node = self.node
@@ -268,11 +196,12 @@ class Coordinator:
             read.slot_map = node.group_of_slot
             read.plan = read.make_plan()
         plan = read.plan
-        is_light = plan is not None and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group
         read.branches = plan.by_group if plan else {}
-        if is_light and self._is_sequenced(read):
-            self._sequence(read)
-        elif is_light and (queue := self._lookup_queue_of(read)):
+        is_light = plan is not None and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group
+        is_shared = is_light and read.sharing is not Sharing.ALONE
+        if is_shared and self._joins_round(read):
+            self._rounds.add(ways.RoundQueue(False, False), [read], read.clients, read.size)
+        elif is_shared and read.conflicts < lookups.LOOKUP_TRIES and (queue := lookups.queue_of(read)):
             self._lookups.add(queue, [read], read.clients, read.size)
         elif isinstance(read, BundleTransaction) and read.count > 1:
             read.fall_apart()
@@ -284,29 +213,13 @@ class Coordinator:
         else:
             node.scheduler.spawn(self._try_read, single_reads.read, read)
 
-    def _is_sequenced(self, read: Transaction) -> bool:
-        """Reads are cheap to repeat, so even those of contended keys first try where they are."""
-        if (
-            read.conflicts < WRITE_TRIES
-            or not ways.fits_sequencer(self.node, read)
-            or any(mixed_writes.has_unlike_operations(self.quorums, read))
-        ):
+    def _joins_round(self, read: Transaction) -> bool:
+        """Return whether a light read should run among the writes that keep its keys locked or changing."""
+        tries = 1 if self.contended.spans_groups else lookups.LOOKUP_TRIES
+        if not tries <= read.conflicts < READ_TRIES or not is_possible(self.node):
             return False
-        if read.waits_for_locks:
-            self.contended.add(read.divided_keys)
-        return bool(self.contended.among(read.divided_keys))
-
-    def _lookup_queue_of(self, read: Transaction) -> tuple[int, frozenset[int]] | None:
-        """Return the RESP version and any quorums of a light read's batch, or None if it runs alone."""
-        assert read.plan is not None
-        if read.conflicts >= lookups.LOOKUP_TRIES:
-            return None
-        needed = self.quorums.of_groups(read.branches)
-        if read.sharing < Sharing.SAME_QUORUMS:
-            return read.plan.proto, frozenset() if len(needed) > 1 else needed
-        if read.sharing is Sharing.ALONE or read.clients > 1:
-            return None
-        return read.plan.proto, needed
+        queue = ways.queue_of(self.steps, self.contended, read)
+        return isinstance(queue, ways.RoundQueue) and not queue.is_awaited
 
     def _try_read(self, way: Callable[[Steps, Transaction], Outcome], read: Transaction) -> None:
         try:
@@ -328,16 +241,20 @@ class Coordinator:
 
     def on_delegate(self, peer: int, group: int, message: Delegate) -> None:
         """Queue the jobs that a peer has sent under its session with a group, or decline them."""
-        delegation = Delegation(self.node, peer, group, message)
-        payload = delegation.payload
+        sent = Delegation(self.node, peer, group, message)
+        payload = sent.payload
         if not self.node.gateways[group].writes.admits_jobs_of(peer):
-            delegation.decline()
+            sent.decline()
             return
         self.contended.add(payload.contended)
-        if payload.jobs[0].caller:
-            self.run_scripts(delegation)
+        if payload.requests or (payload.contended and payload.spans_groups):
+            self.contended.note_spanning()
+        if payload.requests:
+            self.start(sequencing.SentWrites(self.node, self.start, sent))
+        elif payload.jobs[0].caller:
+            self.run_scripts(sent)
         else:
-            self._on_workspace.receive(delegation, partial(self._admit, delegation))
+            self._on_workspace.receive(sent, partial(self._admit, sent))
 
     def _admit(self, delegation: Delegation) -> None:
         payload, jobs = delegation.payload, []
@@ -376,9 +293,9 @@ class Coordinator:
     # ---- the node ----
 
     def review(self) -> None:
-        """Recover abandoned transactions, and recheck which operations may share an outcome."""
+        """Recover abandoned transactions, and recheck whether the groups have different voters."""
         self.recovery.search()
-        self.quorums.review()
+        self.jobs.review()
 
     @property
     def idle(self) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import groupby
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -105,14 +104,13 @@ class Planner:
             return plan if roles <= _BESIDE_POPS and len(self._groups) == 1 else None
         if self._transaction is not None:
             plan.unfinished, plan.afterwards = data[self._transaction.begin : begin], b""
-        runs = list(groupby(step.group for step in plan.steps if step.group < LOCAL))
-        if self._needs_joining or (is_ordered and len(runs) > 2 and not plan.afterwards):
+        if self._needs_joining or (is_ordered and self._profile.may_join and len(self._groups) > 1):
             return self._joined()
-        return None if len(self._groups) > 1 and (is_ordered or plan.afterwards) else plan
+        return None if len(self._groups) > 1 and plan.afterwards else plan
 
     def _joined(self) -> Plan | None:
         plan = self._plan
-        if self._forbids_joining or len(self._writes) > 1 or self._profile.watch.words:
+        if self._forbids_joining or self._profile.watch.words:
             return None
         plan.steps = [step._replace(group=max(step.group, JOINED)) for step in plan.steps]
         return plan if self._profile.may_join else None

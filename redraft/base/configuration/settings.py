@@ -760,12 +760,12 @@ class Settings(SecuritySettings):
         live=True,
     )
     ordered_pipelines: bool = setting(
-        False,
+        True,
         YES_OR_NO,
         CLIENTS,
-        """Execute the commands of a pipeline in order even if their keys are in different groups. Such
-        pipelines then run as transactions, which makes them several times slower. While the slots are
-        gathered in one group, pipelines keep their order anyway.""",
+        """Execute the commands of a standard client's pipeline in order even if their keys are in different
+        groups. With `no`, the groups execute theirs concurrently once the slots are spread, which makes bulk
+        loads faster.""",
     )
     client_output_buffer_limit: int = setting(
         0,

@@ -27,7 +27,9 @@ from redraft.base.apply_format import (
     ESTIMATED_BYTES_PER_STEP,
     MEMBER_BYTES,
     PLAIN_TRANSACTION_COMMANDS,
+    REPLY_BYTES_PER_BYTE,
     REQUEST_STEPS_MAX,
+    SHARED_REPLIES_BYTES_MAX,
     SHORT_TRANSACTION_COMMANDS,
     SLOTS_STEPS,
     Format,
@@ -38,11 +40,11 @@ from redraft.commands.arguments import INT64_MAX
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.costs import Edit, Estimate
-from redraft.commands.gates import COSTS_PER_WORD, EDIT_FORECASTS, REVISED_COSTS
+from redraft.commands.gates import COSTS_PER_WORD, EDIT_FORECASTS, MEASURED_REPLIES, REVISED_COSTS
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute, replies_bytes_max
-from redraft.replica.state.rehearsal import client_commands, joined_runs, rehearse
+from redraft.replica.state.rehearsal import client_commands, joined_runs, measure_replies, rehearse
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.budget import too_much_memory
 from redraft.storage.keyspace.group_votes import Branch
@@ -63,6 +65,10 @@ _BUILDING: Final = frozenset(number for number, cost in _COSTS.items() if cost.b
 _READS: Final = frozenset(
     number for number in _COSTS if COMMANDS[number & (LOOSE - 1)].kind is CommandKind.READ
 )
+_RETURNING_VALUES: Final = _READS | {
+    number for number in _COSTS if COMMANDS[number & (LOOSE - 1)].returns_values
+}
+_SET: Final = COMMAND_IDS[b"set"]
 _OFFSET_WORDS: Final[Format] = 4
 
 _Repeated = tuple[Command, list[bytes], int]
@@ -89,7 +95,26 @@ def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
 
 
 def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None:
-    """Raise CommandError if the reads of a mixed transaction could lose their replies to other clients'."""
+    """Raise CommandError if a command of a mixed transaction could lose its reply to other clients'."""
+    if ctx.semantics < MEASURED_REPLIES:
+        _check_reads_in_release_0_9(ctx, branch, execute)
+        return
+    numbers = set(scan_args(data := b"".join(branch.requests))[0][::3])
+    has_get_option = b"\nget\r" in data.lower() if _SET in numbers else False
+    if _RETURNING_VALUES.isdisjoint(numbers) and not has_get_option:
+        return
+    limit = min(replies_bytes_max(ctx) // 2, SHARED_REPLIES_BYTES_MAX)
+    if _NOT_LIGHT.isdisjoint(numbers):
+        # Each use of a key may return all of it, with whatever the requests have added or moved there.
+        slot_of, uses = dict(zip(branch.keys, branch.slots, strict=True)), Counter(branch.keys)
+        stored = sum(map(memory_bytes, filter(None, map(ctx.keyspace.engine.get, slot_of.values(), slot_of))))
+        if REPLY_BYTES_PER_BYTE * (stored + len(data)) * max(uses.values()) <= limit:
+            return
+    if measure_replies(ctx, branch.requests, limit, execute) > limit:
+        raise CommandError(too_much_memory(limit))
+
+
+def _check_reads_in_release_0_9(ctx: Context, branch: Branch, execute: Execute) -> None:
     commands = scan_args(data := b"".join(branch.requests))[0]
     if _READS.isdisjoint(commands[::3]):
         return

@@ -7,6 +7,7 @@ once all its groups have voted yes (Gray and Lamport, "Consensus on Transaction 
     REDRAFT TRANSACTION COMMIT id [left out]             -> a bulk string with the replies, or UNKNOWN
     REDRAFT TRANSACTION ABORT id                         -> OK
     REDRAFT TRANSACTION ASK id                           -> YES [left out] or NO, the group's vote
+    REDRAFT TRANSACTION RESULT id                        -> the reply to COMMIT, YES before it, or UNKNOWN
     REDRAFT TRANSACTION FORGET id ...                    -> OK
 
 `branches` contains a `Branch` for each client that shares the transaction, in the same order in all `groups`.
@@ -247,6 +248,8 @@ def execute_step(
         return YES
     if step == b"ASK":
         return _ask(ctx, transaction_id)
+    if step == b"RESULT":
+        return _result(transactions.votes.get(transaction_id))
     assert step == b"ABORT", f"there is no step {step!r}"
     return _abort(ctx, transaction_id)
 
@@ -443,6 +446,8 @@ def _settle_receipts(
     for write, own in carried.items():
         if write in undecided:
             receipts.store(votes, own, is_decided=False)
+        elif write not in aborted and owners and owners.receipts:
+            receipts.store(votes, own, is_decided=True)
         elif write not in aborted:
             receipts.close(votes, own)
             receipts.add_positions(votes, own, positions)
@@ -483,6 +488,12 @@ def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
     if has_ended is None or not has_ended(transaction_id.origin, transaction_id.incarnation):
         transactions.set(transaction_id, Vote(Phase.REFUSED))
     return NO
+
+
+def _result(vote: Vote | None) -> bytes:
+    if vote is None or vote.phase in {Phase.REFUSED, Phase.LOCKED}:
+        return UNKNOWN
+    return vote.reply if vote.phase is Phase.COMMITTED else YES
 
 
 def _abort(ctx: Context, transaction_id: TransactionId) -> bytes:

@@ -9,7 +9,8 @@ a command that does nothing.  If the jobs were committed, that batch is a duplic
 Otherwise it uses up the number, so that they never will be.
 
 In a transaction over several groups, the vote checks the number, and its reply is UNDECIDED until the end.
-In a mixed one, this holds write by write: the vote leaves a write out if any of its numbers is used.
+In a mixed one, this holds write by write: the vote leaves a write out if any of its numbers is used.  Divided
+writes have no write set, so their branch carries the receipts.
 
 A receipt is written before its commit has positions, which the jobs' messages need.  Since release 0.9, the
 group therefore appends them to the reply: `POSITIONS`, and a MessagePack list of (group, position).
@@ -52,10 +53,13 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
 
 
 decode: Final = msgspec.msgpack.Decoder(list[Receipt]).decode
+_decode_by_write: Final = msgspec.msgpack.Decoder(dict[int, list[Receipt]]).decode
 
 
 def by_write(branches: Sequence[Branch]) -> dict[int, list[Receipt]]:
     """Return the receipts in a group's part of a transaction.  Unless that is mixed, their write is 0."""
+    if branches and (owners := branches[0].owners) and owners.receipts:
+        return _decode_by_write(owners.receipts)
     requests = branches[-1].requests if branches else []
     if not (requests and requests[-1].startswith(_WRITE_SET, 2) and any(map(_HAS_RECEIPTS, requests))):
         return {}

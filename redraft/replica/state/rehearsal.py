@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
+from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
 from redraft.accel.by_slot import SlotNumbers
@@ -39,6 +40,7 @@ from redraft.commands.transaction import Execute
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import Member, OverlayEngine
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import Journal
 from redraft.storage.keyspace.recent_writes import Precision, RecentWrites
@@ -155,12 +157,33 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> int:
                 # Commands in C assume that small replies always fit.
                 budget.bytes_left = max(budget.bytes_left, REQUEST_MEMORY_BYTES_MIN)
     finally:
-        real.shorten_batch(real.steps_left - budget.steps_left)
-        # Break the reference cycles, so that the memory is freed without the garbage collector.
-        stage.keyspace.readers.clear()
-        overlay.clear()
-        overlay.close()
+        _close(ctx, stage, overlay)
     return reply_bytes
+
+
+def measure_replies(ctx: Context, requests: Sequence[bytes], bytes_max: int, execute: Execute) -> float:
+    """Return the size of an admitted transaction's replies, or infinity if they exceed a limit.
+
+    The memory for its writes is known to fit, so all commands can run in one call.
+    """
+    overlay = NativeOverlay(StoredKeys(ctx.keyspace.engine))
+    stage = _stage(ctx, overlay)
+    stage.reply_bytes_left, stage.keyspace.budget.batch_end = bytes_max, -UNLIMITED
+    try:
+        replies = execute(stage, b"".join(requests), [(len(requests), 2)])
+    finally:
+        _close(ctx, stage, overlay)
+    is_complete = len(replies) == len(requests) and not stage.keyspace.budget.refusal
+    return sum(map(len, replies)) if is_complete else inf
+
+
+def _close(ctx: Context, stage: Context, overlay: OverlayEngine) -> None:
+    real = ctx.keyspace.budget
+    real.shorten_batch(real.steps_left - stage.keyspace.budget.steps_left)
+    # Break the reference cycles, so that the memory is freed without the garbage collector.
+    stage.keyspace.readers.clear()
+    overlay.clear()
+    overlay.close()
 
 
 def _stage(ctx: Context, overlay: OverlayEngine) -> Context:

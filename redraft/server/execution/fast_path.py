@@ -9,8 +9,8 @@ The multiplexer accepts the input of one socket read entirely or not at all, as 
 - A command with keys in one group joins that group's bundle, with the database prefix added to its keys.
 - MULTI ... EXEC on one group, also after WATCH, becomes one request in that bundle.  Commands that arrive
   before their EXEC are acknowledged and kept.
-- A command or transaction with keys in several groups joins a bundle over several groups
-  (`redraft.transactions.requests.bundles`), along with the rest of its pipeline.
+- A command, transaction or pipeline with keys in several groups joins a bundle over several groups
+  (`redraft.transactions.requests.bundles`), which keeps its order.
 - WATCH on one group, at the start of a pipeline, joins that group's bundle.  The rest of the pipeline follows
   its reply.
 - PING, ECHO, TIME and PUBLISH are executed by the node in the same turn.  A PUBLISH at the end of a pipeline

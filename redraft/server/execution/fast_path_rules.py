@@ -18,7 +18,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_
 from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.server.sessions.multi import WatchedKeys
 from redraft.server.sessions.session import Session
-from redraft.transactions.requests.plan import LIGHT_READS, SHORT_WRITES
+from redraft.transactions.requests.plan import MIXABLE
 
 _MULTI, _EXEC, _WATCH = (COMMANDS_BY_NAME[name] for name in (b"multi", b"exec", b"watch"))
 _NOT_WATCHING: Final = Watch()
@@ -30,7 +30,7 @@ def _role(command: Command) -> Role:
         return Role.SCRIPT
     if COMMAND_IDS[command.name] in POPS:
         return Role.POP
-    if command.name in LIGHT_READS or command.name in SHORT_WRITES:
+    if command.name in MIXABLE:
         return Role.DIVISIBLE if command.divides_by_key else Role.JOINABLE
     if command.kind is not CommandKind.LOCAL:
         return Role.CONTAINER if command.subcommands or command.no_multi else Role.PLAIN

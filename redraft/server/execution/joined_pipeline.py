@@ -2,16 +2,14 @@
 
 The pipeline consists of *steps*, each of which would wait for a round if it ran alone:
 
-- consecutive operations that each need one group, with the messages among them, as long as the blocks that
-  publish all need the same group;
-- consecutive script calls that need the same quorums, or form a chain;
+- consecutive operations on the same group, with the messages among them.  If pipelines needn't keep their
+  order, each may need another group, as long as the blocks that publish all need the same;
+- consecutive script calls;
 - an operation on several groups.
 
-Consecutive steps share a *batch*.  It is divided among the groups if it has only short writes or only light
-reads (`redraft.transactions.requests.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step
-runs alone if that is quicker, if it needs a lost group, or if a batch has returned it.  A batch whose
-operations may not share an outcome must lock its keys to give them separate ones.  If it can't, or is too
-short for that, it ends before the first such operation (`redraft.transactions.batching.quorums`).
+Consecutive steps share a *batch*.  It is divided among the groups if they can execute all its commands
+(`redraft.transactions.requests.bundles`), and otherwise runs on a workspace (`pipeline_jobs`).  A step runs
+alone if that is quicker, if it needs a lost group, or if a batch has returned it.
 
 Invariants: one batch or step is in flight, and it has the first unanswered operations.  A message is
 published only after all earlier operations have ended.  After large replies, nothing more is executed until
@@ -23,7 +21,6 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
 from math import inf
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -31,7 +28,7 @@ from zlib import crc32
 
 from redraft.accel.multiplexer import ANSWERED, JOINED, LOCAL, SCRIPTS
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX, SHARED_OUTCOME_OPERATIONS_MAX
+from redraft.base.limits import PIPELINE_COMMANDS_MAX, REPLIES_BYTES_MAX, STEP_SCRIPTS_MAX
 from redraft.base.long_reply import Reply, head_of, whole
 from redraft.base.resp import error, split_replies
 from redraft.commands.acl.permissions import User
@@ -44,15 +41,13 @@ from redraft.server.access.logins import NO_LOGIN
 from redraft.server.clients.pipeline import Part, Pipeline
 from redraft.server.clients.waiting import BlockedOn
 from redraft.server.execution import command_checks, local_calls
-from redraft.server.execution.operations import BATCHED, MESSAGES, Operation, keys_of, operations_in
+from redraft.server.execution.operations import BATCHED, DIVIDED, MESSAGES, Operation, keys_of, operations_in
 from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
-from redraft.transactions.batching.quorums import SharedCommit
-from redraft.transactions.jobs.commit_choice import may_split_pipelines
 from redraft.transactions.requests.outcomes import Outcome
-from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand
+from redraft.transactions.requests.plan import ClientCommand
 
 STEP_COST: Final = 4
 ROUND_COST: Final = 32
@@ -73,12 +68,9 @@ class _BatchKind(NamedTuple):
     uses_workspace: bool = False
 
 
-_DIVIDED: Final = (
-    _BatchKind(MESSAGES | ids_of(lambda row: row.name in SHORT_WRITES and not row.returns_values)),
-    _BatchKind(MESSAGES | ids_of(lambda row: row.name in LIGHT_READS)),
-)
-_DIVIDED_IN_ORDER: Final = (*_DIVIDED, _BatchKind(ids_of(lambda row: row.name in MIXABLE), 64))
-"""In an ordered pipeline, a few reads and writes are divided together.  Their replies share one limit."""
+_DIVIDED: Final = _BatchKind(MESSAGES | DIVIDED)
+_COMBINING: Final = ids_of(lambda row: row.keys[0] != row.keys[1] and not row.divides_by_key)
+"""The commands that can't be divided if their keys are in several groups."""
 _JOBS: Final = _BatchKind(BATCHED, 512, uses_workspace=True)
 """Each commit of a workspace looks at all remaining jobs, so their number is limited."""
 _JOBS_WITHOUT_ROOM: Final = _JOBS._replace(commands=BATCHED - ids_of(lambda row: row.denied_on_oom))
@@ -91,7 +83,7 @@ Step = list[Operation]
 def start(connection: Session, operations: list[Operation], groups: list[int], replies: list[bytes]) -> None:
     """Execute and answer a pipeline.  `groups` has ANSWERED for each command that has one of `replies`."""
     part, answered = part_of(connection, JOINED, operations), deque[Reply](replies)
-    part.remainder = JoinedPipeline(connection, operations, is_taken_over=False)
+    part.remainder = JoinedPipeline(connection, operations)
     order = [answered if group == ANSWERED else part.replies for group in groups]
     if connection.subscriptions and SCRIPTS in groups:  # Any of the scripts may publish to this client.
         connection.pushed.own_after = len(groups) - groups[::-1].index(SCRIPTS)
@@ -104,13 +96,16 @@ def take_over(part: Request) -> None:
     assert isinstance(part, Part)
     assert isinstance(part.client, Session)
     operations = operations_in(part.data, part.client.front.node.group_of_slot)
-    JoinedPipeline(part.client, operations, is_taken_over=True).submit(part)
+    JoinedPipeline(part.client, operations, taken_over=part).submit(part)
 
 
 class JoinedPipeline(LightTask):
     """The task that executes a pipeline's operations (`redraft.server.clients.pipeline.Remainder`)."""
 
-    def __init__(self, connection: Session, operations: list[Operation], *, is_taken_over: bool) -> None:
+    def __init__(
+        self, connection: Session, operations: list[Operation], taken_over: Part | None = None
+    ) -> None:
+        is_taken_over = taken_over is not None
         self._connection, self._coordinator = connection, connection.front.coordinator
         self._node = node = connection.front.node
         self._was_fenced, self._checked_user = connection.is_fenced and not is_taken_over, connection.user
@@ -127,8 +122,9 @@ class JoinedPipeline(LightTask):
         self._may_use_workspace = not self._was_fenced
         self._kept_apart: set[int] = set()
         """The commands that may no longer share a batch."""
-        self._scripts_max: int = SHARED_OUTCOME_OPERATIONS_MAX
-        self._has_met_large = self._has_waited_in_vain = False
+        self._scripts_max: int = STEP_SCRIPTS_MAX
+        self._has_met_large = False
+        self._has_waited_in_vain = taken_over is not None and self._is_overdue(taken_over.submitted_ms)
         self._stamped: deque[StampedExec] = deque()
         """The publications of the blocks in flight."""
         super().__init__(node.scheduler, self._run())
@@ -206,20 +202,15 @@ class JoinedPipeline(LightTask):
 
     def _steps_of(self, operations: Iterable[Operation]) -> list[Step]:
         """Cut the operations that have no reply yet into steps."""
-        is_ordered = self._node.orders_pipelines
+        is_ordered = self._connection.orders_pipelines
         steps: list[Step] = []
-        last, publishing, quorums = JOINED, 0, self._coordinator.quorums
-        scripts = SharedCommit(quorums)
+        last, publishing = JOINED, 0
         for each in operations:
             if each.reply is not None:
                 continue
             group = each.group
             if group in {SCRIPTS, JOINED} or last in {SCRIPTS, JOINED}:
                 continues = group == last == SCRIPTS and len(steps[-1]) < self._scripts_max
-                if group == SCRIPTS and quorums.differ:
-                    keys = [keys_of(each)]
-                    if not (continues := continues and scripts.admit(keys, outcome=True) == 1):
-                        (scripts := SharedCommit(quorums)).admit(keys, outcome=True)
             else:
                 continues = not is_ordered or group == last or LOCAL in {group, last}
             # Blocks must commit in the order of their messages, or two pipelines could contradict each other.
@@ -240,12 +231,12 @@ class JoinedPipeline(LightTask):
 
     def _next_batch(self, steps: deque[Step]) -> tuple[int, bool]:
         """Return how many of the leading steps run together, and whether they are divided among groups."""
-        divided = on_workspace = 0
-        if self._may_divide:
-            kinds = _DIVIDED_IN_ORDER if self._node.orders_pipelines else _DIVIDED
-            divided = max(self._count_leading(steps, each) for each in kinds)
-        if self._may_use_workspace:
-            on_workspace = self._count_leading(steps, _JOBS_WITHOUT_ROOM if self._node.denial else _JOBS)
+        divided = on_workspace = weight = 0
+        for step in self._fitting(steps, _DIVIDED) if self._may_divide else ():
+            divided, weight = divided + 1, weight + len(step)
+        # The groups execute many commands sooner than a workspace, although they need a round of their own.
+        if self._may_use_workspace and (divided < 2 or weight <= ROUND_COST):
+            on_workspace = len(list(self._fitting(steps, _JOBS_WITHOUT_ROOM if self._node.denial else _JOBS)))
         first_two = {steps[0][0].group, steps[1][0].group}
         steps_min = 2 if first_two == {SCRIPTS} else WORKSPACE_STEPS_MIN
         if on_workspace - max(divided - 1, 0) >= steps_min:
@@ -254,25 +245,6 @@ class JoinedPipeline(LightTask):
         if divided > 2 or (divided == 2 and JOINED in first_two):
             return divided, True
         return 1, False
-
-    def _count_leading(self, steps: deque[Step], kind: _BatchKind) -> int:
-        """Return how many of the leading steps may share a batch of one kind."""
-        if not self._coordinator.quorums.differ:
-            return sum(1 for _ in self._fitting(steps, kind))
-        quorums, keys = self._coordinator.quorums, list[bytes]()
-        together, apart = SharedCommit(quorums), SharedCommit(quorums)
-        may_lock = not kind.uses_workspace or may_split_pipelines(self._node)
-        alike = separable = reading = 0
-        for count, step in enumerate(self._fitting(steps, kind)):
-            own = list(map(keys_of, step))
-            reading += reading == count and not any(each.writes or each.group == SCRIPTS for each in step)
-            alike += alike == count and together.admit(own, outcome=True) == len(own)
-            separable += may_lock and separable == count and apart.admit(own) == len(own)
-            if max(reading, alike, separable) == count:
-                break
-            keys += chain.from_iterable(own)
-        steps_min = self._coordinator.contended.locking_steps_min(keys)
-        return max(reading, alike, separable if separable >= steps_min else 0)
 
     def _fitting(self, steps: deque[Step], kind: _BatchKind) -> Iterator[Step]:
         """Yield the leading steps whose commands a batch of one kind can take."""
@@ -285,9 +257,17 @@ class JoinedPipeline(LightTask):
                 return
             if has_lost_group and any(map(self._silent_group_of, step)):
                 return
-            if self._is_cheaper_alone(step) if kind.uses_workspace else any(map(self._is_stamped, step)):
+            if (
+                self._is_cheaper_alone(step)
+                if kind.uses_workspace
+                else not all(map(self._is_divisible, step))
+            ):
                 return
             yield step
+
+    def _is_divisible(self, operation: Operation) -> bool:
+        is_combining = operation.group == JOINED and not _COMBINING.isdisjoint(operation.numbers)
+        return not (is_combining or self._is_stamped(operation))
 
     def _is_cheaper_alone(self, step: Step) -> bool:
         front = self._connection.front
@@ -371,8 +351,11 @@ class JoinedPipeline(LightTask):
             yield from self._transact(*step)
         else:
             yield from self._send(step, is_divided=False)
-        if self._node.request_clock_ms() - began_ms >= self._node.config.capped_leader_wait_ms:
+        if self._is_overdue(began_ms):
             self._has_waited_in_vain |= any(map(self._obstacle, step))
+
+    def _is_overdue(self, since_ms: float) -> bool:
+        return self._node.request_clock_ms() - since_ms >= self._node.config.capped_leader_wait_ms
 
     def _transact(self, operation: Operation) -> Pausing[None]:
         proto = self._connection.proto

@@ -19,6 +19,7 @@ from redraft.replica.state.request_slots import slots_of_request
 from redraft.server.execution.script_calls import CALLS
 from redraft.server.sessions.multi import EXEC, ScannedCommand
 from redraft.transactions.requests.folded_transactions import split_requests
+from redraft.transactions.requests.plan import MIXABLE
 
 MESSAGES: Final = ids_of(lambda row: bool(row.channels) and row.may_replicate)
 """The commands that publish a message."""
@@ -37,6 +38,8 @@ BATCHED_IN_BLOCKS: Final = (
 """The commands with which a MULTI block may share a batch.  The others need the node or all keys."""
 BATCHED: Final = BATCHED_IN_BLOCKS | ids_of(lambda row: any(each.key_specs for each in row.subcommands))
 """The commands that may share a workspace with their neighbors in a pipeline."""
+DIVIDED: Final = ids_of(lambda row: row.name in MIXABLE)
+"""The commands that may share a divided transaction with their neighbors in a pipeline."""
 _NUMBER, _REQUEST = attrgetter("number"), attrgetter("request")
 _BY_KEY: Final = ids_of(lambda row: row.divides_by_key)
 _WRITES: Final = ids_of(lambda row: row.kind is CommandKind.WRITE)

@@ -6,8 +6,8 @@ for each: a group, an immediate reply, or a function that runs the command.
 
 A command that changes the meaning of later commands, or that sends requests of its own, runs alone: after all
 earlier commands have replied, and before any later one starts.  The commands in between form a pipeline.
-If each needs just one group, the groups execute them concurrently.  Otherwise, or if the node orders
-pipelines, `redraft.server.execution.joined_pipeline` executes them in order.
+If all need the same group, it gets them in one request.  Otherwise
+`redraft.server.execution.joined_pipeline` executes them in order, unless the groups may work concurrently.
 
 A pipeline's keys count as accessed as soon as it starts, and its reads go into the log with its writes.
 OBJECT IDLETIME and OBJECT FREQ therefore start a new pipeline, which ends before the next command that
@@ -65,6 +65,7 @@ from redraft.server.execution import (
 from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.connection_holds import hold_commands
 from redraft.server.execution.operations import (
+    DIVIDED,
     MESSAGES,
     SPUBLISH,
     STATELESS,
@@ -135,12 +136,13 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
     has_newer_names = version_gate.screen(node.semantics)
     is_suspect = has_newer_names is not None and has_newer_names(requests)
     # `group` is 0 if the commands have different groups, and negative if the scanner couldn't route one.
+    is_joined = group == 0 and connection.orders_pipelines
     needs_planning = (
         group < 0
         or is_suspect
         or connection.needs_planner
         or len(requests) >= LONG_REQUEST_BYTES
-        or (group == 0 and node.orders_pipelines)
+        or (is_joined and not DIVIDED.issuperset(scanner.commands()[1::COMMAND_FIELDS]))
         or (writes and scanner is not connection.port.scanner)
     )
     if needs_planning:
@@ -148,8 +150,8 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
             connection.port.scanner.scan(data, offset)
         is_unusual = is_suspect or len(requests) >= LONG_REQUEST_BYTES or MARK in requests
         Planner(connection, _scanned(connection.port.scanner, data, offset), is_suspect, is_unusual).resume()
-    elif group:
-        part = Part((group, requests, count, writes == 1), connection.proto, client=connection)
+    elif group or is_joined:
+        part = Part((group or JOINED, requests, count, writes == 1), connection.proto, client=connection)
         _submit_plain(connection, requests, [part], [part.replies] * count)
     else:
         by_group, positions = scanner.partition(data, offset)
@@ -245,7 +247,8 @@ def _submit_plain(connection: Session, requests: bytes, parts: list[Part], order
     if front.monitors:
         front.monitors.show(requests, 0, connection.address, connection)
     connection.block(BlockedOn.GROUPS)
-    Pipeline(parts, order, front.node.submit, connection.send_replies).resume()
+    submit = front.coordinator.submit if parts[0].group == JOINED else front.node.submit
+    Pipeline(parts, order, submit, connection.send_replies).resume()
 
 
 def _scanned(scanner: Scanner, data: bytes, begin: int) -> deque[ScannedCommand]:
@@ -395,7 +398,7 @@ class Planner:
 
     def _needs_joining(self, groups: Collection[int]) -> bool:
         """Return whether commands with these groups can't simply be sent to them at the same time."""
-        is_ordered = len(groups) > 1 and self._connection.front.node.orders_pipelines
+        is_ordered = len(groups) > 1 and self._connection.orders_pipelines
         return is_ordered or not _PSEUDO_GROUPS.isdisjoint(groups)
 
     def _reads_usage(self, command: ScannedCommand) -> bool:

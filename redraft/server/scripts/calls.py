@@ -170,6 +170,10 @@ class Call(_Job):
         self.failure, self.keys = reply, []
 
     @property
+    def program_name(self) -> int:
+        return 0 if self.failure else hash(self.words[1])
+
+    @property
     def is_function(self) -> bool:
         """Whether the command is FCALL or FCALL_RO."""
         return self.name in FUNCTION_CALLS
@@ -202,6 +206,10 @@ class ScriptedExec(_Job):
         self.keys = [each.key for each in watched]
         for command in commands:
             self.keys += command.keys
+
+    @property
+    def program_name(self) -> int:
+        return sum([call.program_name for call in self.calls])
 
     @property
     def has_write(self) -> bool:

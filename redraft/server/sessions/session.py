@@ -239,6 +239,11 @@ class Session(Connection):
         return self.port.cluster_enabled
 
     @property
+    def orders_pipelines(self) -> bool:
+        """Whether commands keep their order across groups.  A cluster client scatters its own anyway."""
+        return self.front.orders_pipelines and self.port.splits_commands
+
+    @property
     def user_name(self) -> bytes:
         """The user name to display.  As in Redis, this is the default user until the client logs in."""
         return DEFAULT_USER if self.user is None else self.user.name

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import SHARED_OUTCOME_OPERATIONS_MAX
+from redraft.base.limits import STEP_SCRIPTS_MAX
 from redraft.commands.command import CommandKind
 from redraft.commands.reply import NULL_ARRAY, OK, bulk
 from redraft.commands.table.all_commands import COMMANDS_BY_NAME
@@ -47,7 +47,7 @@ ENDINGS = {b"DISCARD": OK, b"RESET": b"+RESET", b"EXEC now": b"-EXECABORT"}
 """The ways to abandon a block, and how their replies begin."""
 EMPTY_DATABASE = b"9"
 LENGTHS = (1, 2, 3, 4, 6, 10, 20)
-LONG_LENGTH, LONG_SHARE = SHARED_OUTCOME_OPERATIONS_MAX + 6, 0.02
+LONG_LENGTH, LONG_SHARE = STEP_SCRIPTS_MAX + 6, 0.02
 LISTING_SHARE = 0.3
 """The fraction of loops that list keys, for which they lock all keys.  This needs an owner for each slot."""
 ASIDES = ("PING", "ECHO $v", "OBJECT REFCOUNT $k", "OBJECT {1} $k", "TOUCH $k", "SCRIPT EXISTS 0")

@@ -108,7 +108,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.workspace.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
         "transactions.workspace.loops": {"LOOP_ROUNDS": 2},
     },
-    "shared outcomes": {"base.limits": {"SHARED_OUTCOME_OPERATIONS_MAX": 2}},
+    "short steps": {"base.limits": {"STEP_SCRIPTS_MAX": 2}},
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},

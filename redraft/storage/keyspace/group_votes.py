@@ -53,6 +53,8 @@ class Owners(msgspec.Struct, array_like=True, gc=False):
     requests: list[int]
     needs: bytes
     """The groups that decide each write.  They stay encoded, as they are rarely needed."""
+    receipts: bytes = b""
+    """The encoded receipts of the divided writes that other nodes have sent, by write."""
 
 
 class Tally(msgspec.Struct, array_like=True, gc=False):
@@ -444,11 +446,16 @@ class GroupVotes:
         self.claims |= {TransactionId(*transaction_id): claim for transaction_id, claim in claims}
 
 
+def _stored_branch(branch: Branch) -> tuple[object, ...]:
+    *fields, owners = astuple(branch)
+    if owners is None:
+        return tuple(fields if branch.ranges else fields[:-1])
+    return *fields, owners if owners.receipts else astuple(owners)[:-1]
+
+
 def _stored_fields(vote: Vote) -> tuple[object, ...]:
     """Return a vote without its unused new fields, so that its digest is the same in older releases."""
-    branches: list[Any] = [
-        each if each.owners else astuple(each)[: -1 if each.ranges else -2] for each in vote.branches
-    ]
+    branches: list[Any] = list(map(_stored_branch, vote.branches))
     fields = astuple(msgspec.structs.replace(vote, branches=branches))
     return fields if vote.position else fields[: -1 if vote.tally else -2 if vote.terms else -3]
 

@@ -53,10 +53,6 @@ class QueueHistory(Struct):
     locking_commits: int = 0
     """How many more commits lock their keys at once, because optimistic attempts keep failing."""
     backoff: int = 0
-    has_rivals: bool = False
-    """Whether the last batch that began with locks had to wait for them."""
-    has_spanned_quorums: bool = False
-    """Whether the last jobs have together needed several quorums, so that each one's keys matter."""
     keys_by_origin: dict[int, set[bytes]] = {}
     """The keys that each node's jobs have declared in the last batch on contended keys."""
     guessing_debt_ms: float = 0.0

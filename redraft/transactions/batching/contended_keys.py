@@ -1,7 +1,10 @@
-"""Remembers the keys that have lately had a conflict, so that writes on them skip their optimistic attempts.
+"""Remembers where there have lately been conflicts, so that new work skips its optimistic attempts.
 
-Running those writes in one batch ends the conflicts.  The delegate therefore reports the keys that the jobs
-of different nodes have shared, and these count as conflicts too.
+Within a group, that is known for each key.  Work that spans groups shares its outcome with the rest of its
+batch, so after one conflict all such work of the node is contended.
+
+Running the work at one node ends the conflicts.  That delegate therefore reports the keys that the jobs of
+different nodes have shared, and whether its rounds serve several nodes.  These count as conflicts too.
 
 This affects only speed, so a key's hash can stand for it.
 """
@@ -13,18 +16,12 @@ from itertools import compress, islice
 from typing import Final
 
 from redraft.node.runtime.scheduler import Scheduler
+from redraft.transactions.requests.delegation import Delegation
 
 PERIOD_MS: Final = 1000.0
-"""A key stays contended for one or two of these periods, and a kind of whole-keyspace read for one."""
+"""A key stays contended for one or two of these periods, and a kind of work for one."""
 KEYS_MAX: Final = 1 << 15
 """A period ends early when it has this many keys."""
-SEQUENCED_KEYS_MAX: Final = 512
-"""With more keys than this, a node's writes gain more from running in C than they lose in the lock queues."""
-CROWDED_MS: Final = 5000.0
-"""How long all its divided writes then use the lock queues."""
-LOCKING_STEPS_MIN: Final = 4
-CONTENDED_STEPS_MIN: Final = 16
-"""Fewer steps are quicker one by one than in a batch that first takes free locks, or queues for them."""
 
 
 class ContendedKeys:
@@ -33,18 +30,26 @@ class ContendedKeys:
         self.hashes: set[int] = set()
         self._recent: set[int] = set()
         """Those of the hashes that were added in the current period."""
-        self._sequenced, self._crowded_until_ms = 0, 0.0
+        self._spanning_until_ms = 0.0
+        self._origins: dict[int, float] = {}
+        """When each node last had a write in this node's rounds.  This node has the number 0."""
 
     @property
-    def is_crowded(self) -> bool:
-        """Whether this node has lately had too many keys at the sequencer."""
-        return self._scheduler.now_ms() < self._crowded_until_ms
+    def spans_groups(self) -> bool:
+        """Whether the work that spans groups is contended."""
+        return self._scheduler.now_ms() < self._spanning_until_ms
 
-    def count_sequenced(self, change: int) -> None:
-        """Count the keys of divided requests that go to the sequencer or come back."""
-        self._sequenced += change
-        if self._sequenced > SEQUENCED_KEYS_MAX:
-            self._crowded_until_ms = self._scheduler.now_ms() + CROWDED_MS
+    def note_spanning(self) -> None:
+        self._spanning_until_ms = self._scheduler.now_ms() + PERIOD_MS
+
+    def note_origins(self, delegations: Sequence[Delegation | None]) -> None:
+        """Note where a round's writes come from, and tell the other nodes whether they have rivals."""
+        now_ms = self._scheduler.now_ms()
+        self._origins |= {each.receipt.origin if each else 0: now_ms for each in delegations}
+        if sent := list(filter(None, delegations)):
+            has_rivals = sum([now_ms - each < PERIOD_MS for each in self._origins.values()]) > 1
+            for each in sent:
+                each.has_rivals = has_rivals
 
     def add(self, keys: Iterable[bytes]) -> None:
         added = set(map(hash, islice(keys, KEYS_MAX)))
@@ -54,10 +59,6 @@ class ContendedKeys:
             self.hashes, self._recent = self._recent, set()
         self.hashes |= added
         self._recent |= added
-
-    def locking_steps_min(self, keys: list[bytes]) -> int:
-        """Return how many steps a pipeline on these keys needs for a batch that locks them first."""
-        return CONTENDED_STEPS_MIN if self.among(keys) else LOCKING_STEPS_MIN
 
     def among(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return those of `keys` that are contended, each once."""

@@ -196,7 +196,8 @@ class MixedCommit:
         # A no must be kept while PREPARE may still arrive.
         answered = [group for group in groups_with(self._votes, Result.NO) if group not in self._lost]
         only_leased = [group for group in self._commit.leased if group not in self._branches]
-        self._steps.forget([*self._commits, *answered, *only_leased], self._word)
+        committed = () if self._commit.keeps_replies else self._commits
+        self._steps.forget([*committed, *answered, *only_leased], self._word)
         return True
 
     # ---- verdicts ----

@@ -153,7 +153,11 @@ class Commit:
         self.until_ms = math.inf
         """The time on the request clock at which the attempt stops waiting for locks."""
         self.has_rivals = False
-        """Whether others have locks that the attempt wants.  If that is known, `lock` queues at once."""
+        """Whether the attempt has had to wait for the locks of others."""
+        self.must_end_first = False
+        """Whether the clients may be answered only after COMMIT."""
+        self.keeps_replies = False
+        """Whether FORGET is left to recovery, because another node may still want the replies."""
         self.author: Authorship = 0
         """Whose changes COMMIT makes, for CLIENT TRACKING."""
         self.positions: dict[int, Position] | None = None
@@ -206,8 +210,6 @@ class Commit:
         """Ask all groups at once.  Wait at the lowest that refuses, and unlock the higher ones meanwhile."""
         answers: dict[int, StepAnswer] = {}
         pending, until_ms = sorted(steps), math.inf
-        if self.has_rivals:
-            self.take_turn(self._branches)
         while pending:
             held = list(answers.keys() - pending)
             self.leased = held + pending
@@ -258,12 +260,6 @@ class Commit:
             self._end_aborted(())
             # A group whose leader ended the lease has recorded a no vote, which must be forgotten.
             self.steps.forget(self.leased, self._word)
-
-    def keep_leases_in(self, groups: Collection[int]) -> None:
-        """Unlock all other groups, in which nothing was read.  They must not be asked for a vote."""
-        assert self._phase is CommitPhase.LOCKED
-        self.leave(set(self.leased).difference(groups))
-        self.leased = [group for group in self.leased if group in groups]
 
     def _keep_leases(self, owner: Task) -> None:
         """Renew the leases, and give them up if their owner waits for a group without a leader."""
@@ -405,7 +401,8 @@ class Commit:
         the replies.
         """
         slots = (slot for own in self._branches.values() for slot in locks_of(own)[0])
-        return not (self._node.change_feed.is_listening or self._node.reservations.has_waiters(slots))
+        is_listening = self.must_end_first or self._node.change_feed.is_listening
+        return not (is_listening or self._node.reservations.has_waiters(slots))
 
     def predict(self) -> Replies | None:
         """Return the replies that COMMIT will give, or None if they are uncertain or can't be sent yet."""

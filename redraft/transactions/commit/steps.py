@@ -11,6 +11,7 @@ from redraft.base.resp import encode_request
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.overload import STARVED_SLOWDOWN
 from redraft.node.runtime.questions import Answer, Question, Round, Status
+from redraft.node.runtime.scheduler import sleep
 from redraft.replica.proposals import FENCED
 from redraft.replica.request import Authorship
 from redraft.replica.state.group_transactions import (
@@ -19,15 +20,18 @@ from redraft.replica.state.group_transactions import (
 from redraft.storage.keyspace.group_votes import TransactionId
 from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX, LockWaits
 from redraft.transactions.commit.step_results import (
+    UNFINISHED,
+    Result,
     StepAnswer,
     decode_steps,
+    groups_with,
 )
 
 FORGET_MS: Final = 100.0
 """The interval at which a coordinator tells groups to forget its finished transactions."""
 FORGET_WAVES: Final = 4
 """An overloaded node adds this many waves to the interval, and waits as long again for a PREPARE to join."""
-_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"FORGET")
+_ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"RESULT", b"FORGET")
 
 
 def _ignore(_answer: Answer) -> None:
@@ -134,6 +138,16 @@ class Steps:
     def ask_all(self, groups: Iterable[int], *words: bytes) -> dict[int, StepAnswer]:
         """Send one step to all of `groups`, wait, and return each group's answer."""
         return decode_steps(self.send_all(dict.fromkeys(groups, words)).result())
+
+    def results_of(
+        self, transaction: bytes, groups: Iterable[int], until: Callable[[], bool]
+    ) -> dict[int, StepAnswer]:
+        """Return each group's reply to the COMMIT of a decided transaction, which may still be on its way."""
+        answers = self.ask_all(groups, b"RESULT", transaction)
+        while (pending := groups_with(answers, Result.YES, *UNFINISHED)) and not until():
+            sleep()
+            answers |= self.ask_all(pending, b"RESULT", transaction)
+        return answers
 
     def forget(self, groups: Iterable[int], *transactions: bytes) -> None:
         """Queue FORGET for finished transactions whose votes no node will ask for again."""

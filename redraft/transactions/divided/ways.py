@@ -1,12 +1,14 @@
 """Chooses how each attempt of a divided write runs, and in which queue it waits.
 
-A blocked client can't be served between the writes of a batch.  A write that could see an element for which a
-client is blocked therefore never shares a batch with a write that could push it.
+A write first tries a round without waiting for locks.  After WRITE_TRIES conflicts its round waits for its
+turn, after twice as many for all its locks, and after three times as many it runs alone.
+
+A blocked client can't be served between the writes of a round.  A write that could see an element for which a
+client is blocked therefore never shares a round with a write that could push it.
 """
 
 from __future__ import annotations
 
-from enum import Enum, auto
 from itertools import chain, repeat
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -18,11 +20,16 @@ from redraft.commands.blocking.wait_conditions import may_cut_in
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.storage.keyspace.group_votes import locks_of
-from redraft.transactions.batching.contended_keys import SEQUENCED_KEYS_MAX, ContendedKeys
-from redraft.transactions.batching.quorums import Quorums
-from redraft.transactions.requests import delegation
+from redraft.transactions.batching.contended_keys import ContendedKeys
+from redraft.transactions.commit.steps import Steps
+from redraft.transactions.divided.sequencing import has_sequencer
 from redraft.transactions.requests.plan import LIGHT_READS, MIXABLE, SHORT_WRITES, ClientCommand, Plan
 from redraft.transactions.requests.transaction import WRITE_TRIES, Sharing, Transaction
+
+SHARED_ADDITIONS: Final = 100
+"""The number of entries that other writes of a round are assumed to add to a stream."""
+WATCHING_KEYS_MAX: Final = 512
+"""A transaction that watches keys gains nothing from a workspace if it has more keys than this."""
 
 _SEEING_ELEMENTS: Final = frozenset(
     row.name
@@ -31,114 +38,63 @@ _SEEING_ELEMENTS: Final = frozenset(
 )
 """The names of the commands that may see or remove an element for which a client is blocked."""
 _ADDING: Final = frozenset(row.name for row in COMMANDS if row.only_adds)
-SHARED_ADDITIONS: Final = 100
-"""The number of entries that other writes of a batch are assumed to add to a stream."""
 _EDITING: Final = frozenset(row.name for row in COMMANDS if row.edits_at or row.group == "bitmap")
 """The names of the commands whose write sets can be far larger than their requests."""
 _SHORT: Final = (SHORT_WRITES - _EDITING) | LIGHT_READS | {row.name for row in COMMANDS if row.trims}
 """The names of the commands that are short on a busy key, from which a trim has little to remove."""
-_KEYS, _SLOTS = attrgetter("keys"), attrgetter("slots")
+_SLOTS: Final = attrgetter("slots")
 
 
-class Way(Enum):
-    OPTIMISTIC = auto()
-    """In a mixed transaction, which leaves the write out if its keys are locked."""
-    QUEUED = auto()
-    """In a mixed transaction that first waits in the lock queues."""
-    SEQUENCED = auto()
-    """As a job at the sequencer."""
-    BY_QUORUMS = auto()
-    """In an ordinary transaction, together with the writes that need the same quorums."""
-    ALONE = auto()
+class RoundQueue(NamedTuple):
+    """What the writes of a round must have in common."""
 
-
-class WriteQueue(NamedTuple):
-    """What the writes of a batch must have in common."""
-
-    way: Way
     is_awaited: bool
     """Whether clients are blocked in any of a write's slots."""
-    watches: bool = False
-    quorums: frozenset[int] = frozenset()
-    waits_for_locks: bool = False
-    has_priority: bool = False
-    absent: tuple[bytes, ...] = ()
+    waits_for_locks: bool
 
 
-def queue_of(node: NodeApi, quorums: Quorums, contended: ContendedKeys, write: Transaction) -> WriteQueue:
-    """Return the queue for a divided write's next attempt."""
-    plan = write.plan
+class TryQueue(NamedTuple):
+    """What the tries of blocked clients must have in common to share a transaction."""
+
+    groups: frozenset[int]
+    has_priority: bool
+    absent: tuple[bytes, ...]
+
+
+def queue_of(steps: Steps, contended: ContendedKeys, write: Transaction) -> RoundQueue | TryQueue | None:
+    """Return the queue for a divided write's next attempt, or None if it runs alone."""
+    node, plan = steps.node, write.plan
     assert plan is not None
+    if write.sharing is Sharing.ALONE:
+        return None
     if write.absent:
-        way = Way.ALONE if write.sharing is Sharing.ALONE else Way.BY_QUORUMS
-        return WriteQueue(
-            way, False, False, frozenset(write.branches), False, write.has_priority, write.absent
-        )
+        return TryQueue(frozenset(write.branches), write.has_priority, write.absent)
+    if write.watched or write.has_priority or not (plan.proto and plan.names <= MIXABLE):
+        return None
+    # A round must not wait for a lock that lasts.
+    if write.waits_for_locks and (write.conflicts >= 3 * WRITE_TRIES or steps.expects_lasting_locks):
+        return None
     is_awaited = node.reservations.has_waiters(chain.from_iterable(map(_SLOTS, plan.by_group.values())))
-    needed = quorums.of_groups(write.branches)
-    way = _best_way(node, contended, write)
-    # Separate outcomes cost each replica more work, and matter only for conflicts and lost quorums.
-    needs_own_outcome = len(needed) > 1 or contended.hashes or write.watched
-    if way is Way.OPTIMISTIC and not needs_own_outcome and plan.names <= SHORT_WRITES:
-        way = Way.BY_QUORUMS
-    if way is not Way.SEQUENCED and not _may_share(write, plan, way):
-        way = Way.ALONE
-    # A workspace serves blocked clients between its jobs, but a whole bundle is one job.
-    if (
-        is_awaited
-        and (way is not Way.SEQUENCED or write.count > 1)
-        and _may_see_awaited_element(node, plan, write.count)
+    if is_awaited and (
+        _may_see_awaited_element(node, plan, write.count)
+        or (write.count > write.clients and _may_cut_in(node, plan))
     ):
-        way = Way.ALONE
-    if is_awaited and write.count > write.clients and _may_cut_in(node, plan):
-        way = Way.ALONE
-    if way is Way.BY_QUORUMS:
-        return WriteQueue(way, is_awaited, False, needed, write.waits_for_locks, write.has_priority)
-    return WriteQueue(way, is_awaited, bool(write.watched))
-
-
-def _best_way(node: NodeApi, contended: ContendedKeys, write: Transaction) -> Way:
-    if write.needs_outcomes:
-        is_possible = write.sharing < Sharing.SAME_QUORUMS and is_cheap(write) and not node.denial
-        return Way.QUEUED if is_possible else Way.ALONE
-    must_queue = contended.is_crowded and not write.watched
-    if write.waits_for_locks and not must_queue and fits_sequencer(node, write):
-        return Way.SEQUENCED
-    if write.sharing >= Sharing.SAME_QUORUMS or write.has_priority:
-        return Way.BY_QUORUMS
-    return Way.QUEUED if must_queue or write.waits_for_locks else Way.OPTIMISTIC
+        return None
+    has_rivals = contended.spans_groups and not (has_sequencer(node) or steps.expects_lasting_locks)
+    return RoundQueue(is_awaited, write.waits_for_locks or has_rivals)
 
 
 def needs_all_locks(write: Transaction) -> bool:
-    """Return whether a queued write must not be left out, so that a turn in one group is not enough."""
-    return write.conflicts >= 2 * WRITE_TRIES or write.needs_outcomes
+    """Return whether a write must not be left out again, so that a turn in one group is not enough."""
+    return write.conflicts >= 2 * WRITE_TRIES
 
 
-def fits_sequencer(node: NodeApi, request: Transaction) -> bool:
-    """Return whether a divided read or write may become a job, and is cheap enough on a workspace."""
-    plan = request.plan
+def suits_workspace(write: Transaction) -> bool:
+    """Return whether a write that watches keys is cheap enough to share a batch of jobs."""
+    plan = write.plan
     assert plan is not None
-    if request.sharing is not Sharing.ANYWHERE or not (plan.proto and delegation.is_possible(node)):
-        return False
-    is_small = request.size <= DELEGATED_BYTES_MAX and len(set(request.divided_keys)) <= SEQUENCED_KEYS_MAX
-    return is_small and is_cheap(request)
-
-
-def is_cheap(request: Transaction) -> bool:
-    """Return whether a divided request needs little work and memory, however large its values are."""
-    return request.plan is not None and request.plan.names <= _SHORT
-
-
-def _may_share(write: Transaction, plan: Plan, way: Way) -> bool:
-    if write.sharing is Sharing.ALONE:
-        return False
-    if not (plan.proto and plan.names <= (SHORT_WRITES if way is Way.BY_QUORUMS else MIXABLE)):
-        return False
-    if not write.watched:
-        return True
-    # After a conflict, only a vote of its own tells a changed key from a locked one.
-    used = set(chain.from_iterable(map(_KEYS, plan.by_group.values())))
-    return way is Way.OPTIMISTIC and not write.conflicts and all(each.key in used for each in write.watched)
+    is_small = write.size <= DELEGATED_BYTES_MAX and len(write.divided_keys) <= WATCHING_KEYS_MAX
+    return write.sharing is Sharing.ANYWHERE and is_small and bool(plan.proto) and plan.names <= _SHORT
 
 
 def _may_cut_in(node: NodeApi, plan: Plan) -> bool:

@@ -1,9 +1,8 @@
 """Executes writes that are divided among groups, each of which executes its own branch of the commands.
 
-`redraft.transactions.divided.ways` decides how a write runs.  Most share a mixed transaction
-(`redraft.transactions.divided.mixed_writes`).  This module has the others: writes that run alone, and batches
-of writes that need the same quorums.  There each client or bundle has a branch of its own.  The groups leave
-it out if its keys are locked, unless the batch waits for its locks.
+`redraft.transactions.divided.ways` decides how a write runs.  Most share a round
+(`redraft.transactions.divided.rounds`).  This module has the others, which take an ordinary transaction:
+writes that run alone, and the tries of clients that are blocked on the same keys.
 
 SET and MSET can't fail once all groups have voted yes, so they are answered then.  Their keys stay locked
 until COMMIT, so no client can observe that they aren't written yet.
@@ -17,6 +16,7 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.accel.scan import key_slot
+from redraft.base.databases import name_of
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.commands.reply import OK
@@ -25,15 +25,13 @@ from redraft.node.node_api import NodeApi
 from redraft.node.peers.publications import stamp_of
 from redraft.node.requests.latches import Latch
 from redraft.replica import direct_reads
+from redraft.replica.request import Authorship
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.storage.keyspace.group_votes import Branch
-from redraft.transactions.batching.batches import Done, RunningBatch, await_wave
-from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.batching.batches import Done, RunningBatch
 from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.commit.steps import Steps
-from redraft.transactions.divided import mixed_writes
-from redraft.transactions.divided.ways import Way
+from redraft.transactions.requests.authors import Authors
 from redraft.transactions.requests.outcomes import (
     AbortError,
     Executed,
@@ -44,11 +42,10 @@ from redraft.transactions.requests.outcomes import (
 from redraft.transactions.requests.plan import (
     WatchedKey,
 )
-from redraft.transactions.requests.transaction import LockedError, Sharing, Transaction
+from redraft.transactions.requests.transaction import LockedError, Transaction
 
 _ON_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups)
 _WRITING_ALL_KEYS: Final = frozenset(row.name for row in COMMANDS if row.all_groups and "write" in row.flags)
-_CLIENTS: Final = attrgetter("clients")
 _BRANCHES: Final = attrgetter("branches")
 _NOTHING: Final = Branch([], [], [])
 
@@ -94,39 +91,41 @@ def objection(node: NodeApi, write: Transaction) -> Outcome | None:
     return WatchedKeyChanged() if write.watched and _has_changed(node, write.watched) else None
 
 
-def execute(
-    steps: Steps,
-    quorums: Quorums,
-    contended: ContendedKeys,
-    batch: list[Transaction],
-    running: RunningBatch[Transaction] | None = None,
-) -> None:
-    """Execute a write or a batch of writes, after this node's earlier transactions on the same keys.
+def execute(steps: Steps, batch: list[Transaction], running: RunningBatch[Transaction] | None = None) -> None:
+    """Execute a write or a batch of tries, after this node's earlier transactions on the same keys.
 
-    A `running` batch also picks up the writes that arrive during that wait.
+    A `running` batch also picks up the tries that arrive during that wait.
     """
     node, first = steps.node, batch[0]
-    if running is not None and node.overload.wave_ms:
-        await_wave(node)
-        batch = batch + running.take_waiting()
     latch = Latch(node.latches, node.scheduler)
-    latch.acquire(_keys_of(batch), follows_commit=not first.watched)
+    latch.acquire(keys_of(batch), follows_commit=not first.watched)
     if running is not None and (late := running.take_waiting()):
-        latch.take(_keys_of(late))
+        latch.take(keys_of(late))
         batch = batch + late
     if first.watched or first.absent:
         batch = [each for each in batch if _may_succeed(node, each)]
-    if running is not None and running.name.way is not Way.BY_QUORUMS:
-        mixed_writes.MixedWrites(steps, quorums, contended, latch, running).execute(batch)
-    elif batch:
+    if batch:
         _write(latch, steps, batch, running or (lambda _answered: None))
     elif running is not None:
         running(0)
     latch.release()
 
 
-def _keys_of(batch: list[Transaction]) -> list[bytes]:
+def keys_of(batch: Sequence[Transaction]) -> list[bytes]:
     return list(chain.from_iterable([each.divided_keys for each in batch]))
+
+
+def authorship_of(batch: Sequence[Transaction]) -> Authorship:
+    """Return whose writes a batch of divided requests has.  Only those on an author's keys are parsed."""
+    if len(batch) == 1:
+        return batch[0].author
+    authors, keys = Authors(), {name_of(key) for each in batch if each.author for key in each.divided_keys}
+    for each in batch if keys else ():
+        authors.begin(each.author)
+        is_related = not keys.isdisjoint(map(name_of, each.divided_keys))
+        for command in each.parsed_commands() if is_related else ():
+            authors.note(command.row.resolve(command.words), command.words)
+    return authors.of_commit()
 
 
 def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> None:
@@ -134,11 +133,8 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     assert len(batch) == 1 or not batch[0].watched, "a changed key would fail all writes"
     first, slot_map = batch[0], steps.node.group_of_slot
     commit, groups = Commit(steps, first, latch), set[int]().union(*map(_BRANCHES, batch))
-    commit.author = mixed_writes.authorship_of(batch)
+    commit.author = authorship_of(batch)
     commit.positions = {} if first.on_stamp else None
-    in_order = first.waits_for_locks and not first.absent
-    if in_order and sum(map(_CLIENTS, batch)) > 1:
-        commit.until_ms = steps.node.request_clock_ms() + steps.lock_patience_ms()
     try:
         if any([each.slot_map is not slot_map for each in batch]):  # noqa: C419 - faster
             done(0)
@@ -146,14 +142,11 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
                 each.start(each)
             return
         branches = {group: [each.branches.get(group, _NOTHING) for each in batch] for group in groups}
-        left_out = commit.vote(branches, in_order=in_order)
+        left_out = commit.vote(branches, in_order=first.waits_for_locks and not first.absent)
     except (AbortError, ConflictError) as failure:
         done(0)
-        clients = [client for each in batch for client in each.by_client()]
-        for each in clients:
-            if steps.node.request_clock_ms() >= commit.until_ms:  # Another client's key may stay locked.
-                each.sharing = Sharing.ALONE
-            _not_committed(each, failure, is_alone=len(clients) == first.count == 1)
+        for each in batch:
+            _not_committed(each, failure, is_alone=len(batch) == 1)
         return
     # Before release 0.9, a vote whose reply was lost has no position.
     if first.on_stamp and commit.positions and groups <= commit.positions.keys():
@@ -163,8 +156,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     committed = []
     for at, each in enumerate(batch):
         if at in left_out:
-            for client in each.by_client():
-                client.retry(LockedError())
+            each.retry(LockedError())
             continue
         committed.append(each)
         each.is_early &= not steps.node.change_feed.is_listening  # Invalidations must precede the reply.
@@ -174,7 +166,7 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     if (replies := commit.predict() if unanswered else {}) is not None:
         # Under contention the next batch waits for COMMIT, which leaves the keys unlocked in between.
         if latch.is_uncontended:
-            done(sum(map(_CLIENTS, committed)))
+            done(len(committed))
         if unanswered:
             _answer(committed, replies)
         commit.finish()
@@ -183,11 +175,11 @@ def _write(latch: Latch, steps: Steps, batch: list[Transaction], done: Done) -> 
     try:
         replies = commit.commit()
     except AbortError as failure:
-        done(sum(map(_CLIENTS, unanswered)))
+        done(len(unanswered))
         for each in unanswered:
             each.then(Failed(failure.reply))
     else:
-        done(sum(map(_CLIENTS, unanswered)))
+        done(len(unanswered))
         _answer(committed, replies)
 
 

@@ -16,7 +16,6 @@ that the outcome is unknown.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import repeat
 from math import inf
@@ -70,13 +69,10 @@ class Attempt:
         """The time on the request clock at which the attempt stops waiting for locks and leaders."""
         self.has_barrier = False
         """Whether the attempt began at an open barrier in its groups (`redraft.node.requests.barriers`)."""
-        self.leaves_unused_groups = False
-        """Whether groups that the commit doesn't need are unlocked instead of being asked for a vote."""
         self.on_sent: Callable[[], None] | None = None
         """Called once a write set that needs no votes is on its way."""
         self.author: Authorship = 0
         self._name: tuple[int, int, int] | None = None
-        self._names_of_writes = defaultdict[int, tuple[int, int, int]](node.publications.new_name)
         self._positions: dict[int, Position] = {}
 
     def expect_messages(self, workspace: Workspace) -> None:
@@ -90,23 +86,21 @@ class Attempt:
     def is_stamped(self) -> bool:
         return self._name is not None
 
-    def stamp(
-        self, reads: ReadSet, part: Mapping[int, Iterable[bytes]] | None = None, write: int = 0
-    ) -> Stamp | None:
-        """Return the stamp of the commit, or of the `write` of a mixed commit that has the keys in `part`.
+    def stamp(self, reads: ReadSet) -> Stamp | None:
+        """Return the stamp of the commit.
 
         A group that has reported no position counts as of its view, since when the keys were unchanged.
         """
         if self._name is None:
             return None
         used = [
-            (self._positions.get(group) or (view.era, view.index, AFTER_ENTRY), keys)
+            (self._positions.get(group) or (view.era, view.index, AFTER_ENTRY), view.records)
             for group, view in reads.views.items()
-            if (keys := view.records if part is None else part.get(group))
+            if view.records
         ]
-        return stamp_of(self._name if part is None else self._names_of_writes[write], used)
+        return stamp_of(self._name, used)
 
-    def open_commit(self) -> Commit:
+    def _open_commit(self) -> Commit:
         """Return the transaction that holds the attempt's locks, or else a new one."""
         if (commit := self._locks) is None:
             commit = Commit(self._steps, self._retries, self._latch)
@@ -114,14 +108,12 @@ class Attempt:
         commit.positions, commit.author = self._positions if self.is_stamped else None, self.author
         return commit
 
-    def lock(self, keys: Collection[bytes] | None, *, has_rivals: bool = False) -> bool:
-        """Lock `keys`, or the whole keyspace if that is None.  Return whether it had to wait for rivals."""
+    def lock(self, keys: Collection[bytes] | None) -> None:
+        """Lock `keys`, or the whole keyspace if that is None."""
         assert self._locks is None, "an attempt takes all its locks at once"
-        commit = self.open_commit()
-        commit.has_rivals = has_rivals
+        commit = self._open_commit()
         commit.lock(locks_on(keys, self.slot_map))
         self._locks = commit
-        return commit.has_rivals
 
     def release(self) -> None:
         """Finish any decided commit and release all locks.  Later attempts see this attempt's writes."""
@@ -176,15 +168,13 @@ class Attempt:
             keys = {group: [write.key for write in own] for group, own in writes.items()}
             self._store(workspace, writes, keys, delegated)
         else:
-            commit = self.open_commit()
+            commit = self._open_commit()
             has_all_locks = locks is not None and not any(
                 reads.unlocked(view.records) for view in views.values()
             )
             if has_all_locks:  # The vote frees the keys that were only read, but the views were under locks.
                 commit.positions = None
             branches = _branches(workspace, writes, delegated)
-            if self.leaves_unused_groups:
-                commit.keep_leases_in(views.keys() | branches.keys())
             commit.vote(branches, frees_reads=has_all_locks, latest_ms=latest_ms)
             if commit.may_answer_early and not any(map(_IS_LISTENING, delegations)):
                 self.decided = commit

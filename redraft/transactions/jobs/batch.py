@@ -9,23 +9,11 @@ thus have the jobs of all nodes.  After a conflict the keys count as contended. 
 groups then runs batches on them ahead of plain writes (`redraft.node.requests.barriers`).  Any other locks
 them.
 
-`job_queues` chooses one of five variants.  All but the first are in `shared_batch`, and
-docs/internals/transactions.md says why each exists.
+All jobs of a commit share its outcome.  A batch of one group therefore gives up the scripts that *stray* into
+other groups, if one of those could be lost by itself.  They then wait with the jobs that span groups.
 
-    Variant          Its jobs                                    Its delegate           It takes locks
-    ---------------  ------------------------------------------  ---------------------  ---------------------
-    Batch            one group, or the same quorums              a leader or sequencer  after conflicts
-    SharedBatch      one group, while some keys may stay locked  the group's leader     after conflicts
-    OptimisticBatch  several groups, uncontended or only reads   a leader of them all   only to use all keys
-    SequencedBatch   several groups, contended writes            the sequencer          after conflicts
-    LockingBatch     pipelines that need separate outcomes       none                   first
-
-`Batch` waits for its groups and its locks, and commits as a whole.  The others override how jobs leave and
-how they are committed, and set these flags:
-
-    is_shared      all four         The batch waits for no lost group, and jobs can have separate outcomes.
-    always_tracks  OptimisticBatch  Every run records each job's keys, which separate outcomes need.
-    locks_first    LockingBatch     No conflict can reorder a pipeline, so even its jobs can be separate.
+`Batch` waits for its groups and its locks.  `redraft.transactions.jobs.shared_batch` has the variant whose
+jobs leave instead, and `job_queues` chooses between the two.
 
 A job that would see an element that an earlier job pushed for a blocked client is deferred to the next
 commit.
@@ -33,44 +21,43 @@ commit.
 No reply or published message is sent before the commit.  That includes a script's errors, because the script
 may have read an inconsistent state.
 
-`pending_jobs` has the jobs and the phases of a batch, and `commit_choice` decides which jobs share a commit.
-This module doesn't know what a job does (`redraft.transactions.jobs.job`).
+`pending_jobs` has the jobs and the phases of a batch.  This module doesn't know what a job does
+(`redraft.transactions.jobs.job`).
 """
 
 from __future__ import annotations
 
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, nullcontext
 from functools import partial
 from itertools import accumulate, compress, takewhile
 from math import inf
 from operator import attrgetter, not_
-from typing import Generic
+from typing import Final, Generic
 
 from msgspec import Struct
 
 from redraft.accel.scan import key_slot
 from redraft.base.limits import DELEGATED_BYTES_MAX, SCRIPT_BATCH_BYTES
 from redraft.base.resp import error
-from redraft.commands.errors import LEADER_WENT_SILENT
+from redraft.commands.errors import LEADER_WENT_SILENT, NOT_EXECUTED
 from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import RunningBatch
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums, groups_of
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs import contention
 from redraft.transactions.jobs.attempt import Attempt, UnconfirmedError
-from redraft.transactions.jobs.commit_choice import CommitChoice, may_go_together, may_vote
 from redraft.transactions.jobs.job import (
-    Job,
     JobKind,
     JobT,
+    by_sender,
     delegations_of,
+    groups_of,
     is_unwanted,
     keys_of,
     most_share_keys,
@@ -78,7 +65,7 @@ from redraft.transactions.jobs.job import (
 )
 from redraft.transactions.jobs.job_runs import JOB_FAILURES, Run
 from redraft.transactions.jobs.pending_jobs import BatchPhase, PendingJobs
-from redraft.transactions.jobs.tries import RedoError, Tries
+from redraft.transactions.jobs.tries import Tries
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Delegation, Payload
 from redraft.transactions.requests.outcomes import TOO_LATE, AbortError, Outcome, outcome_of_error
@@ -94,8 +81,12 @@ from redraft.transactions.workspace.guesses import GuessingReads, WrongGuessErro
 from redraft.transactions.workspace.read_set import SilentGroupError
 from redraft.transactions.workspace.workspace import AllKeysNeededError, Workspace
 
+SPANNING: Final = -1
+"""The group in the name of a queue whose jobs may use several."""
+STRAYS_MS: Final = 10_000.0
+"""For up to this long, a node remembers that a script has strayed."""
+
 _DELEGATION, _HAS_FALLBACK = attrgetter("delegation"), attrgetter("has_fallback")
-_PIPELINE = attrgetter("pipeline")
 
 
 class JobContext(Struct):
@@ -103,19 +94,29 @@ class JobContext(Struct):
 
     steps: Steps
     contended: ContendedKeys
-    quorums: Quorums
     count: Callable[[Workspace], None]
     """Adds a committed workspace to the node's statistics."""
     delegated_jobs: int = 0
     returned_jobs: int = 0
     """How many of this node's jobs a delegate has answered, and how many were declined or recalled."""
+    strays: set[int] = set()
+    """The `program_name` of the jobs that have lately used undeclared keys in other groups."""
+    groups_differ: bool = True
+    """Whether the groups may have different voters, so that one can lose its quorum while others serve."""
+
+    def review(self) -> None:
+        """Catch up with the topology, which has only the voters that a moving group should get."""
+        node = self.steps.node
+        self.groups_differ = (
+            bool(node.moving_groups) or len({frozenset(each.voters) for each in node.groups}) > 1
+        )
 
 
 class Batch(Generic[JobT]):
     """Runs and commits jobs of one kind that agree in whether they have priority."""
 
-    is_shared = locks_first = always_tracks = False
-    """The flags of the variant, which the module's docstring explains."""
+    is_shared = False
+    """Whether jobs leave the batch instead of waiting for a lost group or a lasting lock."""
 
     def __init__(
         self,
@@ -130,9 +131,7 @@ class Batch(Generic[JobT]):
         self._kind = kind
         self._running = running
         self._pending = PendingJobs(jobs, kind, running, requeue)
-        self._choice = CommitChoice(
-            node, context.quorums, self._pending, self.is_shared, self.locks_first, self.always_tracks
-        )
+        self._is_spanning = running.name.group == SPANNING
         self._optimistic_tries = WORKSPACE_WRITE_TRIES if jobs[0].writes else WORKSPACE_READ_TRIES
         self._has_priority = jobs[0].has_priority
         self._latch = Latch(node.latches, node.scheduler)
@@ -172,12 +171,9 @@ class Batch(Generic[JobT]):
 
     def _commit_first_jobs(self) -> None:
         """Commit as many of the leading jobs as fit into one commit, unless a conflict sends them away."""
-        pending, choice, steps = self._pending, self._choice, self._steps
+        pending, steps = self._pending, self._steps
         self._expects_writes |= self._kind.prepare(pending.jobs)
-        tries = Tries(
-            self._node, self._optimistic_tries, self._has_priority, min(self._jobs_max, choice.run_max)
-        )
-        choice.run_max = min(2 * choice.run_max, sys.maxsize)
+        tries = Tries(self._node, self._optimistic_tries, self._has_priority, self._jobs_max)
         has_ended = False
         while pending.jobs and not has_ended:
             pending.enter(BatchPhase.LINING_UP)
@@ -186,13 +182,14 @@ class Batch(Generic[JobT]):
             steps.lined_up -= 1
             has_ended = self._attempt(tries, has_barrier=has_barrier)
         if self._contended:
-            needs_locks = tries.waits_for_locks or (tries.has_lost_jobs and not has_barrier)
-            contention.note_commit(self._running.history, tries, needs_locks=needs_locks)
+            contention.note_commit(self._running.history, tries)
 
     # ---- where the jobs run ----
 
     def _contended_among(self, keys: list[bytes]) -> list[bytes]:
-        return self._context.contended.among(keys)
+        """Return the contended keys.  Any key stands for the others if all work that spans groups is."""
+        contended = self._context.contended
+        return contended.among(keys) or (keys[:1] if self._is_spanning and contended.spans_groups else [])
 
     def _may_go(self, job: JobT) -> bool:
         has_successor = self._returned is not None and self._returned.has_successor
@@ -203,20 +200,16 @@ class Batch(Generic[JobT]):
     def _message(self) -> tuple[int, Payload] | None:
         """Return a group and the leading jobs that its leader should run, or None to run them here."""
         node, kind, jobs = self._node, self._kind, self._pending.jobs
-        if self.locks_first or not self._may_go(jobs[0]):
+        if not self._may_go(jobs[0]):
             return None
         keys = keys_of(jobs)
         # The jobs would depend on the group of the keys that others have used, which may be lost by itself.
-        likely = [] if self._context.quorums.differ else self._running.history.undeclared
+        likely = [] if self._context.groups_differ else self._running.history.undeclared
         contended = self._contended_among(keys or likely)
         find_destination = partial(
             delegation.destination_of, node, keys or contended, is_contended=bool(contended)
         )
         if not (find_destination() and kind.favors_leader(jobs, bool(contended), self._has_conflicted)):
-            return None
-        if self._split_for_delegate():
-            return self._message()
-        if any(map(_PIPELINE, jobs)) and not may_go_together(self._context.quorums, jobs):
             return None
         kind.prepare_to_send(jobs)
         if (destination := find_destination()) is None:  # The route has changed during a wait.
@@ -224,15 +217,12 @@ class Batch(Generic[JobT]):
         group, key, spans_groups = destination
         is_listening, size = node.change_feed.is_listening, 0
         payload = Payload([], key_slot(key), contended, self._has_priority, is_listening, key, spans_groups)
+        payload.strays = self._is_spanning and not spans_groups
         for job in takewhile(self._may_go, jobs):
             if (sent := kind.to_send(job)) is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
                 break
             payload.jobs.append(sent)
         return (group, payload) if payload.jobs else None
-
-    def _split_for_delegate(self) -> bool:
-        """Start other batches for jobs that may not share the first one's outcome.  Return True if any."""
-        return False
 
     def _delegate(self, led_group: int, payload: Payload) -> None:
         """Have a group's leader run as many of the leading jobs as it can."""
@@ -244,6 +234,8 @@ class Batch(Generic[JobT]):
         if not payload.is_listening:
             self._node.change_feed.before_unreported_reply()
         self._context.contended.add(results.contended)
+        if results.contended and self._is_spanning:
+            self._context.contended.note_spanning()
         for effect in results.effects:
             self._kind.take_effect(pending.jobs[effect.position], effect, results.stamp)
         if results.outcomes:
@@ -268,8 +260,8 @@ class Batch(Generic[JobT]):
         node, latch, running = self._node, self._latch, self._running
         latches, keys = node.latches, keys_of(self._pending.jobs) + (tries.read or running.history.undeclared)
         self._contended = contended = self._contended_among(keys) if self._expects_writes else []
-        begins_with_locks = self._begins_with_locks
-        if contended or begins_with_locks:
+        begins_with_locks = bool(contended and running.history.locking_commits)
+        if contended:
             running.keep_turn()
             running.history.slowdown = node.overload.slowdown
         # An optimistic attempt may first have to find the jobs whose keys stay locked.
@@ -307,10 +299,6 @@ class Batch(Generic[JobT]):
             latch.take(keys)
         return barrier is not None and not barrier.is_over
 
-    @property
-    def _begins_with_locks(self) -> bool:
-        return self.locks_first or bool(self._contended and self._running.history.locking_commits)
-
     def _take_waiting(self) -> list[JobT]:
         if late := self._running.take_waiting():
             self._pending.jobs += late
@@ -343,10 +331,10 @@ class Batch(Generic[JobT]):
         pending, takes_locks = self._pending, tries.to_lock is None or tries.waits_for_locks
         count = len(pending.jobs)
         attempt = self._begin_attempt(tries, has_barrier=has_barrier, takes_locks=takes_locks)
-        if not self._choice.plan(tries) or len(pending.jobs) < count:
+        if len(pending.jobs) < count:
             tries.forget_keys()
         if takes_locks and tries.to_lock is not None:
-            found = [] if tries.has_relocked else self._found_earlier()
+            found = self._found_earlier()
             tries.to_lock |= dict.fromkeys(tries.read + keys_of(pending.jobs[: tries.jobs_max]) + found)
         reads, has_ended = self._new_reads(tries, attempt), False
         try:
@@ -354,8 +342,6 @@ class Batch(Generic[JobT]):
                 has_ended = not pending.jobs or self._try(tries, attempt, reads)
         except AllKeysNeededError:
             tries.to_lock = None
-        except RedoError as other:
-            tries.to_lock, tries.read = {}, other.keys
         except UnconfirmedError:
             self._needs_round = True
         except ConflictError as conflict:
@@ -365,7 +351,7 @@ class Batch(Generic[JobT]):
         except AbortError as failure:
             self._abort(tries, failure)
             has_ended = True
-        if tries.to_lock is None and len(pending.jobs) < count and self._context.quorums.differ:
+        if tries.to_lock is None and len(pending.jobs) < count and self._context.groups_differ:
             has_ended = True  # The next job may not need all keys.
         assert has_ended or attempt.decided is None, "committed jobs must not run again"
         attempt.release()
@@ -395,8 +381,9 @@ class Batch(Generic[JobT]):
 
     def _found_earlier(self) -> list[bytes]:
         """Return the contended keys that the last batch found, unless they may stay locked."""
-        undeclared = self._running.history.undeclared
-        return undeclared if undeclared and self._contended and not self._steps.expects_lasting_locks else []
+        if not self._contended or self._steps.expects_lasting_locks:
+            return []
+        return [key for key in self._running.history.undeclared if not self._are_elsewhere([key])]
 
     def _new_reads(self, tries: Tries, attempt: Attempt) -> GuessingReads:
         may_skip_round = not self._needs_round and (attempt.has_barrier or not tries.conflicts)
@@ -422,14 +409,12 @@ class Batch(Generic[JobT]):
         node, kind, count, reruns = self._node, self._kind, tries.jobs_max, 0
         assert 0 < count <= self._jobs_max
         if reads.locked is None or reads.locked:
-            self._lock(attempt, reads.locked)
+            attempt.lock(reads.locked)
         self._fetch_declared(reads, count)
         while jobs := self._pending.jobs[:count]:
             for each in set(filter(None, map(_DELEGATION, jobs))):
                 each.effects.clear()
             with closing(Workspace(node, reads, tries.seed, kind.member_bytes)) as workspace:
-                if self._choice.tracks(jobs):
-                    workspace.track_jobs()
                 run = Run(node, workspace, kind.new_host(self._pending.jobs, workspace, attempt.denial))
                 began_ms = node.now_ms()
                 try:
@@ -449,11 +434,11 @@ class Batch(Generic[JobT]):
                     tries.ran(node.now_ms() - began_ms, is_rerun=reads.runs > 1)
                     if self._contended:
                         self._running.keep_turn()
+                if len(run.outcomes) > 1 and self._gives_up_strays(run, reads):
+                    tries.forget_keys()
+                    return False
                 return self._end_run(tries, attempt, workspace, run.outcomes)
         return True
-
-    def _lock(self, attempt: Attempt, keys: Collection[bytes] | None) -> None:
-        attempt.lock(keys)
 
     def _fetch_declared(self, reads: GuessingReads, count: int) -> None:
         keys = list(dict.fromkeys(keys_of(self._pending.jobs[:count])))
@@ -463,6 +448,33 @@ class Batch(Generic[JobT]):
     def _goes_on_without(self, _job: JobT, _conflict: ConflictError, _reruns: int, /) -> bool:
         """Drop a job that has met a conflict, or return False if the whole attempt must fail."""
         return False
+
+    def _are_elsewhere(self, keys: list[bytes]) -> bool:
+        """Return whether keys need a group whose loss would spare the other jobs of a one-group batch."""
+        if self._is_spanning or not self._context.groups_differ:
+            return False
+        return not groups_of(self._node, keys) <= {self._running.name.group}
+
+    def _gives_up_strays(self, run: Run[JobT], reads: GuessingReads) -> bool:
+        """Remember and queue again the jobs that have used keys elsewhere.  Return whether there are any.
+
+        A delegate declines them, so that their origin learns of it too.
+        """
+        pending, context = self._pending, self._context
+        if reads.views.keys() <= {self._running.name.group} or not self._are_elsewhere(reads.wanted):
+            return False
+        strays = list(compress(pending.jobs, map(self._are_elsewhere, run.keys_by_job())))
+        if not context.strays:
+            self._node.scheduler.call_later(context.strays.clear, STRAYS_MS)
+        names = {job.program_name for job in strays}
+        context.strays |= names - {0}
+        strays += [job for job in pending.jobs if job.program_name in names - {0}]
+        pending.hand_back(delegations_of(strays))
+        for own in by_sender(pending.take_out(strays)):
+            for job in own if not any(job.program_name in context.strays for job in own) else ():
+                job.sharing = Sharing.APART
+            pending.requeue(own)
+        return bool(strays)
 
     def _set_aside(self, tries: Tries, position: int, failure: Exception) -> None:
         """Remove a job that has failed, or other nodes' jobs if a local one needs much time or all keys."""
@@ -476,7 +488,7 @@ class Batch(Generic[JobT]):
             pending.hand_back(delegations_of(pending.jobs))
             if not isinstance(failure, AllKeysNeededError):
                 return
-            if self._context.quorums.differ:  # The job needs all quorums, and so has a commit of its own.
+            if self._context.groups_differ:  # The job needs all groups, and so has a commit of its own.
                 tries.jobs_max = pending.jobs.index(job) or 1
             if pending.jobs.index(job) < tries.jobs_max:
                 raise failure
@@ -493,17 +505,24 @@ class Batch(Generic[JobT]):
             contention.report_shared_keys(self._context.contended, history, pending.jobs, node.node_id)
         attempt.expect_messages(workspace)
         attempt.author = workspace.authors.of_commit() if workspace.authors else 0
-        jobs, differ = pending.jobs[: len(outcomes)], self._context.quorums.differ
+        jobs = pending.jobs[: len(outcomes)]
         if workspace.messages.count:
             for origin in {node.node_id, *(each.receipt.origin for each in delegations_of(jobs))}:
                 node.publications.expect(origin)
-        if differ:
-            self._choice.check_keys(tries, attempt, workspace, jobs)
         if not pending.fill_receipts(tries, workspace, outcomes):
             return False
         timer = None
-        if differ and len(jobs) < len(pending.jobs):  # The other jobs may not need a group that is late.
-            timer = node.scheduler.call_later(partial(pending.pass_on, jobs), node.overload.late_ms)
+
+        def give_way() -> None:
+            """Let the other jobs go on if a group is lost, because they may not need it."""
+            nonlocal timer
+            if self._steps.has_lost_group:
+                self._running(0)
+                pending.pass_on(jobs)
+            timer = node.scheduler.call_later(give_way, node.overload.late_ms)
+
+        if self._is_spanning and self._context.groups_differ:
+            timer = node.scheduler.call_later(give_way, node.overload.late_ms)
         try:
             # The attempt's publication is overdue after a long script.
             with self._publication() if attempt.is_stamped else nullcontext():
@@ -512,40 +531,31 @@ class Batch(Generic[JobT]):
             if timer is not None:
                 node.scheduler.cancel_timer(timer)
 
-    def _note_failure(self, workspace: Workspace, reply: bytes, jobs: Iterable[int]) -> None:
-        """Report the messages of these jobs as lost if their failed commit may have taken effect."""
-        if workspace.has_written and reply.startswith(b"-TIMEOUT"):
-            topics, footprints = dict(workspace.messages.topics), workspace.footprints
-            if footprints is not None:
-                topics |= {topic: None for at in jobs for topic in footprints[at].topics}
-            if topics:
-                self._node.publications.lose(topics)
-
     def _commit(self, tries: Tries, attempt: Attempt, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         """Commit and answer the jobs that have run.  Return False if they must run again."""
         pending = self._pending
         delegations = delegations_of(pending.jobs[: len(outcomes)])
-        if workspace.reads.locked and self._context.quorums.differ and may_vote(attempt, workspace):
-            self._choice.check_locks(tries, attempt, workspace.reads, len(outcomes))
         own = list(compress(outcomes, map(not_, map(_DELEGATION, pending.jobs))))
         pending.enter(BatchPhase.COMMITTING)
         sent_ms, failed_groups = self._node.now_ms(), len(self._failures)
         try:
             attempt.commit(workspace, delegations)
         except AbortError as failure:
-            local = [(at, job) for at, job in enumerate(pending.jobs[: len(outcomes)]) if not job.delegation]
+            count = sum(job.delegation is None for job in pending.jobs[: len(outcomes)])
             pending.hand_back(delegations, Delegation.ask_for_recall)
+            is_unknown = not failure.reply.startswith(NOT_EXECUTED)
+            if workspace.has_written and workspace.messages.topics and failure.reply.startswith(b"-TIMEOUT"):
+                self._node.publications.lose(workspace.messages.topics)
             if len(self._failures) > failed_groups and len(outcomes) > 1:
-                self._note_failure(workspace, failure.reply, range(len(outcomes)))
                 return False  # A group hasn't confirmed the reads.  The next run fails only its own jobs.
             # Retry the jobs one by one to find out which is too large.
             if failure.reply == self._kind.too_large and len(outcomes) > 1:
                 self._jobs_max = tries.jobs_max = 1
                 return False
-            failed = outcome_of_error(failure.reply)
-            spared = {at for at, job in local if spare(attempt, workspace, at, job, failed)}
-            self._note_failure(workspace, failure.reply, set(range(len(outcomes))) - spared)
-            pending.answer(0, [outcomes[at] if at in spared else failed for at, _job in local])
+            if self.is_shared and len(outcomes) > 1 and not is_unknown:
+                self._abort(tries, failure)
+            else:
+                pending.answer(0, [outcome_of_error(failure.reply)] * count)
             return True
         workspace.messages.stamp = attempt.stamp(workspace.reads)
         if delegations:
@@ -571,7 +581,7 @@ class Batch(Generic[JobT]):
         self, conflict: ConflictError, tries: Tries, reads: GuessingReads, *, has_barrier: bool
     ) -> bool:
         """Prepare the attempt that follows a conflict, or return True if the jobs have left or will go."""
-        tries.read, tries.put_aside = reads.wanted + tries.put_aside, []
+        tries.read = reads.wanted
         if has_barrier and self._contended and reads.has_guessed:  # Every fetch ends the barrier.
             tries.optimistic_tries = 0
         count = len(self._pending.jobs)
@@ -587,6 +597,8 @@ class Batch(Generic[JobT]):
         self._kind.conflicts += 1
         self._has_conflicted = True
         node, read = self._node, reads.wanted
+        if self._is_spanning:
+            self._context.contended.note_spanning()
         if self._lock_failure is not None and (reads.was_refused or reads.blocked(read)):
             self._fail_first(tries, self._lock_failure)
             return True
@@ -619,9 +631,9 @@ class Batch(Generic[JobT]):
         name, jobs = self._running.name, self._pending.jobs
         if self.is_shared or not self._steps.may_meet_lasting_locks(groups_of(self._node, keys_of(jobs))):
             return False
-        if name.quorums:
+        if name.apart is not None:
             return not name.keys and bool(self._context.contended.among(keys_of(jobs)))
-        return all(job.sharing < Sharing.SAME_QUORUMS for job in jobs)
+        return all(job.sharing < Sharing.APART for job in jobs)
 
     def _give_up(self, tries: Tries, outcome: Outcome, to_lock: list[bytes]) -> None:
         """Fail a commit's jobs.  If a lock may last, run them singly to find whose key it is."""
@@ -645,26 +657,10 @@ class Batch(Generic[JobT]):
         self._fail_first(tries, outcome_of_error(failure.reply))
 
     def _fail_first(self, tries: Tries, outcome: Outcome) -> None:
-        """Fail the jobs of this commit.  Later ones go on if they may need other quorums or locks."""
+        """Fail the jobs of this commit.  Later ones go on if they may need other groups or locks."""
         pending = self._pending
-        may_differ = self._context.quorums.differ or self._lock_failure is not None
+        may_differ = self._context.groups_differ or self._lock_failure is not None
         failed = pending.jobs[: tries.jobs_max] if may_differ else pending.jobs
         count = sum(job.delegation is None for job in failed)
         pending.hand_back(delegations_of(failed))
         pending.answer(0, [outcome] * count)
-
-
-def spare(attempt: Attempt, workspace: Workspace, at: int, job: Job, failed: Outcome) -> bool:
-    """If a job has needed no group, publish its messages although its commit has failed, and return True.
-
-    A pipeline may repeat what has had no effect, and none of its jobs may overtake that.
-    """
-    if workspace.footprints is None or workspace.reads.locked is None:
-        return False
-    footprint = workspace.footprints[at]
-    if job.keys or footprint.keys or (job.pipeline and not failed.reply.startswith(b"-TIMEOUT")):
-        return False
-    workspace.messages.stamp = attempt.stamp(workspace.reads, {})
-    for action in footprint.deferred:
-        action()
-    return True

@@ -53,13 +53,13 @@ def report_shared_keys(
         each.contended = shared
 
 
-def note_commit(history: QueueHistory, tries: Tries, *, needs_locks: bool) -> None:
+def note_commit(history: QueueHistory, tries: Tries) -> None:
     """Have ever more commits begin with locks, for as long as the optimistic ones end up taking them."""
     history.commit_ms = tries.elapsed_ms
     if history.locking_commits:
         history.locking_commits -= 1
-    elif needs_locks:
-        history.locking_commits = history.backoff + tries.has_lost_jobs
+    elif tries.waits_for_locks:
+        history.locking_commits = history.backoff
         history.backoff = min(4 * history.backoff + 3, LOCKING_COMMITS_MAX)
     else:
         history.backoff //= 2

@@ -13,10 +13,12 @@ from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final, Generic, Protocol, TypeVar
 
+from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.denial import Denial
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
+from redraft.node.node_api import NodeApi
 from redraft.node.runtime.scheduler import current_task
 from redraft.node.transport.node_messages import Stamp
 from redraft.transactions.requests.delegation import NO_SCRIPT, DeclinedError, Delegation, Effect, SentJob
@@ -60,6 +62,10 @@ class Job(Protocol):
     @property
     def author(self) -> int:
         """The connection id with which CLIENT TRACKING recognizes a client's own writes, or 0."""
+
+    @property
+    def program_name(self) -> int:
+        """A hash of the names of the job's scripts, or 0 if it has none."""
 
     @property
     def keys(self) -> list[bytes]:
@@ -191,8 +197,8 @@ class TransactionKind:
         for job, outcome in zip(jobs, outcomes, strict=True):
             job.then(outcome)
 
-    def favors_leader(self, jobs: list[Transaction], _is_contended: bool, _has_conflicted: bool) -> bool:
-        return jobs[0].writes
+    def favors_leader(self, jobs: list[Transaction], _is_contended: bool, has_conflicted: bool) -> bool:
+        return jobs[0].writes or has_conflicted  # A read then joins the writes that keep its keys locked.
 
     def prepare_to_send(self, _jobs: list[Transaction]) -> None:
         """Do nothing, because a transaction is sent as it is."""
@@ -208,6 +214,10 @@ class TransactionKind:
 
 def keys_of(jobs: Sequence[Job]) -> list[bytes]:
     return list(chain.from_iterable(map(_KEYS, jobs)))
+
+
+def groups_of(node: NodeApi, keys: Sequence[bytes]) -> frozenset[int]:
+    return frozenset(map(node.group_of_slot.__getitem__, slots_of_keys(keys)))
 
 
 def sender_of(job: Job) -> object:

@@ -1,9 +1,9 @@
 """Decides which jobs share a batch.
 
-Jobs on one group wait in that group's queue.  Jobs on several groups wait in one of three queues whose
-batches are *shared*, whichever groups they need (`redraft.transactions.jobs.shared_batch`).  A job that has
-had to leave those waits with the others that need the same quorums.  While keys may stay locked, as for a
-lost group or a long script, the batches of single groups are shared too, so that only those keys' jobs fail.
+Jobs on one group wait in that group's queue, and all jobs that span groups wait in one other.  Its batches
+are *shared* (`redraft.transactions.jobs.shared_batch`).  While keys may stay locked, as for a lost group or a
+long script, the batches of single groups are shared too, so that only those keys' jobs fail.  A job that has
+had to leave a shared batch waits *apart*, with the others that need the same groups.
 """
 
 from __future__ import annotations
@@ -14,14 +14,12 @@ from operator import attrgetter
 from typing import Any, Final, Generic, NamedTuple
 
 from redraft.transactions.batching.batches import Batches, RunningBatch
-from redraft.transactions.batching.quorums import groups_of
-from redraft.transactions.jobs.batch import Batch, JobContext
-from redraft.transactions.jobs.commit_choice import may_split_pipelines
-from redraft.transactions.jobs.job import JobKind, JobT, keys_of
-from redraft.transactions.jobs.shared_batch import LockingBatch, OptimisticBatch, SequencedBatch, SharedBatch
+from redraft.transactions.jobs.batch import SPANNING, Batch, JobContext
+from redraft.transactions.jobs.job import JobKind, JobT, groups_of, keys_of
+from redraft.transactions.jobs.shared_batch import SharedBatch
 from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.outcomes import TOO_LATE
-from redraft.transactions.requests.transaction import WRITE_TRIES, Sharing
+from redraft.transactions.requests.transaction import Sharing
 
 _IS_TRY: Final = attrgetter("is_blocked_try")
 
@@ -32,8 +30,10 @@ class _JobQueue(NamedTuple):
     batch: Callable[..., Batch[Any]]
     writes: bool
     has_priority: bool
-    group: int = 0
-    quorums: frozenset[int] = frozenset()
+    group: int
+    """The group of all declared keys, 0 if there are none, or SPANNING."""
+    apart: frozenset[int] | None = None
+    """The groups of jobs that wait apart."""
     keys: frozenset[bytes] = frozenset()
     """The contended keys, if any of them may stay locked and would then fail a whole batch."""
 
@@ -58,9 +58,10 @@ class JobQueues(Generic[JobT]):
         now_ms = self._node.request_clock_ms()
         by_queue: defaultdict[_JobQueue, list[JobT]] = defaultdict(list)
         last: object = None
+        strays = self._context.strays
         for job in jobs:
             job.queued_ms, job.pipeline = now_ms, None
-            if (traits := (job.keys, job.writes, job.has_priority)) != last:
+            if (traits := (job.keys, job.writes, job.has_priority, strays and job.program_name)) != last:
                 last, own = traits, by_queue[self._queue_of((job,), job.keys)]
             own.append(job)
         for queue, own in by_queue.items():
@@ -77,8 +78,8 @@ class JobQueues(Generic[JobT]):
             admit()
             return
         name = _JobQueue(Batch, True, payload.has_priority, delegation.session_group)
-        if payload.spans_groups:
-            name = _JobQueue(SequencedBatch, True, payload.has_priority)
+        if payload.spans_groups or payload.strays:
+            name = _JobQueue(SharedBatch, True, payload.has_priority, SPANNING)
         arrived_ms = node.now_ms()  # A saturated node's request clock is slower than the origin's.
 
         def admit_unless_late() -> None:
@@ -92,30 +93,24 @@ class JobQueues(Generic[JobT]):
 
     def _queue_of(self, jobs: Sequence[JobT], keys: list[bytes]) -> _JobQueue:
         context, job, groups = self._context, jobs[0], groups_of(self._node, keys)
-        if len(groups) <= 1 and job.sharing < Sharing.SAME_QUORUMS:
+        is_apart = job.sharing >= Sharing.APART
+        if len(groups) <= 1 and not (is_apart or self._stray(jobs)):
             batch = SharedBatch if context.steps.may_meet_lasting_locks(groups) else Batch
             return _JobQueue(batch, job.writes, job.has_priority, min(groups, default=0))
         contended = context.contended.among(keys)
-        if job.sharing < Sharing.SAME_QUORUMS and not context.steps.first_silent(groups):
-            if self._needs_separate_outcomes(jobs):
-                return _JobQueue(LockingBatch, job.writes, job.has_priority)
-            was_sent = job.delegation is not None and job.delegation.payload.contended
-            if job.writes and (was_sent or (contended and not 0 < job.conflicts < WRITE_TRIES)):
-                return _JobQueue(SequencedBatch, job.writes, job.has_priority)
-            if not (job.has_priority or job.is_wanted):
-                return _JobQueue(OptimisticBatch, job.writes, job.has_priority)
+        # The try of a blocked client mostly finds nothing, and gives way to other clients.
+        is_apart |= bool(job.has_priority or job.is_wanted) and not contended
+        if not (is_apart or context.steps.first_silent(groups)):
+            return _JobQueue(SharedBatch, job.writes, job.has_priority, SPANNING)
         suspects = frozenset(contended if context.steps.expects_lasting_locks else ())
-        return _JobQueue(Batch, job.writes, job.has_priority, 0, context.quorums.of_groups(groups), suspects)
+        return _JobQueue(Batch, job.writes, job.has_priority, SPANNING, groups, suspects)
 
-    def _needs_separate_outcomes(self, jobs: Sequence[JobT]) -> bool:
-        """Return whether jobs are a client's pipeline, of which a lost group may fail only a part."""
-        if (
-            len(jobs) == 1
-            or jobs[0].delegation
-            or self._context.quorums.are_alike([job.keys for job in jobs])
-        ):
-            return False
-        return may_split_pipelines(self._node) and not self._kind.seem_to_read(list(jobs))
+    def _stray(self, jobs: Sequence[JobT]) -> bool:
+        """Return whether jobs have a script that is known to use undeclared keys in other groups."""
+        if (delegation := jobs[0].delegation) is not None:
+            return delegation.payload.strays
+        strays = self._context.strays
+        return bool(strays) and not strays.isdisjoint([job.program_name for job in jobs])
 
     def _run(self, jobs: list[JobT], running: RunningBatch[JobT]) -> None:
         running.name.batch(self._context, self._kind, jobs, running, self.add).run()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final, Generic
 
 from redraft.base.errors import CorruptionError
@@ -30,6 +31,8 @@ class Run(Generic[JobT]):
     def __init__(self, node: NodeApi, workspace: Workspace, host: Host[JobT]) -> None:
         self._node, self._workspace, self._host = node, workspace, host
         self.outcomes: list[Outcome] = []
+        self._wanted_counts = [0]
+        """The number of keys that the run had wanted before the first job, and after each."""
         self.is_complete = False
         """Whether the run has ended between two jobs."""
 
@@ -52,6 +55,11 @@ class Run(Generic[JobT]):
         finally:
             self._host.close()
 
+    def keys_by_job(self) -> list[list[bytes]]:
+        """Return for each job the keys that it was the first to read."""
+        wanted = self._workspace.reads.wanted
+        return [wanted[first:end] for first, end in pairwise(self._wanted_counts)]
+
     def _run_jobs(self, jobs: Sequence[JobT], time_ms: float, *, has_barrier: bool) -> None:
         """Stop at the size or time limit, or after a job that has seen an element for a blocked client."""
         task, now_ms, workspace, host = current_task(), self._node.now_ms, self._workspace, self._host
@@ -71,8 +79,9 @@ class Run(Generic[JobT]):
                     raise AbortError(error(INTERNAL_ERROR)) from bug
                 reads.abandon_job()  # There was no guess, or one that contradicts the rest of a collection.
                 self.outcomes.append(UNWANTED)
-            if workspace.waited_slots or workspace.footprints is not None:
+            if workspace.waited_slots:
                 workspace.end_job()
+            self._wanted_counts.append(len(reads.wanted))
             time_ms = now_ms()
             if (
                 workspace.has_seen_push

@@ -84,13 +84,19 @@ class PendingJobs(Struct, Generic[JobT]):
         for each in delegations:
             (reply or Delegation.decline)(each)
 
+    def take_out(self, jobs: Sequence[JobT]) -> list[JobT]:
+        """Remove and return jobs, together with the others of their pipelines or delegations."""
+        senders = set(map(sender_of, jobs))
+        taken = [job for job in self.jobs if sender_of(job) in senders]
+        self.jobs = [job for job in self.jobs if sender_of(job) not in senders]
+        return taken
+
     def pass_on(self, running: Sequence[JobT] = ()) -> None:
         """Queue all jobs for another batch, except those with the same senders as the `running` ones."""
-        staying = set(map(sender_of, running))
-        jobs, self.jobs = self.jobs, [job for job in self.jobs if sender_of(job) in staying]
-        for own in by_sender(jobs):
-            if sender_of(own[0]) not in staying:
-                self.requeue(own)
+        staying = self.take_out(running)
+        others, self.jobs = self.jobs, staying
+        for own in by_sender(others):
+            self.requeue(own)
 
     def fill_receipts(self, tries: Tries, workspace: Workspace, outcomes: list[Outcome]) -> bool:
         """Put the outcomes of delegated jobs into their receipts.  Return False if fewer jobs must run."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from itertools import chain, islice, repeat
+from itertools import chain, islice, repeat, takewhile
 from operator import not_
 from typing import Final, cast
 
@@ -25,6 +25,7 @@ from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, deco
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import RunningBatch
 from redraft.transactions.reads.late_groups import LateGroups
+from redraft.transactions.requests.bundles import BundleTransaction
 from redraft.transactions.requests.outcomes import Executed, outcome_of_error
 from redraft.transactions.requests.plan import Plan
 from redraft.transactions.requests.transaction import Sharing, Transaction
@@ -34,6 +35,17 @@ LOOKUP_TRIES: Final = 3
 
 CountLookups = Callable[[int, list[bytes]], None]
 """A callback that records keyspace statistics, given the number of hits and the keys that were missing."""
+
+
+def queue_of(read: Transaction) -> tuple[int, frozenset[int]] | None:
+    """Return the RESP version of a light read's batch and, unless that is shared, its groups.
+
+    Return None for a bundle whose clients must each wait for their own groups.
+    """
+    proto = cast("Plan", read.plan).proto
+    if read.sharing < Sharing.APART and len(read.branches) > 1:
+        return proto, frozenset()
+    return None if read.clients > 1 else (proto, frozenset(read.branches))
 
 
 class Lookups:
@@ -56,8 +68,8 @@ class Lookups:
                 keys[group] += branch.keys
                 requests[group] += branch.requests
         node.latches.wait_for_commit(chain.from_iterable(keys.values()))
-        routes, (_proto, quorums) = {group: node.route_of(group) for group in keys}, done.name
-        is_shared = not quorums
+        routes, (_proto, groups) = {group: node.route_of(group) for group in keys}, done.name
+        is_shared = not groups
         known = {group: self._known_index(group, route) for group, route in routes.items()}
         lookups = {
             group: encode_lookup(known[group] or node.applied_index(group), requests[group], own)
@@ -92,9 +104,11 @@ class Lookups:
             for group in requests
         }
         is_cut_short = any(len(each.replies) < len(requests[group]) for group, each in found.items())
+        has_answered = False
         for lookup in batch:
             replies = cast("Plan", lookup.plan).merge(following)
             if all(replies):
+                has_answered = True
                 self._deliver(lookup, replies, found)
             elif is_cut_short or lookup.count > lookup.clients:
                 rest = iter(replies)
@@ -102,10 +116,17 @@ class Lookups:
                     own = replies if lookup.clients == 1 else list(islice(rest, client.count))
                     if all(own):
                         self._deliver(client, own, found)
-                    elif is_cut_short:  # The values are large.
+                    elif (
+                        is_cut_short and own[0] and isinstance(client, BundleTransaction)
+                    ):  # The values are large.
+                        client.answer_first(list(takewhile(len, own)))
+                    elif is_cut_short and has_answered:
+                        client.start(client)
+                    elif is_cut_short:
                         client.start_alone()
                     else:
                         _retry(client, found)
+                    has_answered |= bool(own[0])
             else:
                 answered, unanswered = lookup.split(list(map(not_, replies)))
                 for part in (*answered, *unanswered):
@@ -132,7 +153,7 @@ def _retry(lookup: Transaction, found: Mapping[int, Found]) -> None:
     if cast("Plan", lookup.plan).by_group.keys() <= found.keys():
         lookup.retry(ConflictError())
     else:
-        lookup.sharing = Sharing.SAME_QUORUMS
+        lookup.sharing = Sharing.APART
         lookup.start(lookup)
 
 

@@ -1,36 +1,34 @@
 """Runs a request with many cross-group commands as one transaction, and splits it up if that fails.
 
-The request is a fast-path bundle of many clients' commands, or part of one client's pipeline.  Its commands
-and MULTI blocks needn't be atomic together.  They share an attempt only so that no Python code runs per
-command: one native call divides them by group, and another merges the replies
+The request is a fast-path bundle of many clients' pipelines, or part of one client's pipeline.  Its commands
+and MULTI blocks needn't be atomic together.  They share an attempt to keep their order, and so that no Python
+code runs per command: one native call divides them by group, and another merges the replies
 (`redraft.accel.request_division`).  If the attempt fails without any effect, the request *falls apart*:
 
 - A bundle becomes one transaction per client, each of which inherits the attempt count and the deadline.
   This happens after a group's error, or if its clients must run alone.  A conflict only splits it in two.
-- A client's request goes back to its connection, which executes it in another way
-  (`redraft.server.execution.joined_pipeline`).  This happens only if the request has failed or can't be
-  batched: it exceeds a memory or work limit, its reads have large replies, it is a pipeline whose writes
-  return stored values (LPOP, GETDEL), it could take an element from a blocked client, or its operations need
-  different quorums and can't have separate outcomes.
+- A client's request goes back to its connection, which executes it in smaller steps
+  (`redraft.server.execution.joined_pipeline`).  This happens only if the request has failed or can't share a
+  round: it exceeds a limit, needs a lost group or a key that stays locked, or could take an element from a
+  blocked client.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain
 from typing import Final
 
-from redraft.accel.words import split_request
 from redraft.base.resp import error
 from redraft.commands.errors import NOT_EXECUTED, TRANSACTION_TOO_LARGE
-from redraft.commands.reply import array
+from redraft.commands.gates import SEQUENCED_ROUNDS
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.replica.request import Request, refuse_all
 from redraft.storage.keyspace.budget import TOO_MUCH_WORK
-from redraft.transactions.requests.folded_transactions import split_requests
-from redraft.transactions.requests.outcomes import TOO_LATE, Executed, Outcome, Then, reply_to_failed_exec
+from redraft.transactions.requests.folded_transactions import split_requests, unfolded
+from redraft.transactions.requests.outcomes import TOO_LATE, Executed, Outcome, reply_to_failed_exec
 from redraft.transactions.requests.plan import ClientCommand, Plan, plan_requests
 from redraft.transactions.requests.transaction import Transaction
 
@@ -50,6 +48,7 @@ class BundleTransaction(Transaction):
         self.clients, self.count = request.connections, request.count
         assert isinstance(request.author, int)
         self.author = request.author
+        request.submitted_ms = request.submitted_ms or self._since_ms
 
     @property
     def data(self) -> bytes:
@@ -62,32 +61,16 @@ class BundleTransaction(Transaction):
     def make_plan(self) -> Plan | None:
         """Divide the request among groups by `slot_map`, or return None if it must be split up instead.
 
-        Pipelines that pop values are split up: a transaction drops replies that exceed its budget, which
-        would lose those values.
+        A transaction drops replies that exceed its budget.  Pipelines that pop values are therefore split up
+        until all groups check a round's replies in advance.
         """
         plan = plan_requests(self._request.data, self._request.proto, self.slot_map)
-        has_pipelines = self.count > self.clients
-        return None if plan and has_pipelines and _takes_values(plan, self._request.data) else plan
+        is_unchecked = self.count > self.clients and self._node.semantics < SEQUENCED_ROUNDS
+        return None if plan and is_unchecked and _takes_values(plan, self._request.data) else plan
 
-    def as_commands(self) -> tuple[Sequence[ClientCommand], Then]:
-        """Unfold the request's MULTI blocks, and return a callback that joins their replies again."""
-        commands: list[ClientCommand] = []
-        block_sizes: list[int | None] = []
-        for request in split_requests(self._request.data):
-            is_block = request.startswith(_FOLDED)
-            own = split_requests(split_request(request)[-1]) if is_block else [request]
-            commands += [ClientCommand(each, self._request.proto) for each in own]
-            block_sizes.append(len(own) if is_block else None)
-
-        def then(outcome: Outcome) -> None:
-            if isinstance(outcome, Executed):
-                rest = iter(outcome.replies)
-                outcome = Executed(
-                    [next(rest) if size is None else array(list(islice(rest, size))) for size in block_sizes]
-                )
-            self.then(outcome)
-
-        return commands, then
+    def parsed_commands(self) -> Sequence[ClientCommand]:
+        requests = chain.from_iterable(map(split_requests, unfolded(self._request.data)))
+        return [ClientCommand(each, self._request.proto) for each in requests]
 
     def by_client(self) -> Sequence[Transaction]:
         """Split the bundle into one transaction per client, to be answered in the bundle's place."""
@@ -110,6 +93,11 @@ class BundleTransaction(Transaction):
         part._since_ms, part.conflicts = self._since_ms, self.conflicts
         part.optimistic_tries, part.sharing = self.optimistic_tries, self.sharing
         return part
+
+    def answer_first(self, replies: list[bytes]) -> None:
+        """Answer the start of a client's pipeline.  The rest comes again when the client has read that."""
+        (request,) = self._request.split()
+        request.complete_part(replies)
 
     def fall_apart(self) -> None:
         """Restart a bundle as one transaction per client, or give a single client's request back."""

@@ -29,6 +29,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct, msgpack
 
 from redraft.accel.words import slots_of_keys
+from redraft.base.limits import PEER_REPLIES_BYTES_MAX
 from redraft.base.rare_states import reached
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.reply import OK, bulk
@@ -86,6 +87,20 @@ class Payload(Struct, array_like=True, gc=False):
     session_key: bytes = b""
     """One of the jobs' keys in the session slot."""
     spans_groups: bool = False
+    requests: int = 0
+    """If the only job stands for divided writes, their number (`redraft.transactions.divided.sequencing`)."""
+    strays: bool = False
+    """Whether the jobs use more groups than those of their declared keys."""
+
+
+class KeptReplies(Struct, array_like=True, gc=False):
+    """Where the groups keep the replies to divided writes, until they forget the transaction."""
+
+    transaction: bytes
+    firsts: dict[int, int]
+    """The position of the first reply among each group's."""
+    checksums: dict[int, int]
+    """The checksum of the writes' keys in each group."""
 
 
 class Effect(Struct, array_like=True, gc=False):
@@ -110,6 +125,10 @@ class Results(Struct, array_like=True, gc=False):
     """The stamp for the messages.  A receipt precedes the commit, and has an estimate."""
     groups: Sequence[int] = ()
     """The group of each place in an estimated stamp, with which the origin corrects it."""
+    kept: KeptReplies | None = None
+    """In the receipt of divided writes, this takes the place of the outcomes."""
+    has_rivals: bool = False
+    """Whether the delegate's rounds also have the writes of other nodes."""
 
 
 _decode_payload: Final = msgpack.Decoder(Payload).decode
@@ -163,7 +182,7 @@ class PendingDelegation:
 
     def __init__(self, node: NodeApi, led_group: int, payload: Payload) -> None:
         assert payload.jobs
-        self._node, self._payload, self._answered = node, payload, Event[Answer]()
+        self._node, self.payload, self._answered = node, payload, Event[Answer]()
         self._session = session = node.gateways[node.group_of_slot[payload.session_slot]]
         self._led, self._session_route, self._sent_ms = node.gateways[led_group], session.route, node.now_ms()
         route = self._led.find_route()
@@ -184,7 +203,7 @@ class PendingDelegation:
             # A delegate that is within reach reports the messages of its commit itself.
             if answer.reply.startswith(b"-TIMEOUT") and self._node.heartbeat.is_silent(self._route.leader):
                 self._node.publications.lose(None)
-            return Results([Failed(answer.reply)] * len(self._payload.jobs))
+            return Results([Failed(answer.reply)] * len(self.payload.jobs))
         return Results() if answer.reply == OK else self._decode(answer.reply)
 
     def _decode(self, reply: bytes) -> Results:
@@ -208,7 +227,7 @@ class PendingDelegation:
             return False
         if self._led is not self._session and self._session.route not in (None, self._session_route):
             return True
-        group = sequencer_group(self._node) if self._payload.spans_groups else self._led.group_id
+        group = sequencer_group(self._node) if self.payload.spans_groups else self._led.group_id
         return bool(group) and self._node.leader_of(group) not in (0, delegate)
 
     def suspects(self) -> list[int]:
@@ -216,7 +235,7 @@ class PendingDelegation:
 
         The jobs must have come back.  Unless they were recalled, the delegate itself has answered.
         """
-        scripts = [at for at, job in enumerate(self._payload.jobs) if job.has_script]
+        scripts = [at for at, job in enumerate(self.payload.jobs) if job.has_script]
         if not scripts or (self._session.route == self._session_route and not self._is_recalled):
             return []
         return scripts if self._node.reachability.may_have_hung(self._route.leader, self._sent_ms) else []
@@ -228,7 +247,7 @@ class PendingDelegation:
 class Delegation:
     """A `Delegate` message that this node has received, and answers once."""
 
-    _is_answered = False
+    _is_answered = has_rivals = False
 
     def __init__(self, node: NodeApi, origin: int, session_group: int, message: Delegate) -> None:
         self._node = node
@@ -244,6 +263,8 @@ class Delegation:
         self.stamp: Stamp | None = None
         """The exact stamp, once the jobs are committed."""
         self._results = Results()
+        self.needs_kept_replies = False
+        """Whether the origin has to read the replies from the groups, which must not forget them yet."""
 
     @property
     def is_wanted(self) -> bool:
@@ -251,7 +272,7 @@ class Delegation:
         node, receipt, group = self._node, self.receipt, self.session_group
         if node.group_of_slot[self.payload.session_slot] != group:
             return False
-        if node.questions.link_id(receipt.origin) != self._link_id:
+        if not self._is_linked:
             return False
         replica = node.replicas.get(group)
         if replica is None or not replica.can_propose:
@@ -264,13 +285,12 @@ class Delegation:
         return session is not None and session.replies.get(receipt.sequence) in (None, UNDECIDED)
 
     def fill_receipt(self, outcomes: Sequence[Outcome], stamp: Stamp | None, groups: Sequence[int]) -> None:
-        """Put the outcomes of the first jobs into the receipt, before they are committed."""
+        """Put the outcomes of the first jobs into the receipt, before they are committed.
+
+        The estimated `stamp` has a place in each of `groups`.
+        """
         assert 0 < len(outcomes) <= len(self.payload.jobs)
         self._results = Results(outcomes, self.effects)
-        self.stamp_receipt(stamp, groups)
-
-    def stamp_receipt(self, stamp: Stamp | None, groups: Sequence[int]) -> None:
-        """Give the receipt an estimated stamp, which has a place in each of `groups`."""
         if self.effects:
             self._results.stamp, self._results.groups = stamp, groups
         self.receipt.reply = bulk(msgpack.encode(self._results))
@@ -284,6 +304,20 @@ class Delegation:
             [bulk(msgpack.encode(results)) if self.contended or results.stamp else self.receipt.reply]
         )
 
+    def refer_to(self, kept: KeptReplies) -> None:
+        """Fill the receipt of divided writes, before they are committed."""
+        self.receipt.reply = bulk(msgpack.encode(Results(kept=kept)))
+
+    def confirm_replies(self, outcome: Executed) -> None:
+        """Send the origin the replies to its divided writes, unless they are too large for one message."""
+        encoded = msgpack.encode(Results([outcome], has_rivals=self.has_rivals))
+        self._reply([bulk(encoded) if len(encoded) < PEER_REPLIES_BYTES_MAX // 2 else self.receipt.reply])
+        self.needs_kept_replies = len(encoded) >= PEER_REPLIES_BYTES_MAX // 2 or not self._is_linked
+
+    @property
+    def _is_linked(self) -> bool:
+        return self._node.questions.link_id(self.receipt.origin) == self._link_id
+
     def decline(self) -> None:
         """Tell the origin that none of its jobs will run here."""
         self._reply([OK])
@@ -295,6 +329,7 @@ class Delegation:
     def ask_for_recall(self) -> None:
         """Tell the origin that only the session group's log can show whether its jobs have run."""
         self._reply(UNDECIDED)
+        self.needs_kept_replies = True
 
     def _reply(self, replies: list[bytes]) -> None:
         assert not self._is_answered, "the origin acts on the first answer"

@@ -62,7 +62,7 @@ class Sharing(IntEnum):
     ANYWHERE = auto()
     AT_ORIGIN = auto()
     """The request has come back from a delegate or a workspace."""
-    SAME_QUORUMS = auto()
+    APART = auto()
     """It has kept a shared batch waiting for a group or a lock."""
     ALONE = auto()
     """Its batch has failed, and any of the batch's requests may have caused that."""
@@ -77,11 +77,6 @@ class LockedError(ConflictError):
 
 class ReservedError(LockedError):
     """An attempt needed a key that is reserved for a blocked client, which has priority."""
-
-
-def may_be_retried(failure: LockedError | AbortError) -> bool:
-    """Return whether a write has had no effect, and may have failed only because of others."""
-    return isinstance(failure, LockedError) or lacks_room(failure.reply)
 
 
 class Retries:
@@ -110,6 +105,11 @@ class Retries:
     def is_late(self) -> bool:
         """Whether the request has waited for longer than `leader_wait_ms`, and should give up."""
         return self.waited_ms > self._node.config.capped_leader_wait_ms
+
+    @property
+    def is_timed_out(self) -> bool:
+        """Whether the request has waited for longer than `request_timeout_ms`."""
+        return self.waited_ms > self._node.config.capped_request_timeout_ms
 
     @property
     def waits_for_locks(self) -> bool:
@@ -165,7 +165,6 @@ class Transaction(Retries):
         "has_fallback",
         "is_early",
         "is_wanted",
-        "needs_outcomes",
         "on_stamp",
         "pipeline",
         "plan",
@@ -185,6 +184,7 @@ class Transaction(Retries):
     queued_ms: float
     clients = count = 1
     """The numbers of clients and of independent requests in the transaction.  Only bundles exceed 1."""
+    program_name = 0
 
     def __init__(
         self,
@@ -214,8 +214,6 @@ class Transaction(Retries):
         self.plan: Plan | None = None
         self.is_early = False
         """Whether the write can only reply OK, and is therefore answered once all groups have voted."""
-        self.needs_outcomes = False
-        """Whether the write has pipelines whose operations are not alike, and so need an outcome each."""
         self.sharing = Sharing.ANYWHERE
         self.delegation: Delegation | None = None
         """The delegation with which another node has sent the transaction, or None if the client is local."""
@@ -247,18 +245,14 @@ class Transaction(Retries):
 
     def plan_like(self, whole: Transaction) -> None:
         """Divide some clients of a divided request as that was divided."""
-        self.slot_map, self.is_early, self.needs_outcomes = (
-            whole.slot_map,
-            whole.is_early,
-            whole.needs_outcomes,
-        )
+        self.slot_map, self.is_early = whole.slot_map, whole.is_early
         self.plan = self.make_plan()
         assert self.plan is not None
         self.branches = self.plan.by_group
 
-    def as_commands(self) -> tuple[Sequence[ClientCommand], Then]:
-        """Return the commands for a workspace, and the callback for their outcome."""
-        return self.commands, self.then
+    def parsed_commands(self) -> Sequence[ClientCommand]:
+        """Return the commands, also those inside a bundle and its blocks."""
+        return self.commands
 
     def by_client(self) -> Sequence[Transaction]:
         """Return one transaction per client, to be answered in this one's place.

@@ -365,12 +365,6 @@ class GuessingReads(ReadSet):
         self._history.guessing_debt_ms -= REPAID_SHARE * (self._node.now_ms() - sent_ms)
         return answers
 
-    def unconfirmed_keys(self) -> list[bytes]:
-        """Like `validate`, but return the keys that have a conflict or whose groups don't answer."""
-        read = {group: list(view.records) for group, view in self.views.items() if view.records}
-        answers = self._fetch_available({group: Gather((), keys) for group, keys in read.items()})
-        return [key for group in read for key in (answers[group][1] if group in answers else read[group])]
-
     def _records_query(self, keys: list[bytes]) -> Records:
         if keys and self.locked is None and self._may_fetch_more():
             group = self.slot_map[key_slot(keys[-1])]

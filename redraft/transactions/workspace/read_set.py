@@ -83,7 +83,6 @@ class ReadSet:
     """A workspace's data source (`redraft.storage.engine.overlay.Source`), which records what is read."""
 
     is_guessing = False
-    waits_for_late_groups = True
 
     def __init__(
         self,
@@ -392,11 +391,9 @@ class ReadSet:
         sent = send_all(node.submit, requests)
         if is_patient:
             return sent.result()
-        count, answers = 0, sent.answers_within(node.overload.late_ms)
-        while any(map(node.has_leader, requests.keys() - answers.keys())) and (
-            self.waits_for_late_groups or len(answers) > count
-        ):
-            count, answers = len(answers), sent.answers_within(node.overload.late_ms)
+        answers = sent.answers_within(node.overload.late_ms)
+        while any(map(node.has_leader, requests.keys() - answers.keys())):
+            answers = sent.answers_within(node.overload.late_ms)
         self.silent |= queries.keys() - answers.keys()
         return answers
 

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import product
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.glob import matching_texts
@@ -106,23 +106,22 @@ _SHOWING_TIME: Final = frozenset(
 
 Call = Callable[[int, list[bytes]], bytes]
 """A function that executes a command, given its RESP version and arguments, and returns the reply."""
-Unchecked = dict[tuple[bool, bool, bool], dict[bytes, int]]
+Unchecked = dict[tuple[bool, bool], dict[bytes, int]]
 
 
 def unchecked(commands: Collection[Command]) -> Unchecked:
-    """Return name-to-id maps for `Workspace.allow`, by three reasons for which Python must see commands.
+    """Return name-to-id maps for `Workspace.allow`, by two reasons for which Python must see commands.
 
-    If clients are blocked, it sees the writes that might supply them.  If jobs are tracked, it sees the keys
-    whose use C doesn't count.  After a job with an author, it sees all writes.
+    If clients are blocked, it sees the writes that might supply them.  After a job with an author, it sees
+    all writes.
     """
     return {
-        (has_waiters, is_tracked, has_author): {
+        (has_waiters, has_author): {
             each.name: COMMAND_IDS[each.name]
             for each in commands
-            if not ((has_waiters and _may_push(each)) or (is_tracked and each.no_touch))
-            and not (has_author and each.kind is CommandKind.WRITE)
+            if not (has_waiters and _may_push(each)) and not (has_author and each.kind is CommandKind.WRITE)
         }
-        for has_waiters, is_tracked, has_author in product((False, True), repeat=3)
+        for has_waiters, has_author in product((False, True), repeat=2)
     }
 
 
@@ -135,21 +134,13 @@ class AllKeysNeededError(Exception):
     """A command needs the whole keyspace, so the attempt must be repeated with all keys locked."""
 
 
-class Footprint(NamedTuple):
-    """The keys that one job has touched, its deferred actions, and the topics on which they publish."""
-
-    keys: Collection[bytes]
-    deferred: list[Callable[[], None]]
-    topics: Collection[Topic]
-
-
 class Messages:
     """What the messages of a workspace's jobs share.  The deferred actions that publish them refer to it."""
 
     def __init__(self) -> None:
         self.count = 0
         self.topics: dict[Topic, None] = {}
-        """The topics of the jobs that have no footprint yet."""
+        """The topics on which the jobs publish."""
         self.stamp: Stamp | None = None
 
 
@@ -167,10 +158,6 @@ class Workspace:
         `member_bytes` is the overhead that each written member counts toward the size limit.
         """
         self._node, self.reads = node, reads
-        self.footprints: list[Footprint] | None = None
-        """What each job has done, if `track_jobs` was called."""
-        self._touched: list[bytes] = []
-        self._deferred_before = self._wanted_before = 0
         self.waited_slots = node.reservations.waited_slots
         """The slots that contain keys on which clients are blocked."""
         self._filling: set[bytes] = set()
@@ -222,16 +209,6 @@ class Workspace:
             groups = reads.slot_map, reads.clocks
             self._overlay = Overlay(engine.table, context, *limits, *groups, self._calls_in_c)
             self._overlay.uses, self._overlay.touching = self.usage.uses, _TOUCHING
-
-    def track_jobs(self) -> None:
-        """Make `end_job` record footprints."""
-        self.footprints, touched, reads = [], self._touched, self.reads
-
-        def prefetch(keys: list[bytes]) -> None:
-            touched.extend(keys)
-            reads.prefetch(keys)
-
-        self._context.prefetch = prefetch
 
     def pause(self) -> None:
         """Let the node do other work.  A starved node ticks too rarely to wait for its next tick."""
@@ -317,7 +294,7 @@ class Workspace:
         """
         if self._overlay is not None:
             has_author = self.authors is not None and self.authors.has_author
-            reasons = bool(self.waited_slots), self.footprints is not None, has_author
+            reasons = bool(self.waited_slots), has_author
             allowed = {} if self._filled else commands[reasons]
             self._overlay.allow(allowed, permits, prefix_of(database) if database else b"")
 
@@ -328,8 +305,6 @@ class Workspace:
             self._note_waited_keys(command, words)
         if self.authors is not None and self.authors.has_author:
             self.authors.note(command, words)
-        if self.footprints is not None:
-            self._touched += map(words.__getitem__, command.key_positions(words))
         self._has_written |= command.kind is CommandKind.WRITE
         self._has_shown_time |= command.name in _SHOWING_TIME
         ctx, (first, last, _step), reply = self._context, command.keys, None
@@ -391,7 +366,7 @@ class Workspace:
         return not adds_behind(self._context, push, ends)
 
     def end_job(self) -> None:
-        """After a script or transaction, note its footprint, and new keys that blocked clients may want."""
+        """After a script or transaction, note the new keys that blocked clients may want."""
         engine = self.engine
         for key, awaited in self._appended.items():
             self.has_seen_push |= not are_kept(awaited, engine.get(key_slot(key), key), self._context.now_ms)
@@ -404,14 +379,6 @@ class Workspace:
             if record and (_may_have_consumers(record) or not _has_type_of(engine.stored[key], record)):
                 self._filled.add(key)
         self._filling.clear()
-        if self.footprints is not None:
-            keys, deferred = [*self._touched, *self.usage.end_job()], self.deferred[self._deferred_before :]
-            keys += self.reads.wanted[self._wanted_before :]
-            self._wanted_before = len(self.reads.wanted)
-            topics, self.messages.topics = self.messages.topics, {}
-            self.footprints.append(Footprint(keys, deferred, topics))
-            self._deferred_before += len(deferred)
-            self._touched.clear()
 
     def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
         ctx, keyspace = self._context, self._keyspace
@@ -640,32 +607,20 @@ class WorkspaceUsage:
     the key.
     """
 
-    __slots__ = ("_earlier", "_node", "_reads", "_seed", "uses")
+    __slots__ = ("_node", "_reads", "_seed", "uses")
 
     def __init__(self, node: NodeApi, reads: ReadSet, seed: int) -> None:
         self._node, self._reads, self._seed = node, reads, seed
         self.uses: Counter[bytes] = Counter()
-        self._earlier: dict[bytes, int] = {}
-
-    def end_job(self) -> list[bytes]:
-        """Return the keys that were used since the last call."""
-        keys = list(self.uses)
-        for key in keys:
-            self._earlier[key] = self._count(key)
-        self.uses.clear()
-        return keys
-
-    def _count(self, key: bytes) -> int:
-        return self.uses.get(key, 0) + self._earlier.get(key, 0)
 
     def idle_seconds(self, key: bytes) -> int | None:
         """Return a key's OBJECT IDLETIME, which is 0 if the workspace has accessed the key."""
         seconds = self._recorded(key)[0]
-        return 0 if seconds and self._count(key) else seconds
+        return 0 if seconds and self.uses[key] else seconds
 
     def frequency(self, key: bytes) -> int | None:
         """Return a key's OBJECT FREQ, including the workspace's uncommitted accesses."""
-        counter, count, seed = self._recorded(key)[1], self._count(key), self._seed
+        counter, count, seed = self._recorded(key)[1], self.uses[key], self._seed
         if counter is None:
             return None
         if self._reads.view_of(key_slot(key)).records.get(key) is None:  # The first access created the key.
@@ -684,9 +639,9 @@ class WorkspaceUsage:
 
     def record(self) -> None:
         """Report the workspace's key accesses to the node.  Call this after the commit."""
-        keys = list(self._earlier | self.uses)
+        keys = list(self.uses)
         if self._node.config.maxmemory_policy.endswith("lfu"):
-            keys = [key for key in keys for _ in range(min(self._count(key), COUNTED_USES_MAX))]
+            keys = [key for key in keys for _ in range(min(self.uses[key], COUNTED_USES_MAX))]
         self._node.keys_used(uses_of(keys))
 
 
