@@ -6,9 +6,9 @@
 
 docs/internals/transactions.md has a table of all ways, with their reasons.
 
-There is one rule for conflicts.  After one, the node's work that spans groups is *contended*, and runs at the
-sequencer (`redraft.transactions.requests.delegation`).  What can't go there, or still meets conflicts, waits
-in the groups' lock queues.
+Work that spans groups runs at the sequencer (`redraft.transactions.requests.delegation`) while other nodes
+have some too, or after a conflict.  What can't go there, or still meets conflicts, waits in the groups' lock
+queues.
 
 A transaction gets exactly one outcome, and an attempt is retried only if it had no effect.  This module knows
 nothing of connections or pipelines.
@@ -165,7 +165,8 @@ class Coordinator:
         elif write.watched and ways.suits_workspace(write):
             self._start_as_job(write)
         elif isinstance(queue := ways.queue_of(self.steps, self.contended, write), ways.RoundQueue):
-            self._rounds.add(queue, [write], 0 if write.delegation else write.clients, write.size)
+            clients, sent = (0, write.count) if write.delegation else (write.clients, 0)
+            self._rounds.add(queue, [write], clients, write.size, sent)
         elif queue is not None:
             self._tries.add(queue, [write], write.clients, write.size)
         elif isinstance(write, BundleTransaction) and (write.count > 1 or write.delegation):
@@ -215,7 +216,11 @@ class Coordinator:
 
     def _joins_round(self, read: Transaction) -> bool:
         """Return whether a light read should run among the writes that keep its keys locked or changing."""
-        tries = 1 if self.contended.spans_groups else lookups.LOOKUP_TRIES
+        tries = (
+            1
+            if self.contended.spans_groups or self.lock_waits.has_other_coordinators
+            else lookups.LOOKUP_TRIES
+        )
         if not tries <= read.conflicts < READ_TRIES or not is_possible(self.node):
             return False
         queue = ways.queue_of(self.steps, self.contended, read)
@@ -247,7 +252,7 @@ class Coordinator:
             sent.decline()
             return
         self.contended.add(payload.contended)
-        if payload.requests or (payload.contended and payload.spans_groups):
+        if payload.contended and payload.spans_groups:
             self.contended.note_spanning()
         if payload.requests:
             self.start(sequencing.SentWrites(self.node, self.start, sent))

@@ -113,6 +113,14 @@ class RunningBatch(Generic[Item]):
         """Let the next batch wait for this one's clients for a fraction of the round that they would lose."""
         self._queue.window.slack_ms = round_ms * ROUND_SHARE
 
+    def await_returning(self) -> None:
+        """Wait briefly for the other nodes that the last batch has answered, if they tend to send again."""
+        returned = Event[None]()
+        while self._size + self._queue.size < self.history.size_max and self.returning.are_awaited(
+            0, returned.notify
+        ):
+            wait(returned)
+
     def is_gathered(self, writers: int, retry: Action) -> bool:
         """Return whether the clients that the queue has just answered have had time to send again."""
         queue, window = self._queue, self._queue.window
@@ -175,22 +183,27 @@ class Batches(Generic[Item]):
         self._window = BatchWindow(node.timers, node.now_ms, node.overload, WRITE_CLIENTS_MAX)
         self.queues: dict[Hashable, _Queue[Item]] = {}
 
-    def add(self, name: Hashable, items: Sequence[Item], clients: int = 1, size: int = 0) -> None:
-        """Add the commands of some clients, of `size` bytes together, to a queue's next batch."""
+    def add(
+        self, name: Hashable, items: Sequence[Item], clients: int = 1, size: int = 0, sent: int = 0
+    ) -> None:
+        """Add the commands of some clients, of `size` bytes together, to a queue's next batch.
+
+        Another node's have no clients here, and are `sent` jobs or requests.
+        """
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = _Queue(name, self._window, self._execute, self._clients_max)
             self._scheduler.call_later(partial(self._watch, name), BUSY_MS_MAX)
         elif queue.backlog:
-            queue.backlog.append(partial(self.add, name, items, clients, size))
+            queue.backlog.append(partial(self.add, name, items, clients, size, sent))
             return
         is_first = not queue.items
         queue.items.append((items, clients, size))
         queue.clients += clients
         queue.size += size
         queue.delay.arrived(clients)
-        if not clients:  # The commands are another node's.
-            queue.returning.arrived(len(items))
+        if sent:
+            queue.returning.arrived(sent)
         is_full = queue.clients >= queue.clients_max or queue.size >= BATCH_BYTES_MAX
         if is_full and not (queue.running and queue.running.is_contended):
             queue.start()

@@ -4,7 +4,7 @@ Within a group, that is known for each key.  Work that spans groups shares its o
 batch, so after one conflict all such work of the node is contended.
 
 Running the work at one node ends the conflicts.  That delegate therefore reports the keys that the jobs of
-different nodes have shared, and whether its rounds serve several nodes.  These count as conflicts too.
+different nodes have shared, and these count as conflicts too.
 
 This affects only speed, so a key's hash can stand for it.
 """
@@ -16,7 +16,6 @@ from itertools import compress, islice
 from typing import Final
 
 from redraft.node.runtime.scheduler import Scheduler
-from redraft.transactions.requests.delegation import Delegation
 
 PERIOD_MS: Final = 1000.0
 """A key stays contended for one or two of these periods, and a kind of work for one."""
@@ -31,8 +30,6 @@ class ContendedKeys:
         self._recent: set[int] = set()
         """Those of the hashes that were added in the current period."""
         self._spanning_until_ms = 0.0
-        self._origins: dict[int, float] = {}
-        """When each node last had a write in this node's rounds.  This node has the number 0."""
 
     @property
     def spans_groups(self) -> bool:
@@ -41,15 +38,6 @@ class ContendedKeys:
 
     def note_spanning(self) -> None:
         self._spanning_until_ms = self._scheduler.now_ms() + PERIOD_MS
-
-    def note_origins(self, delegations: Sequence[Delegation | None]) -> None:
-        """Note where a round's writes come from, and tell the other nodes whether they have rivals."""
-        now_ms = self._scheduler.now_ms()
-        self._origins |= {each.receipt.origin if each else 0: now_ms for each in delegations}
-        if sent := list(filter(None, delegations)):
-            has_rivals = sum([now_ms - each < PERIOD_MS for each in self._origins.values()]) > 1
-            for each in sent:
-                each.has_rivals = has_rivals
 
     def add(self, keys: Iterable[bytes]) -> None:
         added = set(map(hash, islice(keys, KEYS_MAX)))

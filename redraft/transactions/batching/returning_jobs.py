@@ -1,8 +1,8 @@
-"""Decides whether a leader's next batch on contended keys waits for the jobs of other nodes.
+"""Decides whether a delegate's next batch waits for the jobs of other nodes.
 
 A client of another node sends its next job a round trip after the leader has answered the last.  A batch that
-started at once would leave without that job, which would then take two rounds.  The batch therefore waits at
-its barrier, for part of a round, if most such jobs have lately come back in that time.  They don't if their
+started at once would leave without that job, which would then take two rounds.  The batch therefore waits
+for part of a round, if most such jobs have lately come back in that time.  They don't if their
 nodes are far away, or if the clients don't send in response to replies.
 """
 

@@ -19,6 +19,7 @@ from redraft.base.apply_format import CLAIM_MS, KEPT_FREE_MS
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_LOCKED, SLOT_MIGRATING, locked_for_group
 from redraft.node.node_api import NodeApi
+from redraft.node.requests.batch_delay import LONG_ROUND_MS
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
 from redraft.node.transport.node_messages import Unlocked
@@ -77,8 +78,20 @@ class LockWaits:
         """For each group, a number that changes whenever its lock queue advances."""
         self._granted: dict[int, list[int]] = {}
         """The numbers of this node's transactions that may lock, while a group's report wakes them."""
+        self._other_vote_ms = -inf
+        """When a local replica last applied a vote for another node's transaction."""
         self.voted: Event[None] = Event()
         """The event notified when a local replica applies a yes vote for one of this node's transactions."""
+
+    @property
+    def has_other_coordinators(self) -> bool:
+        """Whether another node has just run a transaction, so that sharing its rounds would save CPU time.
+
+        While rounds are long and the node has time, it would only add the way to that node.
+        """
+        node = self._node
+        is_recent = node.now_ms() < self._other_vote_ms + node.latches.patience_ms()
+        return is_recent and (node.latches.round_ms < LONG_ROUND_MS or bool(node.overload.wave_ms))
 
     def contend(self, group: int) -> None:
         """Tell all coordinators, through a group's log, that a command is waiting for its locked keys."""
@@ -249,6 +262,8 @@ class LockWaits:
             self.contend(replica.group.group_id)
         if new.pop(node.node_id, None) and self.voted.waiters:
             self.voted.notify()
+        if new:
+            self._other_vote_ms = node.now_ms()
         return (
             [peer for peer, vote in new.items() if is_worth_predicting(vote.branches)]
             if new and replica.leads

@@ -4,7 +4,7 @@ Each client has one write: its command, MULTI block or pipeline, with any reads 
 divides the whole round, and another merges the replies.  The groups leave out the writes whose keys are
 locked, and only those are taken out of their bundles, so no Python code runs per client.
 
-While the rounds of different nodes compete, the writes go to the sequencer's rounds instead
+While other nodes run rounds too, the writes go to the sequencer's rounds instead
 (`redraft.transactions.divided.sequencing`).
 
 A write takes no locks while one of its groups has no leader or is overdue with an answer, because it might
@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, compress, count, islice, repeat
-from operator import not_
+from operator import attrgetter, not_
+from typing import Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
@@ -34,6 +35,8 @@ from redraft.transactions.requests.outcomes import AbortError, Executed, Refused
 from redraft.transactions.requests.plan import Plan, plan_writes
 from redraft.transactions.requests.transaction import LockedError, Retries, Transaction
 
+_DELEGATION: Final = attrgetter("delegation")
+
 
 def execute(
     steps: Steps, contended: ContendedKeys, batch: list[Transaction], running: RunningBatch[Transaction]
@@ -43,9 +46,10 @@ def execute(
     if node.overload.wave_ms:
         await_wave(node)
         batch = batch + running.take_waiting()
-    if contended.spans_groups:
-        batch = sequencing.send(steps, contended, _ready(steps, batch), running)
+    if contended.spans_groups or steps.lock_waits.has_other_coordinators:
+        batch = sequencing.send(steps, _ready(steps, batch), running)
     if batch:
+        running.await_returning()
         latch = Latch(node.latches, node.scheduler)
         latch.acquire(keys_of(batch), follows_commit=True)
         if late := running.take_waiting():
@@ -66,7 +70,7 @@ class _Round:
 
     def execute(self, batch: list[Transaction]) -> None:
         """Answer or retry each client."""
-        if self._contended.spans_groups:
+        if self._contended.spans_groups or any(map(_DELEGATION, batch)):
             self._running.keep_turn()
         batch = _ready(self._steps, batch)
         if batch and self._running.name.waits_for_locks:
@@ -101,8 +105,8 @@ class _Round:
         if sent:
             sequencing.add_receipts(commit.id.encode(), plan.by_group, batch)
             commit.must_end_first = any(each.payload.is_listening for each in sent)
-        self._contended.note_origins([each.delegation for each in batch])
         clients, reply_ok = _NumberedClients(batch), all(each.is_early for each in batch)
+        began_ms, sent_requests = self._node.now_ms(), sum([each.payload.requests for each in sent])
         verdicts = MixedCommit(commit, plan.by_group, plan.needs).verdicts(self._running, reply_ok=reply_ok)
         for writes, outcome in verdicts:
             if isinstance(outcome, Exception):
@@ -113,7 +117,9 @@ class _Round:
             replies = compress(plan.merge({group: iter(own) for group, own in outcome.items()}), is_answered)
             for part in clients.take(writes):
                 part.then(Executed(list(islice(replies, sum(part.counts)))))
-            commit.keeps_replies = any([each.needs_kept_replies for each in sent])  # noqa: C419 - faster
+            if sent:
+                commit.keeps_replies = any(each.needs_kept_replies for each in sent)
+                self._running.returning.answered(sent_requests, 0, self._node.now_ms() - began_ms)
 
     def _fail(self, write: Transaction, failure: LockedError | AbortError) -> None:
         if isinstance(failure, LockedError):

@@ -1,4 +1,4 @@
-"""Sends contended divided writes to the sequencer as bytes, which adds them to its own next round.
+"""Sends divided writes to the sequencer as bytes, which adds them to its own next round.
 
 A message has the requests of many clients, and is one write of that round.  The rules for delegated jobs hold
 for it too (`redraft.transactions.requests.delegation`), except that its receipt can't have the replies, which
@@ -31,7 +31,6 @@ from redraft.replica.state.group_transactions import decode_replies
 from redraft.replica.state.receipts import Receipt
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.transactions.batching.batches import Done
-from redraft.transactions.batching.contended_keys import ContendedKeys
 from redraft.transactions.commit.step_results import Result, other_than
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests import delegation
@@ -70,7 +69,7 @@ def _plan_of(write: Transaction) -> Plan:
 # ---- at the origin ----
 
 
-def send(steps: Steps, contended: ContendedKeys, batch: list[Transaction], done: Done) -> list[Transaction]:
+def send(steps: Steps, batch: list[Transaction], done: Done) -> list[Transaction]:
     """Send the sequencer those writes of a batch that may go, and return the others."""
     if steps.node.semantics < SEQUENCED_ROUNDS:
         return batch
@@ -85,13 +84,13 @@ def send(steps: Steps, contended: ContendedKeys, batch: list[Transaction], done:
         if (sent := _message(steps.node, proto, writes)) is None:
             staying += writes
         else:
-            steps.node.scheduler.spawn(_finish, steps, contended, sent, writes, done, may_write=True)
+            steps.node.scheduler.spawn(_finish, steps, sent, writes, done, may_write=True)
     return staying
 
 
 def _message(node: NodeApi, proto: int, writes: list[Transaction]) -> PendingDelegation | None:
     keys = {group: branch.keys[0] for each in writes for group, branch in each.branches.items()}
-    if (destination := delegation.destination_of(node, list(keys.values()), is_contended=True)) is None:
+    if (destination := delegation.destination_of(node, list(keys.values()), to_sequencer=True)) is None:
         return None
     group, key, spans_groups = destination
     job = SentJob([(b"".join([each.data for each in writes]), proto, NO_SCRIPT)])
@@ -100,13 +99,9 @@ def _message(node: NodeApi, proto: int, writes: list[Transaction]) -> PendingDel
     return PendingDelegation(node, group, payload)
 
 
-def _finish(
-    steps: Steps, contended: ContendedKeys, sent: PendingDelegation, writes: list[Transaction], done: Done
-) -> None:
+def _finish(steps: Steps, sent: PendingDelegation, writes: list[Transaction], done: Done) -> None:
     """Wait for the sequencer's answer, and answer the writes or start them again."""
     results = sent.results()
-    if results.has_rivals:
-        contended.note_spanning()
     if results.kept is not None:
         outcome = _kept_replies(steps, results.kept, writes)
     elif results.outcomes:

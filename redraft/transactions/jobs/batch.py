@@ -83,6 +83,8 @@ from redraft.transactions.workspace.workspace import AllKeysNeededError, Workspa
 
 SPANNING: Final = -1
 """The group in the name of a queue whose jobs may use several."""
+SHARING_JOBS_MAX: Final = 64
+"""More jobs than this cost about as much as a round, so they stay unless they are contended."""
 STRAYS_MS: Final = 10_000.0
 """For up to this long, a node remembers that a script has strayed."""
 
@@ -206,8 +208,10 @@ class Batch(Generic[JobT]):
         # The jobs would depend on the group of the keys that others have used, which may be lost by itself.
         likely = [] if self._context.groups_differ else self._running.history.undeclared
         contended = self._contended_among(keys or likely)
+        shares_rounds = self._is_spanning and self._steps.lock_waits.has_other_coordinators
+        to_sequencer = bool(contended) or (shares_rounds and len(jobs) <= SHARING_JOBS_MAX)
         find_destination = partial(
-            delegation.destination_of, node, keys or contended, is_contended=bool(contended)
+            delegation.destination_of, node, keys or contended, to_sequencer=to_sequencer
         )
         if not (find_destination() and kind.favors_leader(jobs, bool(contended), self._has_conflicted)):
             return None

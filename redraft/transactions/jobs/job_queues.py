@@ -51,7 +51,8 @@ class JobQueues(Generic[JobT]):
         arrived_ms = delegation.arrived_ms if delegation else self._node.request_clock_ms()
         for job in jobs:
             job.queued_ms, job.pipeline = arrived_ms, pipeline
-        self.batches.add(self._queue_of(jobs, keys_of(jobs)), jobs, 0 if delegation else clients, size)
+        clients, sent = (0, len(jobs)) if delegation else (clients, 0)
+        self.batches.add(self._queue_of(jobs, keys_of(jobs)), jobs, clients, size, sent)
 
     def add_each(self, jobs: Sequence[JobT]) -> None:
         """Queue jobs that each come from a different client."""

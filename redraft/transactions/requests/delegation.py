@@ -1,7 +1,8 @@
 """Sends jobs to one node, the *delegate*, which runs them in one batch with those of all other nodes.
 
-The client's node is the *origin*.  For contended jobs on several groups, the delegate is the *sequencer*: the
-leader of the lowest group that has one.  For other jobs, it is the leader of all their groups.  The lowest of
+The client's node is the *origin*.  If several nodes have work that spans groups, the delegate is the
+*sequencer*: the leader of the lowest group that has one.  Otherwise it is the leader of all the jobs' groups.
+  The lowest of
 the jobs' own groups is their *session group*, so they never depend on the sequencer's group.  These rules
 keep the promises of a job that runs at its origin:
 
@@ -127,8 +128,6 @@ class Results(Struct, array_like=True, gc=False):
     """The group of each place in an estimated stamp, with which the origin corrects it."""
     kept: KeptReplies | None = None
     """In the receipt of divided writes, this takes the place of the outcomes."""
-    has_rivals: bool = False
-    """Whether the delegate's rounds also have the writes of other nodes."""
 
 
 _decode_payload: Final = msgpack.Decoder(Payload).decode
@@ -157,11 +156,11 @@ class Destination(NamedTuple):
     spans_groups: bool
 
 
-def destination_of(node: NodeApi, keys: Sequence[bytes], *, is_contended: bool) -> Destination | None:
+def destination_of(node: NodeApi, keys: Sequence[bytes], *, to_sequencer: bool) -> Destination | None:
     """Return where jobs on these keys should go, or None if they run at this node."""
     key_of = dict(zip(map(node.group_of_slot.__getitem__, slots_of_keys(keys)), keys, strict=True))
     session_group = led_group = min(key_of, default=0)
-    if is_contended and len(key_of) > 1:
+    if to_sequencer and len(key_of) > 1:
         led_group = sequencer_group(node)
     gateway = node.gateways.get(session_group)
     if (
@@ -169,8 +168,8 @@ def destination_of(node: NodeApi, keys: Sequence[bytes], *, is_contended: bool) 
         or (delegate := node.leader_of(led_group)) == node.node_id
     ):
         return None
-    # Without contention, the hop pays only if the delegate leads all groups.
-    if (not is_contended or node.change_feed.is_listening) and set(map(node.leader_of, key_of)) != {delegate}:
+    # Any other delegate is worth the hop only if it leads all groups.
+    if (not to_sequencer or node.change_feed.is_listening) and set(map(node.leader_of, key_of)) != {delegate}:
         return None
     if not (gateway.can_delegate() and is_possible(node)):
         return None
@@ -247,7 +246,7 @@ class PendingDelegation:
 class Delegation:
     """A `Delegate` message that this node has received, and answers once."""
 
-    _is_answered = has_rivals = False
+    _is_answered = False
 
     def __init__(self, node: NodeApi, origin: int, session_group: int, message: Delegate) -> None:
         self._node = node
@@ -310,7 +309,7 @@ class Delegation:
 
     def confirm_replies(self, outcome: Executed) -> None:
         """Send the origin the replies to its divided writes, unless they are too large for one message."""
-        encoded = msgpack.encode(Results([outcome], has_rivals=self.has_rivals))
+        encoded = msgpack.encode(Results([outcome]))
         self._reply([bulk(encoded) if len(encoded) < PEER_REPLIES_BYTES_MAX // 2 else self.receipt.reply])
         self.needs_kept_replies = len(encoded) >= PEER_REPLIES_BYTES_MAX // 2 or not self._is_linked
 
