@@ -216,12 +216,14 @@ class Coordinator:
 
     def _joins_round(self, read: Transaction) -> bool:
         """Return whether a light read should run among the writes that keep its keys locked or changing."""
-        tries = (
-            1
-            if self.contended.spans_groups or self.lock_waits.has_other_coordinators
-            else lookups.LOOKUP_TRIES
-        )
-        if not tries <= read.conflicts < READ_TRIES or not is_possible(self.node):
+        if (
+            not 0 < read.conflicts < READ_TRIES
+            or self.steps.expects_lasting_locks
+            or not is_possible(self.node)
+        ):
+            return False
+        has_rounds = self.contended.spans_groups or self.lock_waits.has_other_coordinators
+        if not (has_rounds or (read.count > 1 and read.conflicts >= lookups.LOOKUP_TRIES)):
             return False
         queue = ways.queue_of(self.steps, self.contended, read)
         return isinstance(queue, ways.RoundQueue) and not queue.is_awaited

@@ -27,7 +27,7 @@ from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
 LEADER, ORIGIN = 1, 3
-COMMITTED, DECLINED = "confirm", "decline"
+COMMITTED, DECLINED, SEQUENCED = "confirm", "decline", "confirm_replies"
 COUNT = "return redis.call('INCR', KEYS[1])"
 COUNT_BOTH = "redis.call('INCR', 'c') " + COUNT
 
@@ -38,10 +38,10 @@ def delegations(*expected):
     answers = []
 
     def noting(answer):
-        return lambda self: (answers.append(answer.__name__), answer(self))
+        return lambda *arguments: (answers.append(answer.__name__), answer(*arguments))
 
     with pytest.MonkeyPatch.context() as patch:
-        for name in (COMMITTED, DECLINED, "ask_for_recall"):
+        for name in (COMMITTED, DECLINED, SEQUENCED, "ask_for_recall"):
             patch.setattr(Delegation, name, noting(getattr(Delegation, name)))
         yield
     assert set(answers) == set(expected)
@@ -357,7 +357,7 @@ def compete(site, commands_of, times=4):
 @pytest.mark.parametrize("depth", [1, 3])
 def test_contended_multi_blocks_count_once_and_in_order(site, depth):
     block = [["MULTI"], *(["INCR", key] for key in "abc"), ["EXEC"]]
-    with delegations(COMMITTED):
+    with delegations(SEQUENCED):
         results = [replies[4::5] for replies in compete(site, lambda _number: block * depth)]
     assert all(own == sorted(own) for own in results)
     found = sorted(each for own in results for each in own)
@@ -370,7 +370,7 @@ def test_contended_msets_are_atomic_and_in_order(site, depth):
     def commands_of(number):
         return [["MSET", "a", number, "b", number, "c", number, f"own{number}", at] for at in range(depth)]
 
-    with delegations(COMMITTED):
+    with delegations(SEQUENCED):
         replies = compete(site, commands_of)
     assert replies == [["OK"] * depth] * len(replies)
     client = site.client(ORIGIN)
@@ -575,19 +575,6 @@ def test_sequenced_bundle_does_not_take_the_element_of_a_blocked_client(site):
     assert worker.next() == ["b", "x"]
 
 
-def test_script_without_keys_does_not_depend_on_the_group_of_its_pipeline(site, monkeypatch):
-    """If that group were lost, the origin could not know whether the script has run."""
-    client, coordinator = site.client(ORIGIN), site.fronts[ORIGIN].coordinator
-    count_up = known(client, COUNT)
-    coordinator.contended.add([b"b"])
-    with delegations(COMMITTED):
-        assert call_all(client, count_up, ("EVAL", "return 7", 0)) == [1, 7]
-    monkeypatch.setattr(coordinator.quorums, "review", lambda: None)
-    coordinator.quorums.differ = True
-    with delegations():
-        assert call_all(client, count_up, ("EVAL", "return 7", 0)) == [2, 7]
-
-
 def test_script_without_keys_does_not_depend_on_the_group_of_its_predecessors(site, monkeypatch):
     client, coordinator = site.client(ORIGIN), site.fronts[ORIGIN].coordinator
     count_up = "EVAL", "return redis.call('INCR', ARGV[1])", 0
@@ -596,7 +583,7 @@ def test_script_without_keys_does_not_depend_on_the_group_of_its_predecessors(si
     monkeypatch.setattr(QueueHistory, "undeclared", property(lambda _history: [b"b"]))
     with delegations(COMMITTED):
         assert client.call(*count_up, "b") == 2
-    monkeypatch.setattr(coordinator.quorums, "review", lambda: None)
-    coordinator.quorums.differ = True
+    monkeypatch.setattr(coordinator.jobs, "review", lambda: None)
+    coordinator.jobs.groups_differ = True
     with delegations():
         assert client.call(*count_up, "c") == 1

@@ -37,7 +37,7 @@ def without_replicas(site):
 def site():
     with Site() as site:
         site.client().ask("SET", "a", "1")
-        site.front.coordinator.quorums.review()
+        site.front.coordinator.jobs.review()
         without_replicas(site)
         yield site
 

@@ -11,6 +11,7 @@ from redraft.node.requests.latches import LATCHED_MS_MAX
 from redraft.node.runtime.scheduler import sleep
 from redraft.replica import request as requests
 from redraft.storage.keyspace.group_votes import Branch
+from redraft.transactions.commit.lock_waits import LockWaits
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.requests.transaction import Retries
 from tests.rules import checks, transaction_rules
@@ -42,6 +43,7 @@ def refusals(monkeypatch):
 def test_commands_of_one_node_do_not_meet_its_locks(site, refusals, node, monkeypatch):
     """Whether they write one key, or divide or combine several."""
     monkeypatch.setattr("redraft.node.requests.latches.LATCHED_MS_MAX", 1000)  # A round may take a tick.
+    monkeypatch.setattr(LockWaits, "has_other_coordinators", False)  # The sequencer would hold the locks.
     texts = [
         "RPUSH a x",
         "LMOVE a b LEFT LEFT",

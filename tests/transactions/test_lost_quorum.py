@@ -123,7 +123,7 @@ def test_lasting_lock_fails_only_the_scripts_that_use_its_key(has_replica, guess
 
     def add_unshared(queues, jobs):
         for job in jobs:
-            job.sharing = Sharing.SAME_QUORUMS
+            job.sharing = Sharing.APART
         add(queues, jobs)
 
     monkeypatch.setattr(JobQueues, "add_each", add_unshared)
@@ -169,17 +169,16 @@ def test_status_shows_the_locks_that_wait_for_a_group(monkeypatch: pytest.Monkey
     ]
 
 
-def test_group_is_a_quorum_of_its_own_while_it_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_groups_differ_while_one_moves(monkeypatch: pytest.MonkeyPatch) -> None:
     """From the moment that a node learns of the move, even if the wanted voters are those of the others."""
     with ServedCluster() as site:
-        node, quorums = site.cluster.nodes[1], site.fronts[1].coordinator.quorums
+        node, jobs = site.cluster.nodes[1], site.fronts[1].coordinator.jobs
         monkeypatch.setattr(Coordinator, "review", lambda _coordinator: None)
-        for voters, settled in ((1, 2), 2), ((1, 2, 3), 1):
+        for voters, differ in ((1, 2), True), ((1, 2, 3), False):
             TopologyClient(node.context, node.requests.submit).put(Place(3, voters))
             while not node.topology.reconfiguring:
                 site.run(1)
             while node.topology.reconfiguring:
-                assert (quorums.differ, len(quorums.of_groups([1, 2, 3]))) == (True, 2)
+                assert jobs.groups_differ
                 site.run(10)
-            assert len(quorums.of_groups([1, 2, 3])) == settled
-        assert not quorums.differ
+            assert jobs.groups_differ is differ

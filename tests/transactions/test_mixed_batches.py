@@ -1,4 +1,4 @@
-"""Commands on groups with different voters share batches, and one group's failure spares the others' clients.
+"""Commands on groups with different voters share batches, and a lost group spares later clients.
 
 The keys "b", "c" and "a" are in the groups 1, 2 and 3.  The node leads group 1, and does not host group 3.
 """
@@ -9,11 +9,8 @@ import pytest
 
 from redraft.base.apply_format import STUCK_VOTE_MS
 from redraft.commands import transaction
-from redraft.replica.state import group_reads
-from redraft.transactions.batching.quorums import Quorums
-from redraft.transactions.jobs.mixed_jobs import NO_WRITE
-from redraft.transactions.jobs.shared_batch import _count_final
-from redraft.transactions.requests.transaction import LockedError
+from redraft.replica.state import admission, group_reads
+from redraft.transactions.jobs.batch import JobContext
 from tests.rules import checks, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.lost_quorum import fail_group, locks
@@ -23,7 +20,7 @@ OK, NULLS = b"+OK\r\n", b"*2\r\n$-1\r\n$-1\r\n"
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(Quorums, "review", lambda _quorums: None)
+    monkeypatch.setattr(JobContext, "review", lambda _context: None)
     with Site() as site:
         site.node.led_by = {1: 1, 2: 2, 3: 3}
         del site.node.replicas[3]
@@ -215,7 +212,39 @@ def test_large_replies_do_not_cost_other_clients_theirs(site, monkeypatch):
     assert {last_reply(each, 4) for each in clients} == {b"*2\r\n:1\r\n$3000\r\n" + b"x" * 3000 + b"\r\n"}
 
 
-def test_job_without_keys_is_retried_with_the_job_before_it() -> None:
-    """It has had no effect, unlike a later write that has committed."""
-    assert _count_final([0, 1, NO_WRITE], [None, LockedError(), None]) == 1
-    assert _count_final([0, 1, NO_WRITE], [LockedError(), None, None]) == 3
+@pytest.mark.parametrize("read", ["GET", "GETDEL", "SET {key} new GET"])
+def test_pipelines_lose_no_value_to_the_limit_on_replies(site, monkeypatch, read):
+    monkeypatch.setattr(transaction, "TRANSACTION_REPLIES_BYTES_MAX", 5000)
+    keys, value = [f"{{b}}{at}" for at in range(6)], "x" * 3000
+    for key in keys:
+        site.client().ask("SET", key, value)
+    form = read if " " in read else read + " {key}"
+    (client,) = send_together(site, ";".join(f"INCR a; {form.format(key=key)}" for key in keys))
+    client.expect(b"".join(b":%d\r\n$3000\r\n%b\r\n" % (at + 1, value.encode()) for at in range(6)))
+
+
+def test_short_replies_from_a_large_collection_share_a_round(site, monkeypatch):
+    """The size of the collection alone would rule that out."""
+    monkeypatch.setattr(admission, "SHARED_REPLIES_BYTES_MAX", 5000)
+    site.client().ask("RPUSH", "b", *map(str, range(2000)))
+    (client,) = send_together(site, ";".join(["INCR a; LPOP b"] * 5))
+    client.expect(b"".join(b":%d\r\n$1\r\n%d\r\n" % (at + 1, at) for at in range(5)))
+    assert sorted(asked(site, b"PREPARE")) == [1, 3]
+
+
+def test_reads_after_large_values_go_on_in_the_next_lookup(site, monkeypatch):
+    execute = group_reads._execute
+    monkeypatch.setattr(group_reads, "_execute", lambda ctx, each, *rest: execute(ctx, each[:2], *rest))
+    site.client().ask("MSET", "b", "1", "c", "2")
+    clients = send_together(site, *[";".join(["GET b; GET c"] * 4)] * 2)
+    for client in clients:
+        client.expect(b"$1\r\n1\r\n$1\r\n2\r\n" * 4)
+    assert asked(site, b"LOOKUP").count(1) == 4
+
+
+def test_pipeline_of_reads_joins_a_round_if_its_keys_keep_changing(site, monkeypatch):
+    monkeypatch.setattr(group_reads, "_unsettled", lambda _ctx, keys, *_: set(keys))
+    site.client().ask("MSET", "b", "1", "c", "2")
+    (client,) = send_together(site, "GET b; GET c; GET b")
+    client.expect(b"$1\r\n1\r\n$1\r\n2\r\n$1\r\n1\r\n")
+    assert sorted(asked(site, b"PREPARE")) == [1, 2]

@@ -1,13 +1,12 @@
-"""With `ordered_pipelines` or gathered slots, commands for any groups take effect in the order sent."""
+"""A standard client's commands for any groups take effect in the order sent."""
 
 from __future__ import annotations
 
 import pytest
 
-from redraft.replica.proposals import CLUSTERDOWN
 from redraft.replica.request import TRYAGAIN
 from redraft.topology.slots import SLOTS
-from redraft.transactions.batching.quorums import Quorums
+from redraft.transactions.jobs.batch import JobContext
 from tests.rules import checks, request_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.lost_quorum import fail_group
@@ -34,9 +33,11 @@ def test_worker_sees_no_job_before_its_data(is_ordered: bool) -> None:
         cluster.paused.add(stalled)
         producer.send(pipeline(f"HSET {JOB} data 1", f"LPUSH {QUEUE} {JOB}"))
         served.run(60)
-        assert worker.call("LLEN", QUEUE) == (0 if is_ordered else 1)
+        worker.post("LLEN", QUEUE)
+        served.run(60)
+        assert worker.read() == (b"" if is_ordered else b":1\r\n")
         cluster.paused.clear()
-        assert [producer.next(), producer.next()] == [1, 1]
+        assert [producer.next(), producer.next(), worker.next()] == [1, 1, 1]
         assert (worker.call("RPOP", QUEUE), worker.call("HLEN", JOB)) == (JOB, 1)
 
 
@@ -45,17 +46,17 @@ def test_worker_sees_no_job_before_its_data(is_ordered: bool) -> None:
 @pytest.mark.parametrize(
     ("lines", "batches"),
     [
-        (["INCR b", "INCR b", "INCR c"], [(1, 2), (2, 1)]),
-        (["GET c", "PING", "GET b"], [(2, 1), (1, 1)]),
-        (["INCR b", "MULTI", "INCR c", "EXEC", "GET c"], [(1, 1), (2, 2)]),
+        (["INCR b", "INCR b", "SORT c STORE c"], [(1, 2), (2, 1)]),
+        (["DUMP c", "PING", "GET b"], [(2, 1), (1, 1)]),
+        (["INCR b", "MULTI", "INCR c", "EXEC", "DUMP c"], [(1, 1), (2, 2)]),
     ],
     ids=["writes", "reads", "transaction"],
 )
 def test_later_command_waits_for_an_earlier_one_in_another_group(
     before: str, lines: list[str], batches: list[tuple[int, int]]
 ) -> None:
-    """Neighbours in one group still share a request."""
-    with Site(ordered_pipelines=True) as site:
+    """These commands can't share a transaction.  Neighbors in one group still share a request."""
+    with Site() as site:
         client = site.client()
         client.ask(*before.split())
         site.node.held = True
@@ -70,25 +71,24 @@ def test_later_command_waits_for_an_earlier_one_in_another_group(
 
 @checks(request_rules.ORDERED_PIPELINES)
 @pytest.mark.parametrize("before", ["GET a", "SELECT 1", "CLIENT NO-TOUCH ON"])
-@pytest.mark.parametrize("last", ["INCRBY b 0", "STRLEN b"])
+@pytest.mark.parametrize("last", ["INCRBY b 0", "STRLEN b", "GETRANGE b 0 0", "GETDEL b"])
 def test_pipeline_that_keeps_changing_its_group_is_one_transaction(before: str, last: str) -> None:
-    with Site(ordered_pipelines=True) as site:
+    with Site() as site:
         client = site.client()
         client.ask(*before.split())
-        site.front.coordinator.quorums.review()
         site.node.held = True
         client.send(pipeline("INCR b", "INCR c", "INCR a", "INCR c", last))
         site.cycle()
         assert [b"PREPARE" in each.data for each in site.node.waiting] == [True] * 3
         site.node.held = False
         site.node.release()
-        client.expect(b":1\r\n:1\r\n:1\r\n:2\r\n:1\r\n")
+        client.expect(b":1\r\n:1\r\n:1\r\n:2\r\n" + (b"$1\r\n1\r\n" if "GET" in last else b":1\r\n"))
 
 
 @checks(request_rules.ORDERED_PIPELINES)
 @pytest.mark.parametrize("before", ["GET a", "SELECT 1", "CLIENT NO-TOUCH ON"])
 def test_pipelines_keep_their_order_while_the_slots_are_gathered(before: str) -> None:
-    with MigratingSite() as site:
+    with MigratingSite(ordered_pipelines=False) as site:
         client, others = site.client(), {slot_of(QUEUE), slot_of("a")}
         client.ask(*before.split())
         for group, waiting in ((1, [[2], [1]]), (3, [[2, 1]])):
@@ -97,23 +97,23 @@ def test_pipelines_keep_their_order_while_the_slots_are_gathered(before: str) ->
             site.node.show()
             site.tick()
             site.node.held = True
-            client.send(pipeline(f"SET {QUEUE} 1", f"SET {JOB} 1"))
+            client.send(pipeline(f"SORT {QUEUE} STORE {QUEUE}", f"SET {JOB} 1"))
             for groups in waiting:
                 site.cycle()
                 assert [each.group for each in site.node.waiting] == groups
                 site.node.release()
-            client.expect(b"+OK\r\n" * 2)
+            client.expect(b":0\r\n+OK\r\n")
 
 
 def test_only_the_first_step_waits_for_a_lost_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Quorums, "review", lambda _quorums: None)
-    with Site(ordered_pipelines=True) as site:
+    monkeypatch.setattr(JobContext, "review", lambda _context: None)
+    with Site() as site:
         client, lost = site.client(), fail_group(site, 0)
         site.node.led_by[3] = 0
         site.tick()
         client.send(pipeline(*["GET a", "INCR b"] * 10))
-        site.tick(site.node.config.leader_wait_ms)
-        lost.pop().fail(CLUSTERDOWN)
+        site.tick(site.node.config.leader_wait_ms + 1)
+        assert not lost
         replies = [client.reply() for _ in range(20)]
         assert replies[1::2] == [b":%d\r\n" % each for each in range(1, 11)]
         assert all(each.startswith(b"-CLUSTERDOWN") for each in replies[::2])
@@ -121,7 +121,7 @@ def test_only_the_first_step_waits_for_a_lost_group(monkeypatch: pytest.MonkeyPa
 
 def test_pipeline_of_one_group_stays_on_the_fast_path() -> None:
     """The setting costs it nothing."""
-    with Site(ordered_pipelines=True) as site:
+    with Site() as site:
         client = site.client()
         client.ask("GET", "a")
         site.node.held = True
@@ -131,10 +131,10 @@ def test_pipeline_of_one_group_stays_on_the_fast_path() -> None:
 
 def test_pipeline_goes_on_after_an_error() -> None:
     """As in Redis."""
-    with Site(ordered_pipelines=True) as site:
+    with Site() as site:
         client = site.client()
         site.node.held = True
-        client.send(pipeline("INCR b", "INCR c"))
+        client.send(pipeline("DUMP b", "INCR c"))
         site.node.held = False
         site.node.waiting.pop().complete([TRYAGAIN])
         client.expect(TRYAGAIN + b":1\r\n")
@@ -144,7 +144,7 @@ def test_pipeline_goes_on_after_an_error() -> None:
 @pytest.mark.parametrize(("command", "reply"), [("INCR", b":1\r\n"), ("STRLEN", b":0\r\n")])
 def test_redirected_commands_keep_their_order(command: str, reply: bytes) -> None:
     """They were for one group, until a slot migrated."""
-    with MigratingSite(ordered_pipelines=True) as site:
+    with MigratingSite() as site:
         client, moved, kept = site.client(), site.key(1), site.key(1, 1)
         site.node.hand_over([slot_of(moved)], 2)
         client.send(pipeline(f"{command} {moved}", f"{command} {kept}"))
@@ -159,7 +159,7 @@ def test_redirected_commands_keep_their_order(command: str, reply: bytes) -> Non
 
 def test_reads_of_several_groups_after_readonly_get_their_own_replies() -> None:
     """READONLY has a scanner of its own; the port's has last seen another client's commands."""
-    with Site(ordered_pipelines=True) as site:
+    with Site() as site:
         writer, reader, other = site.client(), *(site.client(site.front.replica_port) for _ in range(2))
         site.node.led_by = dict.fromkeys(site.node.led_by, 2)
         site.tick()
@@ -168,3 +168,13 @@ def test_reads_of_several_groups_after_readonly_get_their_own_replies() -> None:
         assert other.ask("PING") == b"+PONG\r\n"
         reader.send(pipeline(f"GET {JOB}", f"GET {QUEUE}"))
         reader.expect(b"$1\r\nb\r\n$1\r\nc\r\n")
+
+
+def test_groups_work_concurrently_for_a_cluster_client() -> None:
+    with Site() as site:
+        client, site.node.held = site.client(site.front.primary_port), True
+        client.send(pipeline("INCR b", "INCR c"))
+        assert [(each.group, b"PREPARE" in each.data) for each in site.node.waiting] == [
+            (1, False),
+            (2, False),
+        ]

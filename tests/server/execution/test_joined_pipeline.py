@@ -25,7 +25,7 @@ from redraft.transactions.workspace import workspace
 from tests.rules import checks, request_rules, transaction_rules
 from tests.support.server.harness import Site, request
 from tests.support.server.locks import lock
-from tests.support.server.lost_quorum import fail_group, locks
+from tests.support.server.lost_quorum import fail_group
 from tests.support.server.served_cluster import ServedCluster
 
 CALL = "EVAL return(redis.call(ARGV[1],KEYS[1],unpack(ARGV,2))) 1"
@@ -320,16 +320,13 @@ def test_lost_group_fails_only_the_commands_that_need_it(site, neighbor):
 
 
 @pytest.mark.parametrize("neighbor", ["INCR b", f"{CALL} b INCR"])
-def test_group_that_is_lost_during_the_commit_fails_only_the_commands_that_need_it(site, neighbor):
+def test_group_that_is_lost_during_the_commit_leaves_the_outcome_of_its_pipeline_unknown(site, neighbor):
     client = site.client()
     fail_group(site, b"PREPARE")
-    count = post(client, ";".join([f"{neighbor}; MSET a 1 {{c}}1 1; MSET {{b}}1 1 c 1"] * 30))
+    count = post(client, ";".join([f"{neighbor}; MSET a 1 {{c}}1 1"] * 10))
     let_time_pass(site, client, count)
-    replies = [client.reply() for _ in range(count)]
-    assert replies[::3] == [b":%d\r\n" % number for number in range(1, 31)]
-    assert {each.split()[0] for each in replies[1::3]} == {b"-TIMEOUT"}
-    assert set(replies[2::3]) == {OK}
-    assert (locks(site, 1), list(map(set, locks(site, 2)))) == ([], [{b"{c}1"}])
+    assert {client.reply().split()[0] for _ in range(count)} == {b"-TIMEOUT"}
+    assert site.client().ask("MSET", "{b}1", "1", "c", "1") == OK
 
 
 def test_client_pause_holds_the_later_steps(site):
@@ -371,8 +368,8 @@ def test_later_steps_obey_new_permissions(site, later, replies):
 
 def test_reply_does_not_wait_for_a_later_step(site):
     client = site.client()
-    site.node.led_by[3] = 0
-    post(client, "GET b; MSET a 1 c 1")
+    fail_group(site, 0)
+    post(client, "GET b; RENAME a c")
     client.expect(b"$-1\r\n")
 
 
@@ -493,7 +490,8 @@ def test_ordered_writes_of_a_tracking_client_keep_their_author():
         ask_all(site, client, "HELLO 3; CLIENT TRACKING ON NOLOOP")
         site.node.held = True
         post(client, "SET a 1; SET b 1; SET c 1")
-        assert [each.author for each in site.node.waiting] == [client.connection.number]
+        site.node.release()
+        assert [each.author for each in site.node.waiting] == [client.connection.number] * 3
 
 
 @pytest.mark.parametrize(
@@ -535,11 +533,12 @@ def test_pipeline_that_a_new_standby_has_refused_does_not_write_later():
         assert site.client().ask("EXISTS", "a", "b") == b":0\r\n"
 
 
-@pytest.mark.parametrize("last", ["", "; MGET a c"], ids=["plain", "joined"])
+@pytest.mark.parametrize("last", ["", "; SUNION a c"], ids=["plain", "joined"])
 def test_writes_that_large_replies_have_postponed_do_not_follow_a_change_of_role(site, monkeypatch, last):
     """The node has drained its writes while the pipeline waits for another group's read."""
     monkeypatch.setattr("tests.support.server.fake_node.REPLIES_BYTES_MAX", 3000)
     node, client = site.node, site.client()
+    site.front.orders_pipelines = False
     client.ask("SET", "b", "x" * 100_000)
     node.held = True
     post(client, "GET a; GETDEL b; SET {b}late 1" + last)

@@ -88,8 +88,8 @@ def test_reads_are_of_one_instant(
 ) -> None:
     """A writer increments one key, then the other: no read finds the second one ahead of the first."""
     rng = random.Random(seed)
-    for limit in ("READ_TRIES", "WRITE_TRIES"):  # Otherwise the reader would lock the keys in the end.
-        monkeypatch.setattr(f"redraft.transactions.coordinator.{limit}", 1000)
+    # Otherwise the reader would lock the keys in the end.
+    monkeypatch.setattr("redraft.transactions.coordinator.READ_TRIES", 1000)
     if not replicas:
         site.node.replicas.clear()
     first, second = keys

@@ -264,7 +264,6 @@ def test_groups_without_memory(site: Site) -> None:
 def test_writes_of_a_pipeline_are_executed_together(site: Site) -> None:
     """As one transaction: each by itself would take as long as all of them."""
     client, keys = site.client(), ("a", "b", "c")
-    site.front.coordinator.quorums.review()
     site.node.submitted = []
     writes = request("MSET", "a", "1", "b", "2", "c", "3") + request("DEL", *keys) + request("UNLINK", *keys)
     client.send(writes * 9 + request("MSET", "a", "1", "b") + request("MSET", "a", "1", "b", "2", "c", "3"))

@@ -102,7 +102,8 @@ def test_waiting_command_is_not_retried_when_another_slot_migrates(migrating: Mi
 
 @checks(cluster_rules.SLOT_COMMANDS_AT_ONE_GROUP)
 def test_commands_after_a_refused_one_wait(migrating: MigratingSite) -> None:
-    """Order holds for the commands of one group; other groups' are not delayed."""
+    """Without ordered pipelines, order holds for the commands of one group; other groups' are not delayed."""
+    migrating.front.orders_pipelines = False
     client = migrating.client()
     first, second, other = migrating.key(1), migrating.key(1, 1), migrating.key(2)
     migrating.node.frozen.add(slot_of(second))

@@ -28,11 +28,3 @@ def fail_group(site: Site, when: bytes | int) -> list[Request]:
 def locks(site: Site, group: int) -> list[list[bytes] | None]:
     votes = site.node.contexts[group].keyspace.transactions.votes.values()
     return [vote.keys for vote in votes if vote.phase in {Phase.PREPARED, Phase.LOCKED}]
-
-
-def tied_keys(operations, lost_keys):
-    """Return the keys that are lost, or are used together with such keys, and so on."""
-    tied = set(lost_keys)
-    while added := set().union(*(keys for keys in operations if not tied.isdisjoint(keys))) - tied:
-        tied |= added
-    return tied
