@@ -2,22 +2,19 @@
 
 Clients notice a missed conflict only if the stale value also contradicts something else that they have seen.
 The one exception is a read of a single group after a linearizable read, which shows that earlier instant.
-Jobs that are validated one by one are held to the same rule.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 
 from redraft.accel.scan import key_slot
 from redraft.replica.apply import Applier
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker
-from redraft.transactions.commit.mixed_commit import Verdict
 from redraft.transactions.jobs.attempt import Attempt
-from redraft.transactions.jobs.mixed_jobs import MixedJobs
 from redraft.transactions.workspace.read_set import ReadSet
 from redraft.transactions.workspace.workspace import Workspace
 
@@ -27,19 +24,8 @@ class ReadSets:
         self._newest: dict[int, Applier] = {}
         applies.observers.append(self._newest.__setitem__)
 
-    @contextmanager
-    def watching(self) -> Iterator[None]:
-        with wrapped(Attempt, commit=self._commit), wrapped(MixedJobs, validate=self._validate):
-            yield
-
-    def _validate(
-        self, validate: Callable[..., Iterator[Verdict]], mixed: MixedJobs, *rest: object
-    ) -> Iterator[Verdict]:
-        stale = {mixed._write_of[key] for key in self._changed_keys(mixed._workspace.reads)}
-        for verdict in validate(mixed, *rest):
-            is_missed = not (isinstance(verdict.outcome, Exception) or stale.isdisjoint(verdict.writes))
-            Checker.SERIALIZABILITY.require(not is_missed, "a job has passed validation with a changed key")
-            yield verdict
+    def watching(self) -> AbstractContextManager[None]:
+        return wrapped(Attempt, commit=self._commit)
 
     def _commit(
         self, commit: Callable[..., None], attempt: Attempt, workspace: Workspace, *rest: object

@@ -1,4 +1,7 @@
-"""Checks that no vote ties a client's key to a quorum to which no operations link it.
+"""Checks that no vote ties work within one group to the quorum of another.
+
+Work that spans groups may share its outcome with any other such work, so the check is about the keys that
+have only been in pipelines on a single group.
 
 A yes keeps a write's keys locked for as long as any group of that write is lost.  An outage would show a
 needless tie only if it hit the few milliseconds of that very commit, so every PREPARE is checked instead.
@@ -18,13 +21,13 @@ from redraft.storage.keyspace.group_votes import Branch, TransactionId
 from redraft.topology.records import Topology
 
 Companions = Callable[[bytes], Collection[bytes] | None]
-"""Returns the keys that operations have used with a key, or with those, and so on.  None means unknown."""
+"""Returns the keys that have been in a pipeline with a key.  None means unknown."""
 STEADY_MS = 1000
 
 
 class SharedFates:
     def __init__(self, cluster: Cluster, companions: Companions) -> None:
-        self._cluster, self.companions = cluster, companions
+        self._cluster, self._companions = cluster, companions
         self._writes = defaultdict[tuple[TransactionId, int], tuple[set[int], list[bytes]]](
             lambda: (set(), [])
         )
@@ -50,13 +53,17 @@ class SharedFates:
             groups.add(group)
             keys += own
             for key in keys:
-                if (others := self.companions(key)) is not None:
-                    needed = {voters.get(topology.group_of_slot[key_slot(each)]) for each in others}
-                    needless = [each for each in groups if voters.get(each) not in needed]
+                if self.is_confined(key, topology.group_of_slot):
+                    own_voters = voters.get(topology.group_of_slot[key_slot(key)])
+                    needless = [each for each in groups if voters.get(each) != own_voters]
                     Checker.LOCK_RULES.require(
                         not needless,
-                        f"{name} ties {key!r} to the groups {needless}, to which no operations link it",
+                        f"{name} ties {key!r} to the groups {needless}, which its work doesn't use",
                     )
+
+    def is_confined(self, key: bytes, slot_map: Sequence[int]) -> bool:
+        """Return whether all work with a key is known to have stayed within one group."""
+        return len({slot_map[key_slot(each)] for each in self._companions(key) or ()}) == 1
 
     def were_one_quorum(self, name: TransactionId, some: Collection[int], others: Collection[int]) -> bool:
         """Return whether a group of each kind had the same voters when a transaction asked for its votes."""

@@ -92,13 +92,11 @@ class Outage:
             for replica in process.node.leaders.led.values():
                 for name, vote in replica.applier.keyspace.transactions.votes.items():
                     for key in vote.keys or () if vote.phase in LOCKING else ():
-                        if (others := self._fates.companions(key)) is None:
-                            continue
-                        needed = {slot_map[key_slot(each)] for each in others}
-                        if lost.isdisjoint(needed) and not self._fates.were_one_quorum(
-                            name, lost.intersection(vote.groups), needed
-                        ):
-                            what = f"{name} keeps {key!r} locked {during}, though it needs no lost group"
+                        is_excused = self._fates.were_one_quorum(
+                            name, lost.intersection(vote.groups), [slot_map[key_slot(key)]]
+                        )
+                        if self._fates.is_confined(key, slot_map) and not is_excused:
+                            what = f"{name} keeps {key!r} locked {during}, though its work spans no groups"
                             yield ViolationError(Checker.UNLOCKING, what)
 
     def _has_quorum(self, group: int) -> bool:

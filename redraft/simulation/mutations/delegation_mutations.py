@@ -19,7 +19,6 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.transactions.jobs import attempt
 from redraft.transactions.jobs.batch import Batch
-from redraft.transactions.jobs.shared_batch import SharedBatch
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Payload
 from redraft.transactions.requests.transaction import Sharing
@@ -156,12 +155,6 @@ def returned_jobs_sent_again() -> Iterator[None]:
 @mutation("an origin recalls its jobs when it loses the sequencer")
 def lost_sequencer_awaited() -> Iterator[None]:
     with replaced(delegation, wait=lambda *_: True):
-        yield
-
-
-@mutation("the sequencer's jobs have separate outcomes if they need different quorums")
-def sequenced_jobs_commit_together() -> Iterator[None]:
-    with replaced(SharedBatch, _commit=Batch._commit):
         yield
 
 

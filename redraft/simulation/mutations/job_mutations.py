@@ -1,4 +1,4 @@
-"""Mutations of guessed reads, and of jobs in mixed transactions."""
+"""Mutations of guessed reads."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Any
 from redraft.replica.state.stored_reads import Records
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.transactions.jobs import mixed_jobs
 from redraft.transactions.workspace.guesses import GuessingReads
 
 
@@ -47,24 +46,4 @@ def miss_fails_job() -> Iterator[None]:
 def guessed_time_stored() -> Iterator[None]:
     verify = GuessingReads._verify
     with replaced(GuessingReads, _verify=lambda self, *_uses_time: verify(self, lambda _groups: False)):
-        yield
-
-
-@mutation("jobs that touch a common key have one outcome")
-def dependent_jobs_apart() -> Iterator[None]:
-    with replaced(mixed_jobs, connected=lambda links: list(range(len(links)))):
-        yield
-
-
-@mutation("the votes on mixed jobs check what these have read")
-def mixed_jobs_unwatched() -> Iterator[None]:
-    make_branches = mixed_jobs.MixedJobs.plan
-
-    def unwatched(*arguments: Any) -> object:
-        branches, needs = make_branches(*arguments)
-        for branch in branches.values():
-            branch.watched = ()
-        return branches, needs
-
-    with replaced(mixed_jobs.MixedJobs, plan=unwatched):
         yield

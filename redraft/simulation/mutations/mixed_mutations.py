@@ -19,9 +19,8 @@ from redraft.transactions.commit import mixed_commit
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.step_results import Result, other_than
-from redraft.transactions.divided import mixed_writes
+from redraft.transactions.divided import rounds
 from redraft.transactions.requests import plan
-from redraft.transactions.requests.transaction import Transaction
 
 
 def _deciding_by(misread: Callable[[Tally], Tally]) -> AbstractContextManager[None]:
@@ -116,7 +115,7 @@ def answered_despite_refusal() -> Iterator[None]:
             if self._reply_ok and tally.refused and not tally.unknown:
                 yield from self._early(tally, self._done, reply_ok=True)
 
-    with replaced(mixed_writes, MixedCommit=EagerCommit):
+    with replaced(rounds, MixedCommit=EagerCommit):
         yield
 
 
@@ -139,26 +138,4 @@ def recovery_awaits_all_votes() -> Iterator[None]:
             finish_writes(recovery, word, vote)
 
     with replaced(Recovery, _finish_writes=finish):
-        yield
-
-
-@mutation("writes that watch keys share a transaction only if they share no key")
-def watchers_miss_each_other() -> Iterator[None]:
-    with replaced(mixed_writes, _independent=lambda batch: batch):
-        yield
-
-
-@mutation("a write that may not share a commit is queued for a later one")
-def deferred_write_dropped() -> Iterator[None]:
-    sharing = mixed_writes.MixedWrites._sharing
-
-    def without_the_others(writes: mixed_writes.MixedWrites, batch: list[Transaction]) -> list[Transaction]:
-        starts = [each.start for each in batch]
-        for each in batch:
-            each.start = lambda _write: None
-        for each in (kept := sharing(writes, batch)):
-            each.start = starts[0]
-        return kept
-
-    with replaced(mixed_writes.MixedWrites, _sharing=without_the_others):
         yield

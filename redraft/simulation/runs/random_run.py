@@ -70,15 +70,14 @@ FEATURES = {
     "logins": (1, 4),
     "messages": (2, 5),
     "migrations": (3, 5),
-    "mixed writes": (7, 8),
     "old nodes": (1, 4),
-    "ordered pipelines": (1, 3),
     "outage": (1, 2),
     "overload": (1, 3),
     "queues": (1, 3),
     "short disks": (1, 3),
     "skewed groups": (1, 2),
     "splits": (1, 3),
+    "unordered pipelines": (1, 5),
     "values": (2, 3),
     "visitors": (1, 2),
 }
@@ -210,7 +209,7 @@ class RandomRun(Run):
             settings["maxmemory_policy"] = "allkeys-lfu"
         has_disks = self._age is ages.after_discard or (self._has("disk engines") and kind not in NO_CHANGES)
         is_gathered = self._has("gathered slots")
-        settings["ordered_pipelines"] = self._has("ordered pipelines") and not is_gathered
+        settings["ordered_pipelines"] = not self._has("unordered pipelines")
         return Shape(
             nodes,
             groups,
@@ -266,7 +265,6 @@ class RandomRun(Run):
             shape,
             adaptive=may_adapt and has("adaptive layout"),
             delegates=has("delegation"),
-            mixes_writes=has("mixed writes"),
             overloaded=kind is not Kind.BUSY and has("overload"),
             lists_keys=kind in ACROSS_GROUPS and kind is not Kind.CHANGES and has("listings"),
         )

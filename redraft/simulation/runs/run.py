@@ -31,7 +31,6 @@ from redraft.simulation.checkers.changed_keys import ChangedKeys
 from redraft.simulation.checkers.contacts import Contacts
 from redraft.simulation.checkers.contention import Contention
 from redraft.simulation.checkers.delegations import Delegations
-from redraft.simulation.checkers.job_writes import JobWrites
 from redraft.simulation.checkers.leadership import Leadership
 from redraft.simulation.checkers.leases import Leases
 from redraft.simulation.checkers.lock_invariants import LockInvariants
@@ -81,12 +80,11 @@ from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.log_capture import capture_logs
-from redraft.simulation.world.patching import replaced, wrapped
+from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.thresholds import scaled_down
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations
 from redraft.transactions.divided import ways
-from redraft.transactions.divided.ways import Way
 from redraft.transactions.requests import delegation
 
 SETTINGS = {"election_timeout_ms": 200, "heartbeat_ms": 60, "leader_wait_ms": 500, "entry_bytes_max": 4096}
@@ -109,7 +107,7 @@ class Shape:
     delegates: bool = True
     """Whether nodes send jobs to leaders.  If not, they compete for locks, as jobs do that can't be sent."""
     mixes_writes: bool = True
-    """Whether batches are mixed transactions.  If not, they have branches, as writes with priority do."""
+    """Whether divided writes share rounds.  If not, they have branches, as blocked clients' tries do."""
     all_slots: bool = False
     """Whether the groups own all slots, as FLUSHALL needs."""
     is_gathered: bool = False
@@ -182,9 +180,11 @@ class Summary:
         self.rare_states += other.rare_states
 
 
-def _unmixed_way(best_way: Callable[..., Way], node: object, contended: object, write: Any) -> Way:
-    way = best_way(node, contended, write)
-    return Way.BY_QUORUMS if way in {Way.QUEUED, Way.OPTIMISTIC} and not write.needs_outcomes else way
+def _queue_of_tries(queue_of: Callable[..., object], steps: object, contended: object, write: Any) -> object:
+    queue = queue_of(steps, contended, write)
+    return (
+        ways.TryQueue(frozenset(write.branches), False, ()) if isinstance(queue, ways.RoundQueue) else queue
+    )
 
 
 class Run(ABC):
@@ -336,7 +336,7 @@ class Run(ABC):
         with ExitStack() as stack:
             stack.enter_context(capture_logs(self.cluster.trace))
             probes = ProbedQueues(self._applies, self.queues.names if self.shape.front_ends else ())
-            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), JobWrites(), probes)
+            checkers = (self.reads, self.writes, self._commits, ReadSets(self._applies), probes)
             others = ReadValues(self.cluster), self.true_time, self.messages, self.visitors
             of_nodes = self.feeds, Logins(self.cluster), ServedReads(self._applies)
             for watcher in (self.points, self._applies, *checkers, *others, *of_nodes):
@@ -354,7 +354,7 @@ class Run(ABC):
             if not self.shape.delegates:
                 stack.enter_context(replaced(delegation, is_possible=lambda _node: False))
             if not self.shape.mixes_writes:
-                stack.enter_context(wrapped(ways, _best_way=_unmixed_way))
+                stack.enter_context(wrapped(ways, queue_of=_queue_of_tries))
             stack.enter_context(self.batch_faults.installed())
             if self.shape.delivery_ms:
                 stack.enter_context(replaced(change_delivery, PERIOD_MS=self.shape.delivery_ms))

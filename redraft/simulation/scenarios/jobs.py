@@ -1,4 +1,4 @@
-"""Scenarios in which scripts guess what they read, or share a mixed transaction.
+"""Scenarios in which scripts guess what they read, or share a batch.
 
 Node N leads group N.  The scripts run at node 5, which has no replica of the groups 1 and 2.
 """
@@ -56,7 +56,7 @@ def guessed_time_is_behind(stage: Stage) -> None:
 
 
 @scenario(SPREAD)
-def one_mixed_job_conflicts(stage: Stage) -> None:
+def one_job_conflicts(stage: Stage) -> None:
     """Two of three scripts share an undeclared counter, and a key of the first changes before the vote."""
     script = b"redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', ARGV[1])"
     for group in (1, 2):

@@ -28,7 +28,7 @@ class _Increment:
 
     def send(self) -> None:
         server = self._stage.process(self._origin).server
-        server.front.coordinator.contended.add(self._keys)
+        server.front.coordinator.contended.note_spanning()
         commands = [[b"MULTI"], *([b"INCR", key] for key in self._keys), [b"EXEC"]]
         server.call(commands, lambda replies: self.replies.extend(replies or ()))
 

@@ -14,7 +14,6 @@ from redraft.node.requests.latches import LATCHED_MS_MAX
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.faults.machine_faults import TAKEN_BYTES
-from redraft.simulation.faults.rare_outcomes import DEFERRING_SITES
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -501,11 +500,3 @@ def scripts_on_short_disks(stage: Stage) -> None:
     for taken_bytes in (max(TAKEN_BYTES), 0):
         stage.faults.machines.run_short(list(stage.cluster.machines), taken_bytes, 150)
         stage.wait(200)
-
-
-@scenario(replace(TWO_GROUPS, rare_outcomes=DEFERRING_SITES), is_swept=False)
-def deferred_writes(stage: Stage) -> None:
-    """Writes that share keys arrive together, and some must wait for a later commit."""
-    stage.rare_outcomes.is_active = True
-    stage.until(lambda: stage.process(3).server.front.coordinator.quorums.differ, "a review of the quorums")
-    _load(stage, [stage.transactions.write_new_lists], 60)

@@ -16,7 +16,6 @@ from redraft.node.runtime.overload import Overload
 from redraft.server.clients.admission import Admission
 from redraft.server.execution import waves
 from redraft.simulation.world.patching import replaced, wrapped
-from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.reads import late_groups
 
 WAVES_MS = (0.0, 3.0, 12.0, 12.0)
@@ -44,6 +43,5 @@ def overloaded_nodes(rng: random.Random, counts: Counter[str]) -> Iterator[None]
         wrapped(Admission, is_on=lambda is_on, admission: needs_admission or is_on(admission)),
         replaced(waves, CLIENTS_MIN=1),
         replaced(late_groups, LEFT_OUT_MS=50.0),
-        replaced(Quorums, review=lambda _quorums: None),
     ):
         yield

@@ -11,7 +11,7 @@ clients use the cluster ports.
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -123,15 +123,12 @@ class Ledger:
     def __init__(self) -> None:
         self.increments = Counter[tuple[int, bytes, int]]()
         """How often an increment of a shared counter has returned each value, by database and key."""
-        self.companions: dict[bytes, set[bytes]] = {}
-        """The keys to which operations link each key, or ANY_KEY among them.  Linked keys share one set."""
+        self.companions = defaultdict[bytes, set[bytes]](set)
+        """The keys that have been in a pipeline with each key.  ANY_KEY stands for all others."""
 
     def link(self, keys: set[bytes]) -> None:
-        known = filter(None, map(self.companions.get, keys))
-        largest, *others = sorted(known, key=len, reverse=True) or [set()]
-        added = keys.union(*(each for each in others if each is not largest))
-        largest |= added
-        self.companions |= dict.fromkeys(added, largest)
+        for key in keys:
+            self.companions[key] |= keys
 
 
 class PipelineClient:
@@ -224,17 +221,21 @@ class PipelineClient:
             (self._forms, self._forms, ["plain", self._forms[0]], ["plain"], ["plain", "mark"])
         )
         length = LONG_LENGTH if rng.random() < LONG_SHARE else rng.choice(self._lengths)
-        return [self._draw(rng.choice(forms), templates, at) for at in range(length)]
+        operations = [self._draw(rng.choice(forms), templates, at) for at in range(length)]
+        sent = [words for each in operations for words in each.sent]
+        self.note_companions(sent, names_all_keys=all(each.loop is None for each in operations))
+        return operations
 
     def draw_wait(self) -> list[bytes] | None:
         """Return a command with which another client blocks on one of the keys, if this client has such."""
         return self._filled(self._wait) if self._wait else None
 
     def final_reads(self) -> list[Operation]:
+        self._ledger.link(set(self.keys))
         return [Operation("plain", [each], [each]) for each in whole_values(self._reads, self.keys)]
 
     def note_companions(self, commands: Commands, *, names_all_keys: bool = True) -> None:
-        """Record the keys of an operation."""
+        """Record the keys of a pipeline."""
         words = {word for each in commands for word in each}
         keys = {word for word in words if word.startswith((self._prefix, SHARED, MARK))}
         if not (names_all_keys and words.isdisjoint(_ON_ALL_KEYS)):
@@ -282,7 +283,6 @@ class PipelineClient:
             mark = None
         sent = [[b"MULTI"], *sent, [b"EXEC"]] if form.endswith("multi") else sent
         sent = [[b"WATCH", rng.choice(self.keys)], *sent] if form.startswith("watch") else sent
-        self.note_companions(sent, names_all_keys=loop is None)
         return Operation(form, commands, sent, loop, mark)
 
     def _new_mark(self, position: int) -> tuple[bytes, int]:

@@ -94,7 +94,7 @@ class Pipelines:
         return self._unanswered + self._watchers.unanswered
 
     def companions_of(self, key: bytes) -> set[bytes] | None:
-        """Return the keys to which operations have linked a stored key, if they are known."""
+        """Return the keys that have been in a pipeline with a stored key, if they are known."""
         found = self._ledger.companions.get(name := name_of(key))
         return found if found and name.startswith(OWN) and ANY_KEY not in found else None
 

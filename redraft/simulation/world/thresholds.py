@@ -113,7 +113,6 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
         "transactions.workspace.workspace": {"SMALL_BYTES_MAX": 200, "SMALL_STEPS_MAX": 8},
-        "transactions.batching.contended_keys": {"SEQUENCED_KEYS_MAX": 2},
     },
     "optimistic reads": {
         "transactions.reads.lookups": {"LOOKUP_TRIES": 1},

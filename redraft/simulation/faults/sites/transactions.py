@@ -35,10 +35,10 @@ from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.transactions import versioned_hash
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums, SharedCommit
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs import pending_jobs
+from redraft.transactions.jobs.batch import JobContext
 from redraft.transactions.jobs.job import Host
 from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.jobs.pending_jobs import PendingJobs
@@ -61,20 +61,8 @@ def _all_keys(_rng: random.Random, _among: Method, _contended: ContendedKeys, ke
     return list(dict.fromkeys(keys))
 
 
-def _forget_voters(_rng: random.Random, _review: Method, quorums: Quorums) -> None:
-    quorums._names, quorums.differ = {}, True
-
-
-def _refuse_company(
-    _rng: random.Random,
-    admit: Method,
-    commit: SharedCommit,
-    operations: list[Any],
-    *rest: Any,
-    **options: Any,
-) -> Any:
-    """Act as if operations needed other quorums than the earlier ones, and had to wait for a later commit."""
-    return 0 if commit._fates and any(operations) else admit(commit, operations, *rest, **options)
+def _forget_voters(_rng: random.Random, _review: Method, context: JobContext) -> None:
+    context.groups_differ = True
 
 
 def _end_slice(_rng: random.Random, execute: Method, *arguments: object, **options: object) -> Any:
@@ -223,9 +211,8 @@ SITES = {
     "retry pauses": Site(Retries, "should_pause", returns(True)),
     "keys are contended": Site(ContendedKeys, "among", _all_keys),
     "keys are uncontended": Site(ContendedKeys, "among", returns([])),
-    "sequencer is crowded": Site(ContendedKeys, "is_crowded", returns(True)),
-    "voters are unknown": Site(Quorums, "review", _forget_voters, (1.0,)),
-    "commit takes no more": Site(SharedCommit, "admit", _refuse_company, OFTEN),
+    "rounds are contended": Site(ContendedKeys, "spans_groups", returns(True), (0.3, 1.0)),
+    "groups may differ": Site(JobContext, "review", _forget_voters, (1.0,)),
     "reply awaits commit": Site(Commit, "may_answer_early", returns(False)),
     "jobs are recalled": Site(Delegation, "is_wanted", returns(False), SELDOM),
     "step joins workspace": Site(JoinedPipeline, "_is_cheaper_alone", returns(False), (1.0,)),
@@ -243,7 +230,6 @@ REMOTE_SITES = {
     "keys were in one group": Site(Planner, "_way", _route_by_old_map, (0.05, 0.3)),
     "block was in one group": Site(queued_commands, "_execute_in_several_groups", _exec_by_old_map, OFTEN),
     "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
-    "short pipelines lock": Site(ContendedKeys, "locking_steps_min", returns(1), (1.0,)),
     "read is unconfirmed": Site(GuessingReads, "unconfirmed_keys", _miss_confirmation, OFTEN),
     "libraries have changed": Site(versioned_hash, "write", _lose_race, OFTEN),
     "pipeline's client is killed": Site(JoinedPipeline, "_send", _kill_sender, (0.01, 0.05)),
