@@ -210,8 +210,14 @@ class AtomicCommit:
                 self._require(was_open or due is None, name, f"group {group} votes for the used {receipt}")
                 due = receipts.UNDECIDED
             elif was_open:
-                due = [receipt.reply + positions] if encoded in executed else None
+                is_executed = encoded in executed or receipt in self._executed_receipts(group, name)
+                due = [receipt.reply + positions] if is_executed else None
             self._require(stored == due, name, f"group {group} has {stored} instead of {due} for {receipt}")
+
+    def _executed_receipts(self, group: int, name: TransactionId) -> list[receipts.Receipt]:
+        """Return the receipts of a round's executed writes, which are not among the executed requests."""
+        writes = self.mixed[name].executed.get(group, ()) if name in self.mixed else ()
+        return [each for write in writes for each in self._receipts[group, name].get(write, ())]
 
     def _forget(
         self, forget: Callable[..., None], steps: Steps, groups: Iterable[int], *names: bytes

@@ -80,7 +80,7 @@ from redraft.simulation.world.cluster import Cluster
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.log_capture import capture_logs
-from redraft.simulation.world.patching import replaced
+from redraft.simulation.world.patching import replaced, wrapped
 from redraft.simulation.world.thresholds import scaled_down
 from redraft.simulation.world.violations import Checker
 from redraft.tools.consistency.linearizability import violations

@@ -177,7 +177,9 @@ def recovery_with_old_topology(stage: Stage) -> None:
 def keys_expire_before_commit(stage: Stage) -> None:
     """Watched keys reach their expiry time between a transaction's vote and its COMMIT."""
     stage.transactions.watch_expiring(stage.process(3), lists_of(stage), life_ms=150)
-    stage.await_sent(step(b"PERSIST"))
+    stage.await_sent(step(b"PREPARE"))
+    stage.await_sent(step(b"COMMIT"))
+    stage.await_sent(step(b"PREPARE"))
     stage.stall_at(step(b"COMMIT"))
     stage.wait(200)
     stage.write(2, 2)
