@@ -1,8 +1,10 @@
 """Ends a run's faults with an *outage*, in which some nodes stay down after all else is healed.
 
 - A group whose voters are mostly up has a leader.
-- Such a group keeps a client's key locked only if operations link it to a lost group, or to a group
-  that had the same voters when the votes were requested.
+- Such a group keeps a client's key locked only if work with that key has spanned groups, or if a lost group
+  had the same voters when the votes were requested.
+- Later work on such groups and on free keys succeeds, even if it spans them and arrives together with work
+  that needs a lost group.
 
 The nodes die together, preferably as one of their groups is asked for a vote.
 """
@@ -12,11 +14,14 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
+from itertools import count
 
 from redraft.accel.scan import key_slot
 from redraft.simulation.checkers.shared_fates import SharedFates
 from redraft.simulation.faults.injector import Faults
 from redraft.simulation.faults.points import Point, Points
+from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.raft_invariants import is_quorum
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -30,6 +35,12 @@ UNAWARE_MS = 100
 SETTLED_MS = 1000
 """The time after which the nodes have noticed the outage, so that no new locks appear."""
 COPES_MS = 8000
+PROBES = (
+    "DEL {0}; EXISTS {1}; LPOP {1}; DEL {0} {1}",
+    "MULTI; DEL {0}; SUNIONSTORE {1} {0}; EXEC",
+    "EVAL return(redis.call('DEL',KEYS[1],KEYS[2])) 2 {0} {1}",
+)
+"""Pipelines that lock two absent keys, and leave them absent."""
 
 
 class Outage:
@@ -75,8 +86,64 @@ class Outage:
         events.run(SETTLED_MS * MS)
         if not events.run(COPES_MS * MS, lambda: not any(self._violations()), every_us=20 * MS):
             raise next(self._violations())
+        if self._cluster.has_front_ends:
+            self._probe_until_served()
         self._down.clear()
         self._faults.heal()
+
+    def _probe_until_served(self) -> None:
+        """Repeat the probes, which may fail while leaders change or a migration still hopes to freeze."""
+        events = self._cluster.events
+        until_us = events.now_us + COPES_MS * MS
+        for attempt in count():
+            if not (failures := self._probe(attempt)):
+                return
+            Checker.AVAILABILITY.require(
+                events.now_us < until_us,
+                f"during an outage of the nodes {sorted(self._down)}, work on free keys fails: {failures}",
+            )
+            events.run(100 * MS)
+
+    def _probe(self, attempt: int) -> list[object]:
+        """Send a node probes on free keys and on those of lost groups, and return the former's failures."""
+        cluster, rng, failures, waiting = self._cluster, self._rng, list[object](), list[object]()
+        if not cluster.processes:
+            return []
+        process = rng.choice(cluster.processes)
+        tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
+        leaders = {tag: cluster.leader(process.node.topology.group_of_slot[key_slot(tag)]) for tag in tags}
+        free, lost = list(filter(self._is_free, tags)), [tag for tag in tags if not leaders[tag]]
+
+        def commands(probe: str, *own: bytes) -> list[list[bytes]]:
+            keys = (f"outage{attempt}.{rng.getrandbits(32)}{tag.decode()}" for tag in own)
+            return [each.split() for each in probe.format(*keys).encode().split(b"; ")]
+
+        def answered(sent: list[list[bytes]], replies: list[bytes] | None) -> None:
+            waiting.remove(sent)
+            if replies is None or any(each.startswith(b"-") for each in replies):
+                failures.append((sent, replies))
+
+        for probe in PROBES if free else ():
+            if lost:
+                process.server.call(
+                    commands(probe, rng.choice(free), rng.choice(lost)), lambda _replies: None
+                )
+            for own in (rng.choices(free, k=2), [free[0], free[-1]]):
+                waiting.append(sent := commands(probe, *own))
+                process.server.call(sent, partial(answered, sent))
+        self.counts["outage_probe"] += bool(free and lost)
+        cluster.events.run(COPES_MS * MS, lambda: not waiting, every_us=5 * MS)
+        return failures + waiting
+
+    def _is_free(self, tag: bytes) -> bool:
+        """Return whether a healthy group serves a hash tag's slot, and nobody has locked the whole slot."""
+        slot = key_slot(tag)
+        for process in self._cluster.processes:
+            for group, replica in process.node.leaders.led.items():
+                keyspace = replica.applier.keyspace
+                if group == process.node.topology.group_of_slot[slot] and self._has_quorum(group):
+                    return keyspace.serves(slot) and not keyspace.transactions.locks((slot,), (tag,))
+        return False
 
     def _violations(self) -> Iterator[ViolationError]:
         cluster, topology = self._cluster, self._cluster.topology()

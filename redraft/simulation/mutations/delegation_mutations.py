@@ -17,6 +17,7 @@ from redraft.server.scripts.delegated_calls import _RemoteCaller
 from redraft.server.scripts.host import RunningScript
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
+from redraft.transactions.divided import sequencing
 from redraft.transactions.jobs import attempt
 from redraft.transactions.jobs.batch import Batch
 from redraft.transactions.requests import delegation
@@ -172,4 +173,32 @@ def mixed_vote_ignores_recall() -> Iterator[None]:
 @mutation("a COMMIT that leaves a write undecided keeps its recall undecided too")
 def partial_commit_frees_receipt() -> Iterator[None]:
     with replaced(group_transactions, _settle_receipts=_nothing):
+        yield
+
+
+@mutation("a round carries the receipts of the writes that other nodes have sent")
+def round_without_receipts() -> Iterator[None]:
+    with replaced(sequencing, add_receipts=_nothing):
+        yield
+
+
+@mutation("COMMIT stores the receipts of divided writes, which have no write set")
+def divided_receipt_not_stored() -> Iterator[None]:
+    def store_undecided(*arguments: Any, is_decided: bool) -> None:
+        if not is_decided:
+            receipts.store(*arguments, is_decided=False)
+
+    with _receipts_in(group_transactions, store=store_undecided):
+        yield
+
+
+@mutation("a receipt says where its write's replies begin among those of the round")
+def replies_of_first_write_read() -> Iterator[None]:
+    with replaced(sequencing, bisect_left=lambda *_: 0):
+        yield
+
+
+@mutation("an origin reads the groups' replies only if it has divided its writes as the sequencer has")
+def slot_map_unchecked() -> Iterator[None]:
+    with replaced(sequencing, _checksum=lambda _keys: 0):
         yield

@@ -404,7 +404,7 @@ class RandomRun(Run):
         shape, of = self.shape, self.transactions
         kinds: list[TransactionKind] = []
         if shape.groups > 1 and (shape.is_gathered or shape.settings["ordered_pipelines"]):
-            kinds.append(of.use_in_order)
+            kinds.append(partial(of.use_in_order, may_pop=not shape.all_slots))
         if (shape.short_disks or "memory is exceeded" in shape.rare_outcomes) and not shape.all_slots:
             kinds.append(of.delete_and_write)
         if shape.groups > 1 and self._has("deferred writes") and not shape.all_slots:
@@ -430,7 +430,7 @@ class RandomRun(Run):
                 [of.watch_expiring] * 3,
                 [of.combine_expiring] * 3,
                 [of.write_with_long_reply, of.write],
-                [of.send_pipeline, of.use_in_order],
+                [of.send_pipeline, partial(of.use_in_order, may_pop=True)],
                 [
                     of.write_watched if "watch history" in self.shape.scaled_down else of.watch_untouched,
                     of.write,

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from redraft.base.apply_format import CLAIM_MS, STUCK_VOTE_MS
 from redraft.commands.reply import OK, ONE
 from redraft.node.runtime.questions import Answer
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.replica.proposals import TIMEOUT
 from redraft.simulation.scenarios.blocking import FIVE_NODES
+from redraft.simulation.scenarios.migrations import begin_migration
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
 from redraft.simulation.scenarios.transactions import RECOVERED_MS, lists_of
 from redraft.simulation.world.patching import wrapped
@@ -66,6 +68,27 @@ def quorum_and_coordinator_are_lost(stage: Stage) -> None:
     votes = [stage.replica(stage.leader((2, 3), group), group).transactions for group in (1, 2)]
     stage.wait(RECOVERED_MS, lambda: not any(each.locks((), keys) for each in votes))
     _require_written(stage, keys)
+
+
+@scenario(SPREAD, is_swept=False)
+def migration_awaits_lost_group(stage: Stage) -> None:
+    """A group is lost before a script's vote or COMMIT, and slots that the script has locked are to move."""
+    keys, step = (
+        [b"stuck" + name for name in lists_of(stage)],
+        stage.rng_of("step").choice((b"PREPARE", b"COMMIT")),
+    )
+    script = b"redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+    stage.hold(Match(ForwardBatch, sender=1, group=3, word=step))
+    stage.process(1).server.call([[b"EVAL", script, b"2", keys[0], keys[2]]], lambda _replies: None)
+    stage.await_held()
+    for number in (4, 5):
+        stage.pause(number)
+    stage.release(lose=True)
+    begin_migration(stage)
+    stage.wait(STUCK_VOTE_MS + 2 * CLAIM_MS)
+    reply = _mset(stage, 2, [b"free" + key for key in keys[:2]])
+    stage.until(lambda: reply, "the reply to MSET")
+    Checker.UNLOCKING.require(reply == [OK], f"a write on healthy groups and free keys has got {reply}")
 
 
 @scenario(SPREAD)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from redraft.commands.reply import OK, ZERO
 from redraft.node.requests.latches import LATCHED_MS_MAX
@@ -489,7 +490,13 @@ def pipelines(stage: Stage) -> None:
     _load(stage, [stage.transactions.send_pipeline], 50)
 
 
-@scenario(replace(TWO_GROUPS, is_gathered=True))
+@scenario(TWO_GROUPS)
+def spread_pipelines(stage: Stage) -> None:
+    """The pipelines of all nodes read, push and pop in both groups, in opposite orders."""
+    _load(stage, [partial(stage.transactions.use_in_order, may_pop=True)], 150)
+
+
+@scenario(replace(TWO_GROUPS, is_gathered=True, settings={**TWO_GROUPS.settings, "ordered_pipelines": False}))
 def gathered_pipelines(stage: Stage) -> None:
     """Pipelines use the one slot of the second group, and the first group, which has all others."""
     _load(stage, [stage.transactions.use_in_order], 60)

@@ -175,6 +175,7 @@ class PipelineClient:
         self._mark_tags = rng.choices(tags, k=rng.choice((0, 3)))
         if offer.is_plain:
             self._forms, self._templates, self.setup = ["multi", "plain"], writes[:1], []
+            self._templates += rng.choice(([], rng.sample(self._reads + writes, 3)))
         if self.is_cluster_client:
             self.setup, self._counters, self._mark_tags = [[b"READONLY"]], [], []
         may_flush = (
@@ -223,7 +224,11 @@ class PipelineClient:
         length = LONG_LENGTH if rng.random() < LONG_SHARE else rng.choice(self._lengths)
         operations = [self._draw(rng.choice(forms), templates, at) for at in range(length)]
         sent = [words for each in operations for words in each.sent]
-        self.note_companions(sent, names_all_keys=all(each.loop is None for each in operations))
+        # A call of a script that has strayed into other groups waits with the work that spans them.
+        may_stray = ("loop",) if self._scripts.declares_all else ("loop", "script")
+        self.note_companions(
+            sent, names_all_keys=not any(each.form.startswith(may_stray) for each in operations)
+        )
         return operations
 
     def draw_wait(self) -> list[bytes] | None:

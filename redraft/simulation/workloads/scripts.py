@@ -1,6 +1,6 @@
 """Wraps the commands of a transaction (`redraft.simulation.workloads.transactions`) in a Lua script.
 
-Scripts are checked in the same history as other transactions.  A script declares only some of its keys.  Once
+Scripts are checked in the same history as other transactions.  Most declare only some of their keys.  Once
 an EVAL has been answered, every node must know the script by its SHA-1.
 """
 
@@ -61,6 +61,8 @@ class Scripts:
     ) -> None:
         self._rng, self._declared_share = rng, declared_share
         self._source = rng.choice(VERSIONS) if may_have_flags else SCRIPT
+        self.declares_all = declared_share == 1
+        self._source += b"-- All keys are declared.\n" * self.declares_all
         self._is_stored = False
 
     def call(
@@ -70,7 +72,7 @@ class Scripts:
         keys = [
             key
             for words in commands
-            for key in words[1:2]
+            for key in words[1 : None if self.declares_all else 2]
             if b"{" in key and self._rng.random() < self._declared_share
         ]
         arguments = [word for words in commands for word in (b"%d" % len(words), *words)]

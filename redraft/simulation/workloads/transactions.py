@@ -421,8 +421,7 @@ class Transactions:
         """Pipeline a cross-group write between plain commands, and check that all take effect in order."""
         one, other = (b"pipeline:%d:%b" % (self._now(), name) for name in names[:2])
         commands = [[b"GET", other], [b"SET", one, b"1"], [b"MSET", one, b"2", other, b"2"], [b"GET", one]]
-        if int(self._now()) % 2:  # Only a pipeline without reads is bundled with other clients'.
-            commands[0][0] = commands[-1][0] = b"GETDEL"
+        commands[0][0] = commands[-1][0] = self._rng.choice((b"GET", b"GETDEL"))
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
@@ -435,28 +434,36 @@ class Transactions:
         self.unanswered += 1
         process.server.call(commands, answered)
 
-    def use_in_order(self, process: Process, _names: Sequence[bytes]) -> None:
+    def use_in_order(self, process: Process, _names: Sequence[bytes], *, may_pop: bool = False) -> None:
         """Send two pipelines at once that use the lists of two groups in opposite orders.
 
         Each goes to the leader of its last list if possible, where that command could overtake the first.
+        With `may_pop`, some also pass an element through a list of their own.
         """
         rng, cluster = self._rng, self._cluster
         first = rng.randrange(len(self.names))
         names = [self.names[first], self.names[first - LISTS_PER_GROUP]]
-        writes_share, asides_share = rng.choice((0.5, 1.0, 1.0)), rng.choice((0.0, 0.5))
+        writes_share, asides_share = rng.choice((0.0, 0.5, 0.5, 1.0, 1.0)), rng.choice((0.0, 0.5))
         for own in (names, names[::-1]):
             leader = cluster.leader(process.node.topology.group_of_slot[key_slot(own[-1])])
             others = [each for each in cluster.processes if each is not process] or [process]
             process = next((each for each in others if each.number == leader), rng.choice(others))
-            self._send_in_order(process, own, writes_share, asides_share)
+            self._send_in_order(process, own, writes_share, asides_share, pops=may_pop and rng.random() < 0.4)
 
     def _send_in_order(
-        self, process: Process, names: Sequence[bytes], writes_share: float, asides_share: float
+        self,
+        process: Process,
+        names: Sequence[bytes],
+        writes_share: float,
+        asides_share: float,
+        *,
+        pops: bool,
     ) -> None:
         """Pipeline reads and appends, each of which is a command or a block on one list."""
         rng, start, keeps_order = self._rng, self._now(), self._ordering.of_pipeline(process)
         blocks_share = rng.choice((0.0, 0.3))
-        commands: list[list[bytes]] = []
+        queue = b"popped:%d:%b" % (start, rng.choice(self.names))
+        commands: list[list[bytes]] = [[b"RPUSH", queue, queue]] * pops
         sent: list[tuple[int, bytes, int]] = []
         """Each operation's position in the history, its list, and the position of its reply."""
         for name in [*names, *rng.choices(names, k=rng.randrange(3))]:
@@ -467,9 +474,13 @@ class Transactions:
             sent.append((number, name, len(commands) - 1))
             if rng.random() < asides_share:
                 commands.append(rng.choice(ASIDES).format(*map(bytes.decode, names)).encode().split())
+        commands += [[b"LPOP", queue]] * pops
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
+            ends = [replies[0], replies[-1]] if replies and pops else []
+            if ends and all(outcome_of(each) is Outcome.OK for each in ends):
+                Checker.REPLIES.require(ends == [ONE, bulk(queue)], f"a push and its pop have got {ends}")
             executed: dict[int, bytes] = {}
             for number, name, at in sent:
                 operations, outcome = (

@@ -29,7 +29,7 @@ from redraft.server.execution.planner import Planner
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
-from redraft.simulation.faults.sites.site import OFTEN, SELDOM, Method, Site, raises, returns
+from redraft.simulation.faults.sites.site import LATE_MS, OFTEN, SELDOM, Method, Site, raises, returns
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.transactions import versioned_hash
@@ -48,7 +48,6 @@ from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.plan import WatchedKey
 from redraft.transactions.requests.transaction import LockedError, Retries
 from redraft.transactions.scripting import interpreter
-from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.read_set import GroupView, ReadSet
 from redraft.transactions.workspace.workspace import Workspace
 
@@ -63,6 +62,22 @@ def _all_keys(_rng: random.Random, _among: Method, _contended: ContendedKeys, ke
 
 def _forget_voters(_rng: random.Random, _review: Method, context: JobContext) -> None:
     context.groups_differ = True
+
+
+def _exceed_message(_rng: random.Random, confirm: Method, sent: Delegation, outcome: object) -> None:
+    with replaced(delegation, PEER_REPLIES_BYTES_MAX=0):
+        confirm(sent, outcome)
+
+
+def _lose_answer(_rng: random.Random, _confirm: Method, sent: Delegation, _outcome: object) -> None:
+    """Act as if a link had broken, unnoticed by the sequencer, which therefore has its round forgotten."""
+    sent.ask_for_recall()
+    sent.needs_kept_replies = False
+
+
+def _ask_late(rng: random.Random, results_of: Method, *arguments: object, **options: object) -> Any:
+    sleep(rng.choice(LATE_MS))
+    return results_of(*arguments, **options)
 
 
 def _end_slice(_rng: random.Random, execute: Method, *arguments: object, **options: object) -> Any:
@@ -115,11 +130,6 @@ def _exec_by_old_map(
     elif callable(way):
         with replaced(Session, fan_out=_refuse):
             way()
-
-
-def _miss_confirmation(rng: random.Random, unconfirmed_keys: Method, reads: GuessingReads) -> Any:
-    read = [key for view in reads.views.values() for key in view.records]
-    return [*unconfirmed_keys(reads), *rng.sample(read, min(1, len(read)))]
 
 
 def _exceed_receipt(_rng: random.Random, fill_receipts: Method, *arguments: object) -> Any:
@@ -215,6 +225,7 @@ SITES = {
     "groups may differ": Site(JobContext, "review", _forget_voters, (1.0,)),
     "reply awaits commit": Site(Commit, "may_answer_early", returns(False)),
     "jobs are recalled": Site(Delegation, "is_wanted", returns(False), SELDOM),
+    "answer is lost": Site(Delegation, "confirm_replies", _lose_answer, OFTEN),
     "step joins workspace": Site(JoinedPipeline, "_is_cheaper_alone", returns(False), (1.0,)),
     "job yields": Site(Workspace, "execute", _end_slice, SELDOM),
     "node is starved": Site(Overload, "is_starved", returns(True)),
@@ -230,7 +241,8 @@ REMOTE_SITES = {
     "keys were in one group": Site(Planner, "_way", _route_by_old_map, (0.05, 0.3)),
     "block was in one group": Site(queued_commands, "_execute_in_several_groups", _exec_by_old_map, OFTEN),
     "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
-    "read is unconfirmed": Site(GuessingReads, "unconfirmed_keys", _miss_confirmation, OFTEN),
+    "answer is too large": Site(Delegation, "confirm_replies", _exceed_message, SELDOM),
+    "replies are read late": Site(Steps, "results_of", _ask_late, OFTEN),
     "libraries have changed": Site(versioned_hash, "write", _lose_race, OFTEN),
     "pipeline's client is killed": Site(JoinedPipeline, "_send", _kill_sender, (0.01, 0.05)),
     "replies are too large": Site(Host, "_counted", _exceed_replies, (0.01, 0.05)),
