@@ -34,7 +34,7 @@ KEPT_FREE_MS: Final = 50
 With another value, one replica would grant a PREPARE that another refuses.
 """
 STUCK_VOTE_MS: Final = 3000
-"""The age at which a mixed transaction seems to wait for a lost group, and a freeze stops barring others."""
+"""The age at which a transaction seems to wait for a lost group, and a freeze stops barring others."""
 CLAIM_MS: Final = 1000
 """How long a transaction keeps its place in a lock queue without renewing it.
 

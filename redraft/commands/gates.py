@@ -242,3 +242,5 @@ SEQUENCED_ROUNDS: Final[Peers] = RELEASE_0_10
 """The sequencer takes divided writes, whose branches carry receipts, and groups repeat a COMMIT's replies."""
 MEASURED_REPLIES: Final[Replay] = RELEASE_0_10
 """A mixed transaction is refused if the values that it reads or pops exceed a limit of their own."""
+ALL_VOTES_STICK: Final[Replay] = RELEASE_0_10
+"""Any transaction that seems to wait for a lost group stops a freeze from barring others."""

@@ -278,7 +278,7 @@ EARLY_ANSWER_NEEDS_ALL_VOTES = Rule(
 LATE_VOTE_SPARES_OTHER_WRITES = Rule(
     "The coordinator and recovery end the writes that the known votes decide, without the late votes.",
     without_it="One group without a quorum keeps the keys of a whole batch locked.",
-    mutations=("coordinator-awaits-all-votes", "recovery-awaits-all-votes"),
+    mutations=("coordinator-awaits-all-votes", "recovery-awaits-all-votes", "stuck-script-bars-others"),
 )
 WATCHERS_SHARE_NO_KEY = Rule(
     "Writes that watch keys share a mixed transaction only if they share no key.",

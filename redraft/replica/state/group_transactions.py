@@ -86,6 +86,7 @@ from redraft.commands.blocking.reserved_keys import is_flush
 from redraft.commands.context import Context
 from redraft.commands.errors import denied
 from redraft.commands.gates import (
+    ALL_VOTES_STICK,
     KEPT_POSITIONS,
     PREDICTED_REPLIES,
     RESERVED_ENDS,
@@ -426,6 +427,8 @@ def _commit(
         ended = _commit_writes(ctx, vote, tally, ended, execute)
     else:
         ended.reply = _execute_branches(ctx, runs_of(vote.branches, tally.left_out), vote, execute)
+        if ctx.semantics >= ALL_VOTES_STICK:
+            ended.clock_ms = vote.clock_ms
     if carried:
         _settle_receipts(transactions, carried, vote.branches[0].owners, ended.tally, positions)
     if ended.phase is Phase.PREPARED:

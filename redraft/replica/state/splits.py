@@ -16,6 +16,7 @@ from enum import IntEnum
 import msgspec
 
 from redraft.base.rare_states import reached
+from redraft.commands.gates import ALL_VOTES_STICK
 from redraft.storage.keyspace import slot_deletion
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.slot_ownership import OutgoingMigration, SlotOwnership, SplitPoint
@@ -62,7 +63,9 @@ def apply_step(keyspace: Keyspace, step: SplitStep, point: SplitPoint) -> None:
     if step.action is Action.BEGIN:
         if keyspace.transactions.concern(slots):
             reached("a transaction holds up a split")
-            keyspace.transactions.drain(slots, point.clock_ms)
+            keyspace.transactions.drain(
+                slots, point.clock_ms, only_mixed_stick=point.semantics < ALL_VOTES_STICK
+            )
             return
         outgoing.frozen, outgoing.split = True, point
         outgoing.clock_steps_ms = keyspace.clock_steps_ms

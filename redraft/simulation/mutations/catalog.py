@@ -236,6 +236,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "undecided-writes-unlocked": (mixed_transactions.quorum_is_lost_during_vote, Checker.LOCK_RULES),
     "coordinator-awaits-all-votes": (mixed_transactions.quorum_is_lost_during_vote, Checker.UNLOCKING),
     "recovery-awaits-all-votes": (mixed_transactions.quorum_and_coordinator_are_lost, Checker.UNLOCKING),
+    "stuck-script-bars-others": (mixed_transactions.migration_awaits_lost_group, Checker.UNLOCKING),
     "vote-after-an-answer": (transactions.late_prepare, Checker.ATOMIC_COMMIT),
     "no-forgotten-early": (transactions.late_prepare, Checker.ATOMIC_COMMIT),
     "yes-forgotten-early": (transactions.late_commit, Checker.ATOMIC_COMMIT),

@@ -14,7 +14,7 @@ from redraft.node.runtime.scheduler import wait
 from redraft.replica.state import group_transactions, tallies
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.storage.keyspace.group_votes import Tally, Vote
+from redraft.storage.keyspace.group_votes import GroupVotes, Tally, Vote
 from redraft.transactions.commit import mixed_commit
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.commit.recovery import Recovery
@@ -138,4 +138,11 @@ def recovery_awaits_all_votes() -> Iterator[None]:
             finish_writes(recovery, word, vote)
 
     with replaced(Recovery, _finish_writes=finish):
+        yield
+
+
+@mutation("a freeze stops barring new transactions if an ordinary one is stuck, as it does for a mixed one")
+def stuck_script_bars_others() -> Iterator[None]:
+    drain = GroupVotes.drain
+    with replaced(GroupVotes, drain=lambda *arguments, **_: drain(*arguments, only_mixed_stick=True)):
         yield

@@ -369,10 +369,11 @@ class GroupVotes:
         self.claims.pop(name, None)
         self.claims = {name: Claim(slots, None, until_ms), **self.claims}
 
-    def drain(self, slots: list[int], now_ms: int) -> None:
+    def drain(self, slots: list[int], now_ms: int, *, only_mixed_stick: bool = False) -> None:
         """Keep new transactions off slots that are to be frozen, unless a stuck one would make that last."""
         wanted, stuck_ms = SlotSet(slots), now_ms - STUCK_VOTE_MS
-        stuck = (vote for vote in self.votes.values() if vote.is_mixed and vote.clock_ms < stuck_ms)
+        votes = (vote for vote in self.votes.values() if vote.is_mixed or not only_mixed_stick)
+        stuck = (vote for vote in votes if vote.clock_ms < stuck_ms)
         if all(wanted.isdisjoint(vote.slot_set) for vote in stuck):
             self.keep_free(slots, now_ms + CLAIM_MS)
 

@@ -56,7 +56,7 @@ from redraft.base.rare_states import reached
 from redraft.base.resp import CommandError
 from redraft.commands.context import Context
 from redraft.commands.errors import denied
-from redraft.commands.gates import COUNTED_MIGRATIONS, RESUMABLE_MIGRATIONS, SLOT_RECOVERY
+from redraft.commands.gates import ALL_VOTES_STICK, COUNTED_MIGRATIONS, RESUMABLE_MIGRATIONS, SLOT_RECOVERY
 from redraft.commands.reply import OK, bulk, integer, simple
 from redraft.replica.state.migration.imported_keys import (
     adopt_keys,
@@ -166,7 +166,7 @@ def _freeze(ctx: Context, number: int, args: list[bytes]) -> bytes:
         raise CommandError(GAP)
     if keyspace.transactions.concern(known.slots):
         reached("a transaction holds up a freeze")
-        keyspace.transactions.drain(known.slots, ctx.now_ms)
+        keyspace.transactions.drain(known.slots, ctx.now_ms, only_mixed_stick=ctx.semantics < ALL_VOTES_STICK)
         return LOCKED
     if not known.frozen:
         known.frozen = True
