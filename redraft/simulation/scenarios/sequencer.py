@@ -61,12 +61,18 @@ def _pipelines(stage: Stage, groups_by_origin: dict[int, Sequence[int]]) -> list
 def _send_together(stage: Stage, held: int, groups_by_origin: dict[int, Sequence[int]]) -> list[_Pipeline]:
     """Send pipelines that share a round at the sequencer, and intercept its PREPARE for one group."""
     pipelines = _pipelines(stage, groups_by_origin)
-    stage.hold(Match(ForwardBatch, sender=1, group=held, word=b"PREPARE"))
-    stage.pause(1)
+    prepare = Match(ForwardBatch, sender=1, group=held, word=b"PREPARE")
+    stage.hold(prepare)
+    # The pipelines queue behind a round of the sequencer's own.
+    stage.process(1).server.front.coordinator.contended.note_spanning()
+    keys = [b"absent" + tags_of_group(stage.cluster, group)[0] for group in (1, held)]
+    stage.process(1).server.call([[b"DEL", *keys]], lambda _replies: None)
+    stage.await_held()
     for each in pipelines:
         each.send()
-    stage.wait(10)
-    stage.process(1).resume()
+    stage.wait(3)
+    stage.release()
+    stage.hold(prepare)
     stage.await_held()
     return pipelines
 
@@ -158,7 +164,7 @@ def answers_of_sequencer_are_lost(stage: Stage) -> None:
 def replies_are_forgotten(stage: Stage) -> None:
     """An origin recalls its write only after the groups have forgotten the round."""
     (pipeline,) = _send_together(stage, 3, {5: (1, 3)})
-    _recall_after_commit(stage, [5], 3 * int(FORGET_MS))
+    _recall_after_commit(stage, [5], 4 * int(FORGET_MS))
     pipeline.require_once(has_replies=False)
 
 
@@ -172,5 +178,6 @@ def sequencer_has_another_slot_map(stage: Stage) -> None:
     slot = key_slot(tags_of_group(stage.cluster, 3)[0])
     stage.administration.submit(BeginMigration(((slot, slot),), 3, 2))
     await_migrations(stage)
+    stage.wait(int(FORGET_MS))
     _recall_after_commit(stage, [5])
     pipeline.require_once(has_replies=False)

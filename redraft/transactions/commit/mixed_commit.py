@@ -37,6 +37,7 @@ from redraft.transactions.commit.step_results import (
     result_of,
     tally_of,
 )
+from redraft.transactions.commit.steps import FORGET_MS
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.requests.transaction import LockedError
 
@@ -197,7 +198,11 @@ class MixedCommit:
         answered = [group for group in groups_with(self._votes, Result.NO) if group not in self._lost]
         only_leased = [group for group in self._commit.leased if group not in self._branches]
         committed = () if self._commit.keeps_replies else self._commits
-        self._steps.forget([*committed, *answered, *only_leased], self._word)
+        forget = partial(self._steps.forget, [*committed, *answered, *only_leased], self._word)
+        if self._commit.has_origins and not self._node.migrations:
+            self._node.scheduler.call_later(forget, FORGET_MS)
+        else:
+            forget()
         return True
 
     # ---- verdicts ----

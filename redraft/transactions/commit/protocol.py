@@ -156,6 +156,8 @@ class Commit:
         """Whether the attempt has had to wait for the locks of others."""
         self.must_end_first = False
         """Whether the clients may be answered only after COMMIT."""
+        self.has_origins = False
+        """Whether FORGET waits briefly, so that a node whose answer is lost can still read the replies."""
         self.keeps_replies = False
         """Whether FORGET is left to recovery, because another node may still want the replies."""
         self.author: Authorship = 0

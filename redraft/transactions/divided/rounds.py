@@ -104,6 +104,7 @@ class _Round:
         sent = [each.delegation for each in batch if each.delegation]
         if sent:
             sequencing.add_receipts(commit.id.encode(), plan.by_group, batch)
+            commit.has_origins = True
             commit.must_end_first = any(each.payload.is_listening for each in sent)
         clients, reply_ok = _NumberedClients(batch), all(each.is_early for each in batch)
         began_ms, sent_requests = self._node.now_ms(), sum([each.payload.requests for each in sent])
