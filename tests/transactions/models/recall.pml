@@ -5,6 +5,10 @@
  * transaction with another group.  The attempts overlap, because their steps may be delayed for any time.
  * commit.pml shows that each write has one outcome, so here it ends as its votes say, whoever ends it.
  *
+ * The job may also be a divided write (redraft/transactions/divided/sequencing.py).  Its receipt then only
+ * names the transaction, and the origin reads the replies with RESULT.  The other group may have yet to
+ * execute COMMIT, or may have forgotten the transaction.
+ *
  * The environment variable BUG breaks one rule.  The comment on each bug names the check that finds it.
  */
 
@@ -19,12 +23,16 @@
 #define LEFT_OUT_WRITE_FREES_NUMBER (bug == 9) /* is_executed_once */
 #define PARTIAL_COMMIT_FREES_NUMBER (bug == 10) /* is_executed_once */
 #define LATER_COMMIT_FREES_NUMBER (bug == 11) /* is_executed_once */
+#define RERUN_IF_FORGOTTEN (bug == 12) /* is_executed_once */
+#define RESULT_BEFORE_COMMIT (bug == 13) /* is_answered_truly */
 
 #define IS_UNUSED (number == unused || (number == acknowledged && ACKNOWLEDGED_IS_UNUSED))
 
-mtype = { unused, undecided, results, recalled, acknowledged };
+mtype = { unused, undecided, results, kept, recalled, acknowledged, prepared, replies, forgotten };
 /* What the session group has stored under the job's sequence number. */
 mtype number = unused;
+/* What the other group has of the transaction that a `kept` receipt names. */
+mtype other = prepared;
 byte runs, open_votes, bug;
 
 hidden byte is_executed_once, is_answered_truly, is_decided;
@@ -59,6 +67,14 @@ proctype Attempt() {
         if
         :: atomic { take_effect() } /* The other group votes yes, and may execute COMMIT first. */
             atomic { open_votes--; store(results) }
+        :: atomic { take_effect() } /* The groups execute a committed divided write in any order. */
+            if
+            :: atomic { open_votes--; store(kept) }
+                other = replies
+            :: other = replies;
+                atomic { open_votes--; store(kept) }
+            fi;
+            other = forgotten
         :: atomic {
                 open_votes--;
                 store((RESULTS_KEPT_AFTER_ABORT -> results : (NUMBER_KEPT_AFTER_ABORT -> undecided : unused)))
@@ -80,9 +96,17 @@ proctype Origin() {
         }
     :: atomic { answer == results -> is_answered_truly = runs > 0; assert(is_answered_truly) }
         break
+    :: atomic {
+            answer == kept && (other == replies || (other == prepared && RESULT_BEFORE_COMMIT)) ->
+            is_answered_truly = runs > 0 && other == replies;
+            assert(is_answered_truly)
+        }
+        break
+    :: atomic { answer == kept && other == forgotten && RERUN_IF_FORGOTTEN -> take_effect() }
+        break
     :: atomic { answer == recalled || (answer == undecided && RERUN_WHILE_UNDECIDED) -> take_effect() }
         break
-    :: skip -> break /* The recall times out, and the client gets an error. */
+    :: skip -> break /* The recall times out or the replies are forgotten.  The client gets an error. */
     od;
     number = acknowledged
 }
