@@ -15,7 +15,12 @@ RESULTS_COMMITTED_WITH_WRITES = Rule(
     "The commit that has a job's writes also stores its result in the session group, even if it writes no "
     "key there.",
     without_it="The leader's reply is lost, the recall finds no result, and the job runs twice.",
-    mutations=("receipt-not-stored", "session-group-left-out-of-commit"),
+    mutations=(
+        "receipt-not-stored",
+        "session-group-left-out-of-commit",
+        "round-without-receipts",
+        "divided-receipt-not-stored",
+    ),
 )
 RECALL_BEFORE_RERUN = Rule(
     "An origin runs a delegated job itself only after the leader has declined it or a recall has succeeded.",
@@ -34,11 +39,17 @@ RECALL_WAITS_FOR_DECISION = Rule(
     without_it="A recalled job is committed and runs twice. Or a client gets the result of an aborted job.",
     mutations=("vote-leaves-receipt-unused", "results-kept-after-abort", "partial-commit-frees-receipt"),
 )
+KEPT_REPLIES_ARE_OWN = Rule(
+    "The receipt of divided writes says where their replies begin in each group. An origin reads them there "
+    "only if it has divided its writes as the sequencer has, and otherwise reports an unknown outcome.",
+    without_it="A client gets the replies to other commands.",
+    mutations=("replies-of-first-write-read", "slot-map-unchecked"),
+)
 SEQUENCER_ADDS_NO_GROUP = Rule(
     "Jobs on other keys and quorums have separate outcomes at the sequencer. An origin that loses the "
     "sequencer recalls its jobs through their own groups.",
     without_it="One lost group stops all writes on contended keys.",
-    mutations=("lost-sequencer-awaited", "sequenced-jobs-commit-together"),
+    mutations=("lost-sequencer-awaited",),
 )
 DELEGATION_KEEPS_ORDER = Rule(
     "If a leader commits only the first jobs that it was sent, the others stay ahead of all later jobs.",

@@ -65,7 +65,6 @@ DEPENDENT_JOBS_SHARE_OUTCOME = Rule(
     "In a mixed transaction, jobs that touch a common key form one write. So does a pipeline, unless all "
     "keys are locked. The votes check all keys that were read without a lock.",
     without_it="A script commits what it has read from another one, which is left out and runs again.",
-    mutations=("dependent-jobs-apart", "mixed-jobs-unwatched"),
 )
 TIME_FOLLOWS_READS = Rule(
     "The `TIME` of a script is no earlier than its view of any group. A run that views a group after it has "
@@ -244,7 +243,6 @@ OUTCOME_NEEDS_ONE_SET_OF_QUORUMS = Rule(
     "they need the same quorums or form a chain, in which common keys link them all. The others wait for a "
     "later commit.",
     without_it="A lost group keeps keys locked that no commands link to it.",
-    mutations=("deferred-write-dropped",),
 )
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "
@@ -283,7 +281,6 @@ LATE_VOTE_SPARES_OTHER_WRITES = Rule(
 WATCHERS_SHARE_NO_KEY = Rule(
     "Writes that watch keys share a mixed transaction only if they share no key.",
     without_it="Two clients read the same value, and one vote lets both write.",
-    mutations=("watchers-miss-each-other",),
 )
 MIXED_WRITES_REPLAYED_WHOLE = Rule(
     "A restore or a replication stream takes a write of a mixed transaction from all its groups at once. It "

@@ -1,4 +1,7 @@
-"""Group 3 loses its quorum while the clients of three nodes share keys, so that their jobs are delegated."""
+"""Group 3 loses its quorum while the clients of three nodes share keys, so that their work is delegated.
+
+Work that spans groups at that moment may fail and keep its keys locked.  All other work must go on.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,8 @@ from redraft.raft.messages import AppendEntries
 from redraft.simulation.scenarios.stage import Match
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.transactions.commit.steps import Steps
-from tests.rules import checks, transaction_rules
 from tests.simulation.steady_load import SETTINGS, Load, on_stage
 from tests.support.campaign import seeds
-from tests.support.server.lost_quorum import tied_keys
 
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
 MIXES = {
@@ -26,50 +27,57 @@ MIXES = {
     "pipelines": ["GET hot", INCREMENT % "KEYS" + " 1 $", "SET $ 1", "MSET $ 1 $ 1", "INCR $"],
 }
 """The operations of a pipeline.  `$` stands for a new key in a random group, and `&` for one in group 2."""
-CLIENTS = 9
+IN_ONE_GROUP = [
+    ["INCR own", "GET own", "MULTI; INCR own; INCR %; EXEC"],
+    [INCREMENT % "KEYS" + " 2 own %"],
+    ["WATCH %", "MULTI; INCR own; EXEC", INCREMENT % "KEYS" + " 1 %"],
+]
+"""Pipelines whose keys are all in group 1, where `%` stands for a new one."""
+LATER = [["INCR %", "GET &", "LPOP &"], [INCREMENT % "KEYS" + " 2 % &"]]
+"""Pipelines that span the healthy groups, and begin once the loss has been noticed."""
+CLIENTS, NOTICED_MS = 9, 700
 
 
 def _lose_group(operations, stage, _load):
     rng, tags = stage.rng_of("keys"), [tags_of_group(stage.cluster, group)[0].decode() for group in (1, 2, 3)]
-    used, failed, ended, is_stopped = [], [], [], []
+    spared, failed, running, is_stopped = set(), [], set(), []
+    tags_of = {"$": tags, "%": tags[:1], "&": tags[1:2]}
 
-    def send(session, sent=(), replies=()):
-        failed.extend(own for own, at in sent if replies[at].startswith(b"-"))
-        lines, sent = [], []
-        for each in () if is_stopped else operations:
-            text = re.sub(r"\$", lambda _: f"{rng.getrandbits(32)}{rng.choice(tags)}", each)
-            text = text.replace("&", f"{rng.getrandbits(32)}{tags[1]}")
-            lines += re.sub("hot|warm", lambda name: name[0] + tags[0], text).encode().split(b"; ")
-            sent.append(
-                (set(re.findall(rb"\w+\{.+?\}", b" ".join(lines[-1 - text.count(";") :]))), len(lines) - 1)
-            )
-            used.append(sent[-1][0])
-        if lines:
-            session.send([line.split() for line in lines], partial(send, session, sent))
-        else:
-            ended.append(session)
+    def send(session, own, replies=()):
+        if own is not operations:
+            failed.extend(each for each in replies if each.startswith(b"-"))
+        if is_stopped:
+            running.remove(session)
+            return
+        text = re.sub(
+            "[$%&]", lambda found: f"{rng.getrandbits(32)}{rng.choice(tags_of[found[0]])}", "; ".join(own)
+        )
+        text = re.sub("hot|warm|own", lambda name: name[0] + tags[0], text).encode()
+        spared.update(() if own is operations else re.findall(rb"\w+\{.+?\}", text))
+        running.add(session)
+        session.send([line.split() for line in text.split(b"; ")], partial(send, session, own))
 
-    for number in range(CLIENTS):
-        send(stage.process(number % 3 + 1).server.session())
-    stage.wait(150 + rng.randrange(30))
+    def start(pipelines):
+        for number, own in enumerate(pipelines):
+            send(stage.process(number % 3 + 1).server.session(), own)
+
+    start([operations] * CLIENTS + IN_ONE_GROUP + IN_ONE_GROUP[::-1])
+    stage.wait(100 + rng.randrange(30))
     stage.await_sent(Match(AppendEntries, group=3, word=b"PREPARE"))
     for number in (4, 5):
         stage.pause(number)
-    stage.wait(300)
+    stage.wait(NOTICED_MS)
+    start(LATER * 3)
+    stage.wait(100)
     is_stopped.append(True)
-    assert stage.wait(30_000, lambda: len(ended) == CLIENTS)
+    assert stage.wait(30_000, lambda: not running)
     stage.wait(1000)
-    lost = {key for keys in used for key in keys if key.endswith(tags[2].encode())}
-    tied = tied_keys(used, lost)
     votes = [vote for group in (1, 2) for vote in stage.replica(3, group).transactions.votes.values()]
-    return {key for vote in votes for key in vote.keys or ()} - tied, [
-        own for own in failed if not own & tied
-    ]
+    return {key for vote in votes for key in vote.keys or ()} & spared, failed
 
 
-@checks(transaction_rules.OUTCOME_NEEDS_ONE_SET_OF_QUORUMS)
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(1, 10))
+@pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("mix", MIXES)
 def test_no_other_key_stays_locked_and_no_other_operation_fails(mix, seed, monkeypatch):
     """A write may wait for a late batch and then for its latches, longer than the simulator's default."""

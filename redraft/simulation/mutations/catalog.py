@@ -295,7 +295,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "round-without-receipts": (sequencer.answers_of_sequencer_are_lost, Checker.REPLIES),
     "divided-receipt-not-stored": (sequencer.answers_of_sequencer_are_lost, Checker.ATOMIC_COMMIT),
     "replies-of-first-write-read": (sequencer.answers_of_sequencer_are_lost, Checker.REPLIES),
-    "slot-map-unchecked": (sequencer.sequencer_has_another_slot_map, Checker.REPLIES),
+    "slot-map-unchecked": (sequencer.sequencer_has_another_slot_map, Checker.ASSERTIONS),
     "receipt-not-stored": (delegation.delegate_dies_after_commit, Checker.REPLIES),
     "jobs-rerun-without-recall": (delegation.delegate_dies_after_commit, Checker.WRITES),
     "session-group-left-out-of-commit": (delegation.recall_from_unwritten_session_group, Checker.REPLIES),
