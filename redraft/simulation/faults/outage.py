@@ -123,7 +123,8 @@ class Outage:
             if replies is None or any(each.startswith(b"-") for each in replies):
                 failures.append((sent, replies))
 
-        for probe in PROBES if free else ():
+        has_scripts = cluster.leader(TOPOLOGY_GROUP)  # That group stores them.
+        for probe in [each for each in PROBES if free and (has_scripts or "EVAL" not in each)]:
             if lost:
                 process.server.call(
                     commands(probe, rng.choice(free), rng.choice(lost)), lambda _replies: None
