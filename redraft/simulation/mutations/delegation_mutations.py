@@ -17,9 +17,9 @@ from redraft.server.scripts.delegated_calls import _RemoteCaller
 from redraft.server.scripts.host import RunningScript
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
+from redraft.transactions.divided import sequencing
 from redraft.transactions.jobs import attempt
 from redraft.transactions.jobs.batch import Batch
-from redraft.transactions.jobs.shared_batch import SharedBatch
 from redraft.transactions.requests import delegation
 from redraft.transactions.requests.delegation import Payload
 from redraft.transactions.requests.transaction import Sharing
@@ -159,12 +159,6 @@ def lost_sequencer_awaited() -> Iterator[None]:
         yield
 
 
-@mutation("the sequencer's jobs have separate outcomes if they need different quorums")
-def sequenced_jobs_commit_together() -> Iterator[None]:
-    with replaced(SharedBatch, _commit=Batch._commit):
-        yield
-
-
 @mutation("a mixed vote leaves out the writes whose jobs were recalled")
 def mixed_vote_ignores_recall() -> Iterator[None]:
     prepare = group_transactions._prepare_writes
@@ -179,4 +173,32 @@ def mixed_vote_ignores_recall() -> Iterator[None]:
 @mutation("a COMMIT that leaves a write undecided keeps its recall undecided too")
 def partial_commit_frees_receipt() -> Iterator[None]:
     with replaced(group_transactions, _settle_receipts=_nothing):
+        yield
+
+
+@mutation("a round carries the receipts of the writes that other nodes have sent")
+def round_without_receipts() -> Iterator[None]:
+    with replaced(sequencing, add_receipts=_nothing):
+        yield
+
+
+@mutation("COMMIT stores the receipts of divided writes, which have no write set")
+def divided_receipt_not_stored() -> Iterator[None]:
+    def store_undecided(*arguments: Any, is_decided: bool) -> None:
+        if not is_decided:
+            receipts.store(*arguments, is_decided=False)
+
+    with _receipts_in(group_transactions, store=store_undecided):
+        yield
+
+
+@mutation("a receipt says where its write's replies begin among those of the round")
+def replies_of_first_write_read() -> Iterator[None]:
+    with replaced(sequencing, bisect_left=lambda *_: 0):
+        yield
+
+
+@mutation("an origin reads the groups' replies only if it has divided its writes as the sequencer has")
+def slot_map_unchecked() -> Iterator[None]:
+    with replaced(sequencing, _checksum=lambda _keys: 0):
         yield

@@ -14,14 +14,13 @@ from redraft.node.runtime.scheduler import wait
 from redraft.replica.state import group_transactions, tallies
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
-from redraft.storage.keyspace.group_votes import Tally, Vote
+from redraft.storage.keyspace.group_votes import GroupVotes, Tally, Vote
 from redraft.transactions.commit import mixed_commit
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.step_results import Result, other_than
-from redraft.transactions.divided import mixed_writes
+from redraft.transactions.divided import rounds
 from redraft.transactions.requests import plan
-from redraft.transactions.requests.transaction import Transaction
 
 
 def _deciding_by(misread: Callable[[Tally], Tally]) -> AbstractContextManager[None]:
@@ -116,7 +115,7 @@ def answered_despite_refusal() -> Iterator[None]:
             if self._reply_ok and tally.refused and not tally.unknown:
                 yield from self._early(tally, self._done, reply_ok=True)
 
-    with replaced(mixed_writes, MixedCommit=EagerCommit):
+    with replaced(rounds, MixedCommit=EagerCommit):
         yield
 
 
@@ -142,23 +141,8 @@ def recovery_awaits_all_votes() -> Iterator[None]:
         yield
 
 
-@mutation("writes that watch keys share a transaction only if they share no key")
-def watchers_miss_each_other() -> Iterator[None]:
-    with replaced(mixed_writes, _independent=lambda batch: batch):
-        yield
-
-
-@mutation("a write that may not share a commit is queued for a later one")
-def deferred_write_dropped() -> Iterator[None]:
-    sharing = mixed_writes.MixedWrites._sharing
-
-    def without_the_others(writes: mixed_writes.MixedWrites, batch: list[Transaction]) -> list[Transaction]:
-        starts = [each.start for each in batch]
-        for each in batch:
-            each.start = lambda _write: None
-        for each in (kept := sharing(writes, batch)):
-            each.start = starts[0]
-        return kept
-
-    with replaced(mixed_writes.MixedWrites, _sharing=without_the_others):
+@mutation("a freeze stops barring new transactions if an ordinary one is stuck, as it does for a mixed one")
+def stuck_script_bars_others() -> Iterator[None]:
+    drain = GroupVotes.drain
+    with replaced(GroupVotes, drain=lambda *arguments, **_: drain(*arguments, only_mixed_stick=True)):
         yield

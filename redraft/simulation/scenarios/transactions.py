@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from redraft.commands.reply import OK, ZERO
 from redraft.node.requests.latches import LATCHED_MS_MAX
 from redraft.node.transport.node_messages import ForwardBatch
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.faults.machine_faults import TAKEN_BYTES
-from redraft.simulation.faults.rare_outcomes import DEFERRING_SITES
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.migrations import await_migrations, begin_migration
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -178,7 +178,9 @@ def recovery_with_old_topology(stage: Stage) -> None:
 def keys_expire_before_commit(stage: Stage) -> None:
     """Watched keys reach their expiry time between a transaction's vote and its COMMIT."""
     stage.transactions.watch_expiring(stage.process(3), lists_of(stage), life_ms=150)
-    stage.await_sent(step(b"PERSIST"))
+    stage.await_sent(step(b"PREPARE"))
+    stage.await_sent(step(b"COMMIT"))
+    stage.await_sent(step(b"PREPARE"))
     stage.stall_at(step(b"COMMIT"))
     stage.wait(200)
     stage.write(2, 2)
@@ -488,7 +490,13 @@ def pipelines(stage: Stage) -> None:
     _load(stage, [stage.transactions.send_pipeline], 50)
 
 
-@scenario(replace(TWO_GROUPS, is_gathered=True))
+@scenario(TWO_GROUPS)
+def spread_pipelines(stage: Stage) -> None:
+    """The pipelines of all nodes read, push and pop in both groups, in opposite orders."""
+    _load(stage, [partial(stage.transactions.use_in_order, may_pop=True)], 150)
+
+
+@scenario(replace(TWO_GROUPS, is_gathered=True, settings={**TWO_GROUPS.settings, "ordered_pipelines": False}))
 def gathered_pipelines(stage: Stage) -> None:
     """Pipelines use the one slot of the second group, and the first group, which has all others."""
     _load(stage, [stage.transactions.use_in_order], 60)
@@ -501,11 +509,3 @@ def scripts_on_short_disks(stage: Stage) -> None:
     for taken_bytes in (max(TAKEN_BYTES), 0):
         stage.faults.machines.run_short(list(stage.cluster.machines), taken_bytes, 150)
         stage.wait(200)
-
-
-@scenario(replace(TWO_GROUPS, rare_outcomes=DEFERRING_SITES), is_swept=False)
-def deferred_writes(stage: Stage) -> None:
-    """Writes that share keys arrive together, and some must wait for a later commit."""
-    stage.rare_outcomes.is_active = True
-    stage.until(lambda: stage.process(3).server.front.coordinator.quorums.differ, "a review of the quorums")
-    _load(stage, [stage.transactions.write_new_lists], 60)

@@ -108,12 +108,12 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.workspace.guesses": {"PENDING_BYTES_MAX": 300, "RUNS_MAX": 3},
         "transactions.workspace.loops": {"LOOP_ROUNDS": 2},
     },
+    "shared replies": {"base.apply_format": {"SHARED_REPLIES_BYTES_MAX": 60}},
     "short steps": {"base.limits": {"STEP_SCRIPTS_MAX": 2}},
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
         "replica.state.prediction": {"PREDICTED_KEYS_MAX": 1},
         "transactions.workspace.workspace": {"SMALL_BYTES_MAX": 200, "SMALL_STEPS_MAX": 8},
-        "transactions.batching.contended_keys": {"SEQUENCED_KEYS_MAX": 2},
     },
     "optimistic reads": {
         "transactions.reads.lookups": {"LOOKUP_TRIES": 1},

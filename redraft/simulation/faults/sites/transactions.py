@@ -29,16 +29,16 @@ from redraft.server.execution.planner import Planner
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions.multi import EXEC, CommandQueue, ScannedCommand
 from redraft.server.sessions.session import Session
-from redraft.simulation.faults.sites.site import OFTEN, SELDOM, Method, Site, raises, returns
+from redraft.simulation.faults.sites.site import LATE_MS, OFTEN, SELDOM, Method, Site, raises, returns
 from redraft.simulation.world.patching import replaced
 from redraft.simulation.world.server import LIMIT_ERRORS
 from redraft.transactions import versioned_hash
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums, SharedCommit
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.jobs import pending_jobs
+from redraft.transactions.jobs.batch import JobContext
 from redraft.transactions.jobs.job import Host
 from redraft.transactions.jobs.job_runs import Run
 from redraft.transactions.jobs.pending_jobs import PendingJobs
@@ -48,7 +48,6 @@ from redraft.transactions.requests.delegation import Delegation
 from redraft.transactions.requests.plan import WatchedKey
 from redraft.transactions.requests.transaction import LockedError, Retries
 from redraft.transactions.scripting import interpreter
-from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.read_set import GroupView, ReadSet
 from redraft.transactions.workspace.workspace import Workspace
 
@@ -61,20 +60,24 @@ def _all_keys(_rng: random.Random, _among: Method, _contended: ContendedKeys, ke
     return list(dict.fromkeys(keys))
 
 
-def _forget_voters(_rng: random.Random, _review: Method, quorums: Quorums) -> None:
-    quorums._names, quorums.differ = {}, True
+def _forget_voters(_rng: random.Random, _review: Method, context: JobContext) -> None:
+    context.groups_differ = True
 
 
-def _refuse_company(
-    _rng: random.Random,
-    admit: Method,
-    commit: SharedCommit,
-    operations: list[Any],
-    *rest: Any,
-    **options: Any,
-) -> Any:
-    """Act as if operations needed other quorums than the earlier ones, and had to wait for a later commit."""
-    return 0 if commit._fates and any(operations) else admit(commit, operations, *rest, **options)
+def _exceed_message(_rng: random.Random, confirm: Method, sent: Delegation, outcome: object) -> None:
+    with replaced(delegation, PEER_REPLIES_BYTES_MAX=0):
+        confirm(sent, outcome)
+
+
+def _lose_answer(_rng: random.Random, _confirm: Method, sent: Delegation, _outcome: object) -> None:
+    """Act as if a link had broken, unnoticed by the sequencer, which therefore has its round forgotten."""
+    sent.ask_for_recall()
+    sent.needs_kept_replies = False
+
+
+def _ask_late(rng: random.Random, results_of: Method, *arguments: object, **options: object) -> Any:
+    sleep(rng.choice(LATE_MS))
+    return results_of(*arguments, **options)
 
 
 def _end_slice(_rng: random.Random, execute: Method, *arguments: object, **options: object) -> Any:
@@ -127,11 +130,6 @@ def _exec_by_old_map(
     elif callable(way):
         with replaced(Session, fan_out=_refuse):
             way()
-
-
-def _miss_confirmation(rng: random.Random, unconfirmed_keys: Method, reads: GuessingReads) -> Any:
-    read = [key for view in reads.views.values() for key in view.records]
-    return [*unconfirmed_keys(reads), *rng.sample(read, min(1, len(read)))]
 
 
 def _exceed_receipt(_rng: random.Random, fill_receipts: Method, *arguments: object) -> Any:
@@ -223,11 +221,11 @@ SITES = {
     "retry pauses": Site(Retries, "should_pause", returns(True)),
     "keys are contended": Site(ContendedKeys, "among", _all_keys),
     "keys are uncontended": Site(ContendedKeys, "among", returns([])),
-    "sequencer is crowded": Site(ContendedKeys, "is_crowded", returns(True)),
-    "voters are unknown": Site(Quorums, "review", _forget_voters, (1.0,)),
-    "commit takes no more": Site(SharedCommit, "admit", _refuse_company, OFTEN),
+    "rounds are contended": Site(ContendedKeys, "spans_groups", returns(True), (0.3, 1.0)),
+    "groups may differ": Site(JobContext, "review", _forget_voters, (1.0,)),
     "reply awaits commit": Site(Commit, "may_answer_early", returns(False)),
     "jobs are recalled": Site(Delegation, "is_wanted", returns(False), SELDOM),
+    "answer is lost": Site(Delegation, "confirm_replies", _lose_answer, OFTEN),
     "step joins workspace": Site(JoinedPipeline, "_is_cheaper_alone", returns(False), (1.0,)),
     "job yields": Site(Workspace, "execute", _end_slice, SELDOM),
     "node is starved": Site(Overload, "is_starved", returns(True)),
@@ -243,8 +241,8 @@ REMOTE_SITES = {
     "keys were in one group": Site(Planner, "_way", _route_by_old_map, (0.05, 0.3)),
     "block was in one group": Site(queued_commands, "_execute_in_several_groups", _exec_by_old_map, OFTEN),
     "long command lacks memory": Site(long_commands, "check", _refuse_long, SELDOM),
-    "short pipelines lock": Site(ContendedKeys, "locking_steps_min", returns(1), (1.0,)),
-    "read is unconfirmed": Site(GuessingReads, "unconfirmed_keys", _miss_confirmation, OFTEN),
+    "answer is too large": Site(Delegation, "confirm_replies", _exceed_message, SELDOM),
+    "replies are read late": Site(Steps, "results_of", _ask_late, OFTEN),
     "libraries have changed": Site(versioned_hash, "write", _lose_race, OFTEN),
     "pipeline's client is killed": Site(JoinedPipeline, "_send", _kill_sender, (0.01, 0.05)),
     "replies are too large": Site(Host, "_counted", _exceed_replies, (0.01, 0.05)),
