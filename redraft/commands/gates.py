@@ -238,3 +238,5 @@ WHOLE_READS: Final[Peers] = RELEASE_0_10
 """A group says whether any key was written after an entry, and lists its keys as of an entry."""
 PROVEN_REFUSALS: Final[Peers] = RELEASE_0_10
 """A refusal in the peer handshake proves the cluster secret."""
+HELD_DATA: Final[Peers] = RELEASE_0_10
+"""The layout record can hold the data in one group, because standard clients span slots."""

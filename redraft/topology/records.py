@@ -152,19 +152,16 @@ class MigrationRecord(msgspec.Struct, frozen=True):
 
 
 class Trial(msgspec.Struct, frozen=True):
-    """A change of the layout, with the load that was measured before it (`node.balancer.trials`)."""
+    """An unused record that releases up to 0.9 wrote.  Replaying their entries must give the same bytes."""
 
     spreads: bool
     since_ms: int
-    """The Unix time at which the change was made, or undone."""
     nodes: int
     mix: tuple[float, ...]
     commands: float
     waiting: float
     failures: int = 0
-    """How often in a row the change was undone under this kind of load."""
     undone_at: float | None = None
-    """The commands per second at which the change was undone, or None if it wasn't."""
 
 
 class Gathering(msgspec.Struct, frozen=True):
@@ -186,6 +183,8 @@ class Gathering(msgspec.Struct, frozen=True):
     other_leaders: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
     """The nodes that lead the groups that `leader` lacks."""
     trial: Trial | msgspec.UnsetType = msgspec.UNSET
+    spanned_ms: int | msgspec.UnsetType = msgspec.UNSET
+    """While the data is held in one group, the Unix time at which clients were last noted to span slots."""
 
     @property
     def leaders(self) -> tuple[int, ...]:

@@ -273,16 +273,15 @@ SICKNESS_IS_RELATIVE = Rule(
     mutations=("every-slow-node-is-sick",),
 )
 LAYOUT_DOES_NOT_OSCILLATE = Rule(
-    "No steady load triggers both gathering and spreading, except in a trial that fails. Each gathering "
-    "doubles the waiting time before the next.",
+    "No steady load triggers both gathering and spreading. Each gathering doubles the waiting time before "
+    "the next.",
     without_it="Slots move back and forth, and clients pause each time.",
     mutations=("saturation-alone-spreads",),
 )
-SLOWER_LAYOUT_IS_UNDONE = Rule(
-    "A layout on trial is undone if the rate has fallen and the latency has risen. Each failure doubles the "
-    "waiting time before the next trial under that load.",
-    without_it="A wrong forecast slows the cluster for as long as its load lasts.",
-    mutations=("slower-layout-kept", "slower-layout-tried-again"),
+SPANNED_DATA_STAYS_TOGETHER = Rule(
+    "While standard clients span slots, the data leaves its one group only if room or the leader runs short, "
+    "or if the operator asks for it. The topology records that they do.",
+    without_it="Adding a machine or data turns an application's commands into distributed transactions.",
 )
 LAYOUT_STORED_IN_TOPOLOGY = Rule(
     "The topology records the layout, and whether an operator has placed anything.",

@@ -6,7 +6,6 @@ import json
 import logging
 from dataclasses import replace
 
-import msgspec
 import pytest
 
 from redraft.base.limits import TICK_MS
@@ -21,6 +20,7 @@ from redraft.topology.slot_migrations import CancelMigration
 from redraft.topology.slots import SLOTS, slot_count
 from tests.rules import checks, cluster_rules
 from tests.support.node.cluster_in_memory import Cluster
+from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
 SECOND_MS = 100
@@ -130,24 +130,26 @@ def test_placement_of_an_operator_ends_the_sharing_even_without_a_controller():
 
 
 @pytest.mark.slow
-@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
-def test_next_controller_undoes_a_slower_layout(gathered):
-    site = gathered
-    for number, node in site.cluster.nodes.items():
-        site.cluster.clocks[number].busy = 0.9
-        node.controller.take_traffic = lambda: Traffic(
-            rate := 100 if slots(site)[0] == GATHERED else 30, cluster=rate, waited_ms=500
-        )
-    assert site.cluster.run(5000, until=lambda: slots(site) == EVEN)
-    first = site.cluster.leader(0)
-    site.cluster.nodes[first].leader_balance.transfer(
-        site.cluster.nodes[first].replicas[0].group, first % 3 + 1
-    )
-    assert site.cluster.run(1000, until=lambda: site.cluster.leader(0) == first % 3 + 1)
-    assert not site.cluster.run(7000, until=lambda: slots(site) != EVEN)
-    assert site.cluster.run(9000, until=lambda: slots(site)[0] == GATHERED)
-    assert not site.cluster.run(2000, until=lambda: slots(site)[0] != GATHERED)
-    assert "is not tried again" in report(site)["layout"]
+@checks(cluster_rules.SPANNED_DATA_STAYS_TOGETHER)
+def test_pipelines_keep_the_data_in_one_group_across_a_restart_until_room_runs_short(gathered):
+    site, client = gathered, gathered.client(1)
+
+    def main_groups():
+        return sum(count > 1 for count in slots(site))
+
+    assert client.call("CONFIG", "SET", "maxmemory", 4_000_000) == "OK"
+    for _ in range(5):
+        client.send(b"".join(request("INCR", f"n{key}") for key in range(20)))
+        assert all(isinstance(client.next(), int) for _ in range(20))
+        site.run(SECOND_MS)
+    site.restart(site.cluster.leader(0))
+    site.cluster.join(1)
+    assert not site.cluster.run(12_000, until=lambda: main_groups() > 1)
+    site.reactors[4] = Reactor()
+    site.fronts[4] = bare_front_end(site.cluster.nodes[4].api, site.reactors[4])
+    assert "standard clients span slots" in site.cluster.nodes[4].api.status()["why_together"]
+    site.client(1).call("MSET", *(word for key in range(210) for word in (f"k{key}", "v" * 10_000)))
+    assert site.cluster.run(20_000, until=lambda: main_groups() > 1)
 
 
 def test_burst_moves_nothing():
@@ -196,10 +198,7 @@ def test_placement_of_an_operator_fixes_the_layout_at_all_nodes(port, command):
 def test_traffic_counts_commands_on_keys_by_port():
     with ServedCluster() as site:
         client, meter = site.client(1), site.fronts[1].stats.traffic
-
-        def take():
-            return msgspec.structs.replace(meter.take(), waited_ms=0)
-
+        take = meter.take
         site.cluster.nodes[1].controller.take_traffic = Traffic
         for line in (
             "PING",
@@ -233,7 +232,7 @@ def test_load_report_includes_the_traffic():
 
 @pytest.fixture
 def gathered():
-    with ServedCluster(**ON) as site:
+    with ServedCluster(ordered_pipelines=True, **ON) as site:
         site.client(1).call("MSET", "a", 1, "b", 2, "c", 3)
         assert use(site, [(site.client(1), "n")], 12, lambda: slots(site) == [GATHERED, 1, 1])
         finish_migrations(site)

@@ -71,6 +71,10 @@ class ClusterState:
         """Whether machines outnumber a group's replicas, so that more groups can use more storage."""
         self.is_capped = facts.maxmemory < math.inf
         """Whether `maxmemory` limits the amount of data.  Nothing can move to a node at that limit."""
+        self.is_held = facts.may_gather and bool(self.layout.spanned_ms)
+        """Whether the data stays in one group whatever its size, because standard clients span slots."""
+        self.will_fill = self.is_capped and self.has_spare_machines and not self.is_held
+        """Whether the machines share the data before it has arrived.  A full one can't give it up in time."""
         self.grows_freely = facts.may_gather or bool(facts.topology.keeps_groups)
         """Whether the layout adapts, or did so until a manual change.  Large groups then keep their slots."""
         self.splits_on_demand = (self.grows_freely or facts.keeps_spread) and not facts.splits_by_size
@@ -161,10 +165,17 @@ class ClusterState:
         self.sizes = {each.group_id: sizes.get(each.group_id, mean) for each in self.groups}
         """The size of each group in bytes.  The mean stands in for unknown sizes."""
         self.total_bytes = mean * len(self.groups)
-        self.large_bytes = min(limits.large_bytes, limits.large_memory * self.facts.maxmemory)
+        stored = {node.node_id: node.stored_bytes for node in self.facts.nodes.values()}
+        self.on_machine = {
+            node: sum([stored.get(each, 0.0) for each in processes])
+            for node, processes in self.domains.processes.items()
+        }
+        """Maps each node to the bytes stored by all processes on its machine, since they share a disk."""
+        sharers = self.regular if self.splits_for_machines and self.has_spare_machines else ()
+        capacity = min(map(self.capacity, sharers), default=self.facts.maxmemory)
+        self.large_bytes = min(limits.large_bytes, limits.large_memory * capacity)
         """The total data size above which slot migrations would take too long or need too much memory."""
-        # A full node can't give data away in time, so the machines share it before it has arrived.
-        will_be_large = self.splits_for_machines and self.is_capped and self.has_spare_machines
+        will_be_large = self.splits_for_machines and self.will_fill
         to_come = max(0.0, self.large_bytes - self.total_bytes) if will_be_large else 0.0
         self.expected_bytes = {
             each.group_id: self.sizes[each.group_id] + (to_come and to_come * slot_count(each.slots) / SLOTS)
@@ -189,12 +200,6 @@ class ClusterState:
             typical = median_low([size for size in self.expected_bytes.values() if size >= least])
             self.weights = {group: size / typical for group, size in self.expected_bytes.items()}
         self.total_weight = sum(self.weights.values())
-        stored = {node.node_id: node.stored_bytes for node in self.facts.nodes.values()}
-        self.on_machine = {
-            node: sum([stored.get(each, 0.0) for each in processes])
-            for node, processes in self.domains.processes.items()
-        }
-        """Maps each node to the bytes stored by all processes on its machine, since they share a disk."""
         self.load: defaultdict[int, float] = defaultdict(float)
         """Maps each node to the total weight of its replicas."""
         for node, groups in self.hosted.items():
@@ -340,6 +345,8 @@ class ClusterState:
         Equal groups won't do if some machine can't hold its share with this margin.
         """
         shares, machines, fewest = self.sharing
+        if self.is_held:
+            return 1
         if not self.layout.is_together:
             return max(1, machines, len(self.may_lead))
         is_tight = fewest > 1 and any(
@@ -428,6 +435,12 @@ class ClusterState:
     def fits(self, record: GroupRecord, source: int, target: int) -> bool:
         """Return whether a replica fits on another node without evicting keys."""
         return self.headroom.fits(record, source, target) and self.has_space(target, record)
+
+    def capacity(self, node: int) -> float:
+        """Return how much data `maxmemory`, the memory and the disk allow on the machine of a known node."""
+        known = self.facts.nodes[node]
+        disk = math.inf if known.free_bytes is None else self.on_machine[node] + known.free_bytes
+        return min(self.facts.maxmemory, known.machine_memory or math.inf, disk)
 
     def room(self, node: int) -> float:
         """Return how many more bytes fit on a node that has facts, if necessary by evicting keys."""

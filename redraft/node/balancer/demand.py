@@ -9,7 +9,7 @@ a cheap command by about five.  More leaders therefore help in only four cases:
 - Most nodes are nearly idle, because the commands cost the leader far more than forwarding costs them.
 - The requests are scattered already, and some node leads nothing.
 
-Even then they help only if few commands span slots, and no single slot has most of the load (`gain`).
+The last three also require that few commands span slots, and that no single slot has most of the load.
 
 Commands are counted as clients send them, so changing the layout does not change the measured demand.
 """
@@ -17,7 +17,6 @@ Commands are counted as clients send them, so changing the layout does not chang
 from __future__ import annotations
 
 from collections import Counter
-from math import sqrt
 from statistics import median_low
 from typing import Final, NamedTuple
 
@@ -25,10 +24,6 @@ from redraft.node.balancer.cluster_state import ClusterState
 
 CLIENTS_STAY_MS: Final = 5000.0
 """A node that has been silent for less than this may only be busy, so its load is unknown and not zero."""
-CROSS_WRITE_COST: Final = 3.0
-"""How many times as much a write costs once its keys are in several groups."""
-CROSS_READ_COST: Final = 1.5
-PLAIN_GAIN_MAX: Final = 2.0
 
 
 class Demand(NamedTuple):
@@ -44,22 +39,13 @@ class Demand(NamedTuple):
     """The fraction of commands that each node received."""
     top_node: int
     """The node that received the most commands."""
-    write_share: float
-    """The fraction of commands that write and span slots."""
-    read_share: float
-    """The fraction of commands that only read and span slots."""
+    span_share: float
+    """The fraction of commands that span slots, alone or with their transaction or pipeline."""
     hot_share: float
     """The fraction of key accesses that go to the busiest slot."""
-    waiting: float
-    """The mean number of commands that await their replies: the rate times the latency (Little's law)."""
-
-    @property
-    def mix(self) -> tuple[float, ...]:
-        """The shares that tell one kind of load from another."""
-        return self.cluster_share, self.script_share, self.write_share, self.read_share
 
     def __str__(self) -> str:
-        share = self.write_share + self.read_share
+        share = self.span_share
         return (
             f"the clients of node {self.top_node} send {self.shares[self.top_node]:.0%} of "
             f"{self.commands:.0f} commands/s, {f'{share:.0%} span slots, ' if share else ''}"
@@ -95,35 +81,21 @@ def demand_of(cluster: ClusterState, *, lasting: bool, least: float = 0.0) -> De
         script_share=sum(each.scripts for each in sent.values()) / commands,
         shares=shares,
         top_node=max(shares, key=shares.__getitem__),
-        write_share=sum(each.cross_writes for each in sent.values()) / sampled,
-        read_share=sum(each.cross_reads for each in sent.values()) / sampled,
+        span_share=sum(each.cross_writes + each.cross_reads for each in sent.values()) / sampled,
         hot_share=max(uses.values()) / all_uses if all_uses else 0.0,
-        waiting=sum(each.waited_ms for each in sent.values()) / 1000,
     )
-
-
-def gain(cluster: ClusterState, demand: Demand) -> float:
-    """Forecast the rate with spread slots, as a multiple of the rate with gathered ones.
-
-    Cluster clients gain from every leader.  Plain clients get about twice as much from four times the nodes,
-    and nothing for the part of their work that is on one slot.
-    """
-    nodes, plain = max(1, len(cluster.may_lead)), 1 - demand.cluster_share
-    speedup = min(PLAIN_GAIN_MAX, sqrt(max(1, len(cluster.regular) / cluster.replication_factor)))
-    work = plain + (CROSS_WRITE_COST - 1) * demand.write_share + (CROSS_READ_COST - 1) * demand.read_share
-    return 1 / (demand.cluster_share / nodes + work * max(demand.hot_share, 1 / speedup))
 
 
 def why_no_gain(cluster: ClusterState, demand: Demand) -> str:
-    """Return why spreading is not expected to raise the rate, or "" if it is."""
+    """Return why more leaders would not serve these commands faster, or "" if they may."""
     limits = cluster.thresholds
-    is_divided = cluster.is_large and cluster.layout.leader and len(cluster.main_groups) > 1
-    if gain(cluster, demand) >= (limits.large_gain if is_divided else limits.spread_gain):
+    if demand.cluster_share >= limits.spread_cluster_share:
         return ""
-    return (
-        f"spreading would not help, since {demand.write_share + demand.read_share:.0%} of the commands span "
-        f"slots and the busiest slot gets {demand.hot_share:.0%} of the accesses"
-    )
+    if demand.span_share > limits.spread_span_share:
+        return f"{demand.span_share:.0%} of the commands span slots"
+    if demand.hot_share > limits.spread_hot_share:
+        return f"the busiest slot gets {demand.hot_share:.0%} of the accesses"
+    return ""
 
 
 def bottleneck(cluster: ClusterState, demand: Demand | None) -> int:

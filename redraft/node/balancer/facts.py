@@ -44,12 +44,14 @@ class NodeFacts(msgspec.Struct, frozen=True):
     """The bytes of data that still fit before the node evicts keys, or None if it evicts none."""
     hot_slot: tuple[int, int, int] | None = None
     """The slot that the node has just used most, its key accesses, and all key accesses."""
-    latest: Traffic | None = None
-    """The mean command rates of the last two reports."""
     replica_room: float | None = None
     """The size of the largest snapshot that the node would accept for a new replica, or None if unknown."""
     file_bytes: float | None = None
     """The size of the node's replicas as snapshots or stores, or None if unknown."""
+    machine_memory: float | None = None
+    """The memory of the node's machine or container, or None if it is unknown or doesn't limit data."""
+    growth: float = 0.0
+    """The bytes per second by which `stored_bytes` grows, as a median over the last few seconds."""
 
 
 class GroupFacts(msgspec.Struct, frozen=True):
@@ -91,7 +93,7 @@ class ClusterFacts(msgspec.Struct, frozen=True):
     """The bytes of data that `maxmemory` allows on one machine, or infinity if it doesn't limit data."""
     keeps_spread: bool = False
     """Whether an operator wants the data spread over all nodes, however busy or idle they are."""
-    steady_ms: float = math.inf
-    """The time since the layout, or the slots or placement of any group, last changed."""
     members_ms: float = math.inf
     """The time since a node joined, left, was drained or got another locality."""
+    may_hold: bool = False
+    """Whether every member can read `Gathering.spanned_ms`."""

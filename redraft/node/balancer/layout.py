@@ -8,21 +8,21 @@ The rule maintains one record in the topology (`redraft.topology.records.Gatheri
 
 The rule gives up both when a leader is saturated and more leaders would help
 (`redraft.node.balancer.demand`), and chooses them again when that is clearly no longer so.  Slots and leaders
-then move to match the record, so a new controller finishes what its predecessor began.  A change that makes
-the cluster slower is undone (`redraft.node.balancer.trials`).
+then move to match the record, so a new controller finishes what its predecessor began.
+
+Other rules share a large cluster's data among its machines, unless the record *holds* it in one group.  It
+does so while standard clients span slots, until room runs short.
 
 An operator can ask for the data to be spread whatever the load.  The rule then clears the record and makes at
 least one group per node, each with a fair share of the slots.  Other rules spread their replicas and leaders.
 
 Invariants:
 - Cluster clients see the same primaries under every load: each group keeps a slot, and no placement changes.
-- No steady load triggers both spreading and gathering, because each pair of thresholds has a gap.  The
-  exception is a trial that fails, which is repeated with exponential backoff.
+- No steady load triggers both spreading and gathering, because each pair of thresholds has a gap.
 - Alternating loads are followed with exponential backoff.  Each gathering or new shared leader doubles the
   cooldown before the next, and each `calm_ms` without a change halves it.  Spreading has no cooldown.
 - This rule migrates slots only while the cluster is small.  In a large one, the record decides whether groups
   are split for more leaders (`redraft.node.balancer.split`) or merged (`redraft.node.balancer.merge`).
-- Under `maxmemory`, slots that will be needed elsewhere are spread early, since full nodes can't accept any.
 """
 
 from __future__ import annotations
@@ -39,10 +39,9 @@ from msgspec.structs import replace
 from redraft.base.plurals import counted, plural
 from redraft.base.units import format_size
 from redraft.node.balancer.cluster_state import ClusterState
-from redraft.node.balancer.demand import Demand, bottleneck, demand_of, gain, why_no_gain
+from redraft.node.balancer.demand import Demand, bottleneck, demand_of, why_no_gain
 from redraft.node.balancer.plan import Decision, DecisionKind, Plan, RuleResult
 from redraft.node.balancer.split import split_size
-from redraft.node.balancer.trials import begin_trial, open_trial, outcome, verdict, why_not_again
 from redraft.topology.group_changes import CreateGroup, DropGroup, MergeGroups, SplitGroup
 from redraft.topology.records import GroupRecord
 from redraft.topology.slot_migrations import BeginMigration
@@ -59,13 +58,15 @@ TINY_PART: Final = 0.001
 """The fraction of `maxmemory` that a full cache may evict to merge a group, if an operator asks to spread."""
 SHARE_TOLERANCE: Final = 0.1
 """The fraction by which a small group's slots may differ from an equal share and still count as spread."""
+HOLD_RENEWAL: Final = 1 / 24
+"""The fraction of `hold_ms` after which the record notes again that clients span slots."""
 
 
 def adapt_layout(cluster: ClusterState) -> RuleResult:
     """Choose the layout that suits the load, or take the next step toward the layout already chosen."""
     if cluster.facts.keeps_spread:
         return _keep_spread(cluster)
-    if change := _release_leader(cluster) or _end_trial(cluster) or _add_leaders(cluster):
+    if change := _release_leader(cluster) or _update_hold(cluster) or _add_leaders(cluster):
         return RuleResult([change])
     change, held = _lasting_change(cluster), []
     if change is not None:
@@ -98,12 +99,8 @@ def describe(cluster: ClusterState) -> str:
     )
     if not cluster.facts.may_gather and not cluster.facts.may_follow:
         load = f"the layout is {'spread' if cluster.facts.keeps_spread else 'fixed'} (controller-layout)"
-    elif trial := open_trial(cluster):
-        load = f"{load}; this layout is on trial against the {trial.commands:.0f} commands/s before it"
-    elif demand:
-        why = why_not_again(cluster, demand, spreads=cluster.layout.is_together)
-        if why := why or (why_no_gain(cluster, demand) if bottleneck(cluster, demand) else ""):
-            load = f"{load}; {why}"
+    elif demand and bottleneck(cluster, demand) and (why := why_no_gain(cluster, demand)):
+        load = f"{load}; more leaders would not help, since {why}"
     led = f" and led by {plural(len(leaders), 'node')} {', '.join(map(str, leaders))}" if leaders else ""
     return f"slots are {slots}{led}: {load}"
 
@@ -120,23 +117,29 @@ def why_together(cluster: ClusterState, group: int, *, is_on: bool) -> str:
         return f"{start} spreading has only begun; {command} shows its progress."
     if not cluster.facts.may_gather:
         return f"{start} the layout is fixed (controller-layout); {command} spreads them now."
-    moments = []
+    if not cluster.has_spare_machines:
+        why = "one group is faster while every machine holds all the data"
+    elif cluster.is_held:
+        why = "standard clients span slots, which is faster in one group"
+    else:
+        why = "one group is faster for a small cluster"
+    when = " or ".join(_moments_to_spread(cluster)) or "when more nodes are needed"
+    return f"{start} {why}; they spread {when}, or now with {command}."
+
+
+def _moments_to_spread(cluster: ClusterState) -> Iterator[str]:
+    limits = cluster.thresholds
+    if cluster.will_fill:
+        yield "as soon as all nodes are ready"
+        return
     if DecisionKind.SPLIT not in limits.switched_off and len(cluster.groups) < limits.groups_max:
-        is_shared = cluster.follows_machines and cluster.has_spare_machines
-        if (size := cluster.large_bytes if is_shared else split_size(cluster)) < math.inf:
-            moments.append(f"at {format_size(size)}")
-    if cluster.is_capped and cluster.has_spare_machines:
-        moments = ["as soon as all nodes are ready"]
-    elif cluster.is_capped and len(cluster.facts.topology.nodes) > 1:
-        moments.append(
-            f"when cluster clients send {limits.spread_cluster_share:.0%} of the commands (above "
-            f"{format_size(cluster.large_bytes)}, only if they keep its leader busy)"
-        )
-    elif len(cluster.facts.topology.nodes) > 1:
-        moments.append(f"when cluster clients keep its leader {limits.spread_cpu:.0%} busy")
-    when = " or ".join(moments) or "when more nodes are needed"
-    faster = "for a small cluster" if cluster.has_spare_machines else "while every machine holds all the data"
-    return f"{start} one group is faster {faster}; they spread {when}, or now with {command}."
+        if cluster.follows_machines and cluster.has_spare_machines:
+            short = f"when they fill {limits.short_room:.0%} of a node's maxmemory, memory or disk"
+            yield short if cluster.is_held else f"at {format_size(cluster.large_bytes)}"
+        elif (size := split_size(cluster)) < math.inf:
+            yield f"at {format_size(size)}"
+    if len(cluster.facts.topology.nodes) > 1:
+        yield f"when cluster clients keep its leader {limits.spread_cpu:.0%} busy"
 
 
 # ---- spreading at an operator's request ----
@@ -171,8 +174,9 @@ def _keep_spread(cluster: ClusterState) -> RuleResult:
         return RuleResult([release])
     if kind in cluster.thresholds.switched_off or not cluster.may_lead or not _can_move_slots(cluster):
         return RuleResult()
-    if cluster.layout.home:
-        return RuleResult([_change(cluster, kind, "controller-layout is spread", home=0, spreading=False)])
+    if cluster.layout.home or cluster.layout.spanned_ms:
+        cleared = {"home": 0, "spreading": False, "spanned_ms": UNSET}
+        return RuleResult([_change(cluster, kind, "controller-layout is spread", **cleared)])
     wanted = min(len(cluster.may_lead), cluster.thresholds.groups_max)
     if cluster.total_bytes > cluster.large_bytes:
         return _split_evenly(cluster, wanted)
@@ -247,6 +251,78 @@ def _may_merge(cluster: ClusterState, record: GroupRecord, target: GroupRecord) 
     return _has_room(cluster) and cluster.headroom.reserve(record, record.slots, target)
 
 
+# ---- holding the data together ----
+
+
+def _update_hold(cluster: ClusterState) -> Decision | None:
+    """Begin or renew the hold on data that is in one group, or end it.
+
+    A hold expires only under a load that doesn't span slots, so it outlasts any pause of the clients.
+    """
+    limits, layout, now_ms = cluster.thresholds, cluster.layout, round(cluster.facts.wall_ms)
+    if cluster.is_held and (why := _why_short_of_room(cluster, _steady_growth(cluster))):
+        return _end_hold(cluster, why)
+    if (demand := demand_of(cluster, lasting=False)) is None:
+        return None
+    age_ms = abs(now_ms - (layout.spanned_ms or 0))
+    if not _spans_slots(cluster, demand):
+        has_expired = cluster.is_held and age_ms >= limits.hold_ms
+        return _end_hold(cluster, "standard clients no longer span slots") if has_expired else None
+    if cluster.is_held:
+        is_due = age_ms >= HOLD_RENEWAL * limits.hold_ms
+    else:
+        is_due = len(cluster.main_groups) == 1 and layout.is_together and _may_hold(cluster)
+    if not is_due or DecisionKind.GATHER in limits.switched_off:
+        return None
+    reason = f"{demand}: keep the data in one group"
+    return Decision(DecisionKind.GATHER, SetGathering(replace(layout, spanned_ms=now_ms)), reason)
+
+
+def _end_hold(cluster: ClusterState, why: str) -> Decision | None:
+    if DecisionKind.SPLIT in cluster.thresholds.switched_off:
+        return None
+    return _change(cluster, DecisionKind.SPLIT, f"{why}: the machines may share the data", spanned_ms=UNSET)
+
+
+def _spans_slots(cluster: ClusterState, demand: Demand) -> bool:
+    """Return whether more than a few of the standard clients' commands span slots."""
+    return demand.span_share > cluster.thresholds.hold_span_share * (1 - demand.cluster_share) > 0
+
+
+def _may_hold(cluster: ClusterState) -> bool:
+    """Return whether a hold may begin.  It must last even if the data grows twice as fast as it does now."""
+    facts = cluster.facts
+    growth = sum(each.growth for each in facts.nodes.values()) / cluster.replication_factor
+    return facts.may_gather and facts.may_hold and not _why_short_of_room(cluster, 2 * growth)
+
+
+def _steady_growth(cluster: ClusterState) -> float:
+    """Return the bytes per second that clients add, or 0 if arriving slots may be the cause.
+
+    The node that grows least counts, because any other may only be catching up.
+    """
+    known = cluster.facts.groups.values()
+    if cluster.changes or any(each.steady_ms < cluster.thresholds.settle_ms for each in known):
+        return 0.0
+    return min((cluster.facts.nodes[node].growth for node in _hosts(cluster)), default=0.0)
+
+
+def _why_short_of_room(cluster: ClusterState, growth: float) -> str:
+    """Return which machine needs the room of spare ones, given the bytes added per second, or ""."""
+    limits = cluster.thresholds
+    for node in _hosts(cluster) if cluster.has_spare_machines else ():
+        used, capacity = cluster.on_machine[node], cluster.capacity(node)
+        is_filling = used + growth * limits.short_ms / 1000 >= capacity
+        if is_filling or used >= limits.short_room * capacity:
+            rate = f", and gains {format_size(growth)}/s" if is_filling else ""
+            return f"node {node} has {format_size(used)} of the {format_size(capacity)} that fit{rate}"
+    return ""
+
+
+def _hosts(cluster: ClusterState) -> list[int]:
+    return sorted(cluster.alive.intersection(voter for each in cluster.main_groups for voter in each.voters))
+
+
 # ---- choosing the layout ----
 
 
@@ -292,22 +368,6 @@ def _add_leaders(cluster: ClusterState) -> Decision | None:
     return Decision(DecisionKind.FOLLOW, SetGathering(replace(layout, other_leaders=tuple(chosen))), reason)
 
 
-def _end_trial(cluster: ClusterState) -> Decision | None:
-    """Keep the change that is on trial, or undo it if it has made the cluster slower."""
-    if not (trial := open_trial(cluster)) or not (found := verdict(cluster, trial)):
-        return None
-    is_slower, demand = found
-    reason = outcome(trial, demand.commands)
-    if not is_slower:
-        kind = DecisionKind.SPREAD if trial.spreads else DecisionKind.GATHER
-        return Decision(kind, SetGathering(replace(cluster.layout, trial=UNSET)), f"{reason}: keep it")
-    now_ms = round(cluster.facts.wall_ms)
-    failed = replace(trial, since_ms=now_ms, failures=trial.failures + 1, undone_at=demand.commands)
-    if trial.spreads:
-        return _concentrate(cluster, demand, reason, slots=True, leaders=True, trial=failed)
-    return _scatter(cluster, reason, trial=failed)
-
-
 def _lasting_change(cluster: ClusterState) -> Decision | None:
     """Return the layout change that both the mean and the median of the recent load call for, if any.
 
@@ -324,16 +384,15 @@ def _lasting_change(cluster: ClusterState) -> Decision | None:
 def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
     """Decide to spread slots and leaders if one leader is a bottleneck or no longer an advantage."""
     layout, limits, kind = cluster.layout, cluster.thresholds, DecisionKind.SPREAD
-    if kind in limits.switched_off or not layout.is_together:
-        return None
-    if why_no_gain(cluster, demand) or why_not_again(cluster, demand, spreads=True):
+    if kind in limits.switched_off or not layout.is_together or why_no_gain(cluster, demand):
         return None
     if node := bottleneck(cluster, demand):
         home = cluster.by_id.get(layout.home)
         if demand.cluster_share < limits.spread_cluster_share and home and any(_gather_slots(cluster, home)):
             return None  # Nodes that have just joined first get their groups, and then their share.
-        reason = f"node {node} is busy {cluster.busy[node]:.0%} of the time, {demand}"
-        return _scatter(cluster, reason, trial=begin_trial(cluster, spreads=True))
+        reason = f"node {node} is busy {cluster.busy[node]:.0%} of the time, {demand}: use more leaders"
+        leader = 0 if layout.leader else layout.leader
+        return _change(cluster, kind, reason, spreading=bool(layout.home), leader=leader, spanned_ms=UNSET)
     is_scattered = demand.shares[demand.top_node] <= limits.spread_node_share
     is_direct = demand.cluster_share >= limits.spread_cluster_share
     if layout.leader and cluster.has_spare_nodes and is_scattered and is_direct:
@@ -341,28 +400,13 @@ def _spread(cluster: ClusterState, demand: Demand) -> Decision | None:
     return None
 
 
-def _scatter(cluster: ClusterState, why: str, **fields: object) -> Decision | None:
-    layout, kind = cluster.layout, DecisionKind.SPREAD
-    if kind in cluster.thresholds.switched_off:
-        return None
-    fields |= {"spreading": bool(layout.home), "leader": 0 if layout.leader else layout.leader}
-    return _change(cluster, kind, f"{why}: use more leaders", **fields)
-
-
 def _spread_before_full(cluster: ClusterState) -> list[Decision]:
-    """Decide to spread slots before `maxmemory` is reached, given spare machines or cluster clients."""
-    kind, demand, limits = DecisionKind.SPREAD, demand_of(cluster, lasting=True), cluster.thresholds
-    if not (_will_fill(cluster, demand) and cluster.facts.may_gather) or kind in limits.switched_off:
+    """Decide to spread slots before `maxmemory` is reached, unless groups are split for the machines."""
+    kind, is_split = DecisionKind.SPREAD, cluster.follows_machines and cluster.is_large
+    if not (cluster.will_fill and cluster.facts.may_gather) or is_split:
         return []
-    if cluster.follows_machines and cluster.is_large:  # Groups are split for the other machines instead.
-        return []
-    return [_change(cluster, kind, "spread the slots before the nodes reach maxmemory", spreading=True)]
-
-
-def _will_fill(cluster: ClusterState, demand: Demand | None) -> bool:
-    """Return whether the slots will be needed elsewhere when `maxmemory` no longer lets them move."""
-    is_direct = demand is not None and demand.cluster_share >= cluster.thresholds.spread_cluster_share
-    return cluster.is_capped and (cluster.has_spare_machines or (is_direct and len(cluster.may_lead) > 1))
+    reason = "spread the slots before the nodes reach maxmemory"
+    return [] if kind in cluster.thresholds.switched_off else [_change(cluster, kind, reason, spreading=True)]
 
 
 def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
@@ -374,40 +418,33 @@ def _come_together(cluster: ClusterState, demand: Demand) -> Decision | None:
     is_divided = len(cluster.main_groups) > 1 and not layout.leader
     # Only its data can have divided a cluster that is still meant to be together.
     few_are_enough = is_divided and (layout.is_together or is_light)
-    slots = is_plain and (one_is_best or is_light)
     leaders = (one_is_best and (is_plain or bool(layout.leader))) or (is_plain and few_are_enough)
-    if change := _concentrate(cluster, demand, str(demand), slots=slots, leaders=leaders):
-        return change
-    if (
-        len(cluster.main_groups) == 1
-        or cluster.is_changing
-        or gain(cluster, demand) > limits.gather_gain
-        or why_not_again(cluster, demand, spreads=False)
-    ):
-        return None
-    trial = begin_trial(cluster, spreads=False)
-    return _concentrate(cluster, demand, str(demand), slots=True, leaders=is_divided, trial=trial)
-
-
-def _concentrate(
-    cluster: ClusterState, demand: Demand, why: str, *, slots: bool, leaders: bool, **fields: object
-) -> Decision | None:
-    """Decide to gather the `slots` and to share `leaders`, as far as that is possible and not yet so."""
-    layout = cluster.layout
-    fields["leader"] = leader = (leaders and _shared_leader(cluster, demand)) or layout.leader
-    may_gather = (_may_gather(cluster) and not _will_fill(cluster, demand)) or _may_merge_all(cluster)
-    if slots and layout.home not in cluster.by_id and may_gather:
-        home = _home_for(cluster, leader)
-        reason = f"{why}: gather the slots in group {home}"
-        return _change(cluster, DecisionKind.GATHER, reason, home=home, spreading=False, **fields)
+    leader = (leaders and _shared_leader(cluster, demand)) or layout.leader
+    mostly_spans = demand.span_share >= limits.gather_span_share and _may_gather(cluster)
+    if is_plain and (one_is_best or is_light or mostly_spans) and (step := _gather(cluster, demand, leader)):
+        return step
     if leader == layout.leader:
         return None
-    reason = f"{why}: let node {leader} lead"
-    if cluster.is_gathered and not layout.spreading and leader not in cluster.by_id[layout.home].voters:
+    reason, home = f"{demand}: let node {leader} lead", layout.home
+    if cluster.is_gathered and not layout.spreading and leader not in cluster.by_id[home].voters:
         # Gathering into the present home group would leave this node nothing to lead.
-        fields["home"] = home = _home_for(cluster, leader)
+        home = _home_for(cluster, leader)
         reason = f"{reason}, and gather the slots in group {home}"
-    return _change(cluster, DecisionKind.FOLLOW, reason, **fields)
+    return _change(cluster, DecisionKind.FOLLOW, reason, leader=leader, home=home)
+
+
+def _gather(cluster: ClusterState, demand: Demand, leader: object) -> Decision | None:
+    """Choose a home group if there is none, or hold a small cluster that `maxmemory` has divided."""
+    fields: dict[str, object] = {"leader": leader, "spreading": False}
+    is_small = _may_gather(cluster)
+    may_have_home = (is_small and not cluster.will_fill) or _may_merge_all(cluster)
+    if cluster.will_fill and is_small and _spans_slots(cluster, demand) and _may_hold(cluster):
+        fields["spanned_ms"] = round(cluster.facts.wall_ms)
+    elif cluster.layout.home in cluster.by_id or not may_have_home:
+        return None
+    home = _home_for(cluster, leader)
+    reason = f"{demand}: gather the slots in group {home}"
+    return _change(cluster, DecisionKind.GATHER, reason, home=home, **fields)
 
 
 def _home_for(cluster: ClusterState, leader: object) -> int:
@@ -430,8 +467,9 @@ def _shared_leader(cluster: ClusterState, demand: Demand) -> int:
 
 
 def _change(cluster: ClusterState, kind: DecisionKind, reason: str, **fields: object) -> Decision:
-    changes = _recent_changes(cluster) + (kind is not DecisionKind.SPREAD)
-    layout = replace(cluster.layout, changed_ms=round(cluster.facts.wall_ms), changes=changes, **fields)
+    changes = _recent_changes(cluster) + (kind in (DecisionKind.GATHER, DecisionKind.FOLLOW))
+    now_ms = round(cluster.facts.wall_ms)
+    layout = replace(cluster.layout, changed_ms=now_ms, changes=changes, trial=UNSET, **fields)
     return Decision(kind, SetGathering(layout), reason)
 
 

@@ -1,13 +1,14 @@
 """The load report that every node sends to the leader of the topology group once a second.
 
     report  = msgpack [cpu, full, [group, ...], traffic, stored_bytes, memory, recent_cpu, free_bytes,
-                       free_memory, evicts_after, hot_slot, splits_by_copying, replica_room, file_bytes]
+                       free_memory, evicts_after, hot_slot, splits_by_copying, replica_room, file_bytes,
+                       machine_memory]
     group   = [group_id, term, keys, bytes, writes, reads, [voter, ...], median_slot, upper_share, stalled,
                [[slot, upper_share], ...]]
-    traffic = [commands, compound, cluster, scripts, sampled, cross_writes, cross_reads, waited_ms]
+    traffic = [commands, compound, cluster, scripts, sampled, cross_writes, cross_reads]
 
 A message without a report is a request for one.  A new node of release 0.9 ends its first reports before
-`traffic`.
+`traffic`.  That release adds a field to `traffic`, which is ignored, and lacks `machine_memory`.
 
 Reads run on whichever node receives them, so each node reports its own and the controller adds them up.  All
 other facts about a group come from its leader.  Other nodes list a group only if they served reads for it,
@@ -61,8 +62,6 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     cross_writes: float = 0.0
     """The commands in requests that write, and whose keys span slots."""
     cross_reads: float = 0.0
-    waited_ms: float = 0.0
-    """The sum of the commands' latencies."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
@@ -95,6 +94,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """The size of the largest snapshot that the node would accept for a new replica."""
     file_bytes: int | None = None
     """The size of the node's replicas as snapshots or stores.  `stored_bytes` is their size in memory."""
+    machine_memory: int | None = None
+    """The memory of the node's machine or container, if its engine keeps all data in memory."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -27,12 +27,10 @@ from redraft.base.plurals import counted
 from redraft.base.units import format_duration, format_size
 from redraft.node.balancer.cluster_state import ClusterState
 from redraft.node.balancer.data_balance import is_uneven
-from redraft.node.balancer.demand import demand_of
 from redraft.node.balancer.group_weights import format_amount, is_steady
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.node.balancer.slot_choice import BYTES, CUTS, weight_of
 from redraft.node.balancer.split import is_sized, part_of, split_size
-from redraft.node.balancer.trials import open_trial
 from redraft.topology.group_changes import MergeGroups
 from redraft.topology.records import GroupRecord
 from redraft.topology.slot_migrations import BeginMigration
@@ -54,16 +52,7 @@ def kept_and_surplus(cluster: ClusterState) -> tuple[list[GroupRecord], list[Gro
         cluster.main_groups,
         key=lambda each: -cluster.expected_bytes[each.group_id] * (1 + (each.group_id == layout.home)),
     )
-    count = max(cluster.groups_kept, len(cluster.may_lead) if _was_spread_early(cluster) else 0)
-    return ranked[:count], ranked[count:]
-
-
-def _was_spread_early(cluster: ClusterState) -> bool:
-    """Return whether the slots may have been spread for cluster clients before `maxmemory` is reached."""
-    if not cluster.is_capped or cluster.layout.home:
-        return False
-    demand = demand_of(cluster, lasting=True)
-    return demand is None or demand.cluster_share > cluster.thresholds.gather_cluster_share
+    return ranked[: cluster.groups_kept], ranked[cluster.groups_kept :]
 
 
 def merge_surplus(cluster: ClusterState) -> RuleResult:
@@ -144,8 +133,6 @@ def _why_wait(cluster: ClusterState) -> str:
         return f"{format_duration(left_ms / 1000)} longer, in case the members change"
     if absent := sorted(cluster.sharing.of_node.keys() - cluster.alive):
         return f"for node {absent[0]} to answer"
-    if open_trial(cluster):
-        return "for the trial of the layout to end"
     if not all(is_sized(cluster, each) for each in cluster.groups):
         return "for the groups to report their sizes"
     return ""
@@ -156,15 +143,14 @@ def _why_needed_again(cluster: ClusterState, surplus: Sequence[GroupRecord]) -> 
 
     It waits as long as it would take.  That costs at most twice as much as knowing the future would.
     """
-    limits, trial, members_ms = cluster.thresholds, cluster.layout.trial, cluster.facts.members_ms
+    limits, members_ms = cluster.thresholds, cluster.facts.members_ms
     takes_ms = 1000 * sum(cluster.sizes[each.group_id] for each in surplus) / limits.merge_bytes_per_s
     if len(cluster.main_groups) > len(cluster.facts.topology.nodes):
         return ""
     if cluster.draining and members_ms < takes_ms:
         left = format_duration((takes_ms - members_ms) / 1000)
         return f"{left} longer, unless node {cluster.draining[0]} is removed"
-    has_failed = trial and trial.undone_at is not None
-    if not has_failed and cluster.layout_age_ms < min(takes_ms, members_ms - limits.steady_after_ms):
+    if cluster.layout_age_ms < min(takes_ms, members_ms - limits.steady_after_ms):
         return (
             f"{format_duration((takes_ms - cluster.layout_age_ms) / 1000)} longer, in case the load changes"
         )

@@ -25,7 +25,6 @@ from redraft.node.balancer.demand import bottleneck, demand_of, why_no_gain
 from redraft.node.balancer.group_weights import format_amount, is_steady
 from redraft.node.balancer.plan import Decision, DecisionKind, RuleResult
 from redraft.node.balancer.slot_choice import BYTES, CUTS, upper_part
-from redraft.node.balancer.trials import why_not_again
 from redraft.topology.group_changes import SplitGroup
 from redraft.topology.records import GroupRecord
 from redraft.topology.slots import SlotRanges, slot_count
@@ -210,7 +209,7 @@ def split_for_leader(cluster: ClusterState) -> RuleResult:
 def _saturated_leader(cluster: ClusterState) -> tuple[int, list[GroupRecord]]:
     """Return the node that more leaders would relieve, or 0, and the groups of which it is the primary."""
     demand = demand_of(cluster, lasting=True)
-    if demand is None or why_no_gain(cluster, demand) or why_not_again(cluster, demand, spreads=True):
+    if demand is None or why_no_gain(cluster, demand):
         return 0, []
     node = bottleneck(cluster, demand)
     return node, [each for each in cluster.main_groups if each.voters[0] == node]

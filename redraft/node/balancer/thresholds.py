@@ -140,6 +140,7 @@ class Thresholds:
     large_memory: float = 0.4
     """The fraction of `maxmemory` above which a cluster also counts as large.
 
+    With spare machines, the same fraction of the smallest machine's memory or disk counts too.
     Below it, a node has room for two copies of all keys, which migrating one large slot can require.
     """
 
@@ -205,26 +206,29 @@ class Thresholds:
     the commands directly.
     """
 
-    spread_gain: float = 1.1
-    """The factor by which spreading must be expected to raise the rate, for the controller to try it."""
+    spread_span_share: float = 0.1
+    """More leaders help non-cluster clients only if at most this fraction of the commands span slots."""
 
-    large_gain: float = 0.9
-    """The `spread_gain` for the shared leaders of a large cluster, whose keys span groups anyway."""
+    spread_hot_share: float = 0.5
+    """More leaders help non-cluster clients only if no slot gets more than this fraction of the accesses."""
 
-    gather_gain: float = 0.8
-    """The expected factor up to which a spread cluster is gathered again, however busy it is."""
+    gather_span_share: float = 0.5
+    """The fraction of commands that must span slots for a small cluster to be gathered however busy it is."""
+
+    hold_span_share: float = 0.05
+    """The data is held together if more than this fraction of non-cluster clients' commands span slots."""
+
+    hold_ms: float = 24 * 60 * MINUTE_MS
+    """How long the data is held together after that, which must outlast an application's quiet hours."""
+
+    short_room: float = 0.5
+    """A machine is short of room once its data takes this fraction of its `ClusterState.capacity`."""
+
+    short_ms: float = MINUTE_MS
+    """A machine is also short of room if it would be full within this time, since moving data takes time."""
 
     settle_ms: float = 8000.0
-    """How long nothing must have moved before the load reports describe the new layout."""
-
-    slower_rate: float = 0.85
-    """The fraction of the earlier rate below which a change of the layout is undone."""
-
-    retry_ms: float = 10 * MINUTE_MS
-    """How long a trial stays open, and the wait before a change that was undone is tried again.
-
-    The wait doubles with each failure.
-    """
+    """How long the members or a group's slots must stay unchanged before the controller relies on them."""
 
     rest_ms: float = 2500.0
     """The base cooldown after a layout change, before slots may be gathered or a shared leader chosen.
@@ -250,7 +254,8 @@ class Thresholds:
         _require(
             self.gather_cluster_share < self.spread_cluster_share
             and self.gather_node_share > max(0.5, self.spread_node_share)
-            and self.gather_gain < self.large_gain <= self.spread_gain
+            and self.gather_span_share > self.spread_span_share
+            and self.large_memory <= self.short_room
             and self.idle_cpu <= self.light_cpu < min(self.spread_cpu, self.busy_cpu),
             "the thresholds for gathering and for spreading must leave a gap, or slots would move back.",
         )

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from statistics import fmean, median_low
+from itertools import pairwise
+from statistics import fmean, median, median_low
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -61,7 +62,6 @@ class _Steady(Struct):
 
 class ClusterStats:
     __slots__ = (
-        "_changed_ms",
         "_heartbeat",
         "_is_up",
         "_known_members",
@@ -89,7 +89,7 @@ class ClusterStats:
         self._steady: dict[int, _Steady] = {}
         self._steady_as_of: Topology | None = None
         self._news = 0
-        self._watching_since_ms = self._changed_ms = self._members_ms = 0.0
+        self._watching_since_ms = self._members_ms = 0.0
         self._watched_ms = -GAP_MS - 1
 
     def add_report(self, node_id: int, report: NodeReport, now_ms: float) -> None:
@@ -134,7 +134,6 @@ class ClusterStats:
             nodes,
             groups,
             splits_by_size=any(each.splits_by_copying for each in last),
-            steady_ms=now_ms - self._changed_ms,
             members_ms=now_ms - self._members_ms,
         )
 
@@ -147,8 +146,6 @@ class ClusterStats:
             return
         self._news += 1
         last = self._steady_as_of
-        if last is None or (last.groups, last.gathering) != (topology.groups, topology.gathering):
-            self._changed_ms = now_ms
         if last is None or _members_of(last) != _members_of(topology):
             self._members_ms = now_ms
         # The source of a migration reports its old size until the migration has ended.
@@ -184,7 +181,8 @@ class ClusterStats:
         return facts
 
     def _node(self, node_id: int, report: NodeReport, now_ms: float) -> NodeFacts:
-        recent = [each.report for each in self._traffic[node_id] if now_ms - each.ms <= TRAFFIC_MS]
+        received = [each for each in self._traffic[node_id] if now_ms - each.ms <= TRAFFIC_MS]
+        recent = [each.report for each in received]
         sent = [astuple(each.traffic) for each in recent if each.traffic is not None]
         columns = list(zip(*sent, strict=True)) if 2 * len(sent) > TRAFFIC_REPORTS else []
         return NodeFacts(
@@ -200,9 +198,10 @@ class ClusterStats:
             free_memory=report.free_memory,
             evicts_after=report.evicts_after,
             hot_slot=report.hot_slot,
-            latest=Traffic(*(fmean(each[-2:]) for each in columns)) if columns else None,
             replica_room=report.replica_room,
             file_bytes=report.file_bytes,
+            machine_memory=report.machine_memory,
+            growth=_growth(received),
         )
 
     def _groups(
@@ -247,6 +246,14 @@ class ClusterStats:
             elif now_ms - steady.since_ms > UNREPORTED_MS:
                 groups[group] = GroupFacts(group, 0, keys, size, requests)
         return groups
+
+
+def _growth(received: list[_Received]) -> float:
+    """Return the bytes per second by which a node's data grows.  A single jump doesn't count."""
+    if len(received) < TRAFFIC_REPORTS - 1:
+        return 0.0
+    gains = [later.report.stored_bytes - earlier.report.stored_bytes for earlier, later in pairwise(received)]
+    return max(0.0, median(gains)) * len(gains) * 1000 / max(1.0, received[-1].ms - received[0].ms)
 
 
 def _members_of(topology: Topology) -> list[tuple[int, str, bool, bool]]:

@@ -26,6 +26,7 @@ from redraft.base.resp import CommandError
 from redraft.base.wiring import unwired
 from redraft.commands.gates import (
     ADAPTIVE_LAYOUT,
+    HELD_DATA,
     RECORDED_PLACEMENTS,
 )
 from redraft.node.balancer.cluster_state import ClusterState
@@ -288,6 +289,7 @@ class Controller:
             leader_locality=config.leader_locality,
             may_gather=self._may_gather,
             may_follow=self.adapts,
+            may_hold=self._context.semantics >= HELD_DATA,
             wall_ms=self._context.clock.wall_ms(),
             splits_by_size=bool(
                 config.controller_split_bytes or facts.splits_by_size or self._load.splits_by_copying

@@ -112,6 +112,7 @@ class LoadReporter:
             self.splits_by_copying or None,
             room.largest_replica() if room else None,
             room.all_file_bytes if room else None,
+            self._context.share.machine_bytes if self._context.config.engine == "hash" else None,
         )
 
     @property

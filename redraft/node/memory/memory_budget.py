@@ -161,7 +161,8 @@ class MemoryBudget:
             else self.bytes
         )
         share = self._context.share
-        share.room_bytes = share.by_slots(min(self.system)) - PROCESS_BYTES - buffers
+        share.machine_bytes = min(self.system)
+        share.room_bytes = share.by_slots(share.machine_bytes) - PROCESS_BYTES - buffers
         self._replicas_bytes = self._fixed_bytes()
         fixed_bytes = self._replicas_bytes + self._withheld_bytes + self.indexes_bytes
         self._shared_bytes = self.bytes - min(fixed_bytes, self.bytes * FIXED_PERCENT_MAX // 100)

@@ -32,6 +32,8 @@ class MachineShare:
         self._slots = (0, 0)
         self.room_bytes = 0
         """The system memory available for this process's keys and requests.  The memory budget sets it."""
+        self.machine_bytes = 0
+        """The memory of the whole machine or container.  The memory budget sets it too."""
 
     def attach(self, topology: Callable[[], Topology], hosted: Collection[int]) -> None:
         """Supply the topology, and `hosted`, a live view of the groups that have a local replica."""

@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import accumulate, islice
 from typing import Final
 
@@ -172,16 +173,19 @@ class CommandStats:
                 totals.histogram[bound] += count
         self.traffic.to_skip -= 1
         if self.traffic.to_skip < 0 and (client := client_of(0)) is not None:
-            self._sample(calls, from_cluster_client=client.is_cluster_client)
+            self._sample(calls, client_of, from_cluster_client=client.is_cluster_client)
         if 0 <= config.slowlog_log_slower_than <= usec:
             self._logs.add_slow(calls.executed, calls.counts, usec, client_of, is_folded=calls.is_folded)
         if config.latency_monitor_threshold:
             self._latency.add(b"command", usec // 1000)
 
-    def _sample(self, calls: Calls, *, from_cluster_client: bool) -> None:
-        if weight := self.traffic.sample(calls.counts, from_cluster_client=from_cluster_client):
-            requests, choices = calls.pick(self.traffic.cross_slot.random.choice)
-            self.traffic.cross_slot.examine(requests, weight * choices)
+    def _sample(self, calls: Calls, client_of: ClientOf, *, from_cluster_client: bool) -> None:
+        meter, is_ordered = self.traffic.cross_slot, self._node.config.ordered_pipelines
+        is_examined = is_ordered and not from_cluster_client
+        examine = partial(meter.examine_pipeline, calls.answered, client_of) if is_examined else None
+        if weight := self.traffic.sample(calls.counts, examine, from_cluster_client=from_cluster_client):
+            requests, choices = calls.pick(meter.random.choice)
+            meter.examine(requests, weight * choices)
 
     def count_workspace(self, workspace: Workspace) -> None:
         """Count the keys that a workspace has used and the commands that its scripts have called.

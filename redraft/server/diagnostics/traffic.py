@@ -8,7 +8,7 @@ The commands of scripts are left out, because they may run at the leader for the
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 from redraft.commands.command import CommandKind
@@ -39,7 +39,6 @@ class Counted(Protocol):
 
     calls: int
     script_calls: int
-    usec: int
 
 
 class TrafficMeter:
@@ -54,17 +53,32 @@ class TrafficMeter:
         self.to_skip = 0
         """The number of batches to skip before the next sample.  `CommandStats.end` decrements it."""
 
-    def sample(self, counts: Mapping[bytes, int], *, from_cluster_client: bool) -> float:
+    def sample(
+        self,
+        counts: Mapping[bytes, int],
+        examine_pipeline: Callable[[float], bool] | None,
+        *,
+        from_cluster_client: bool,
+    ) -> float:
         """Sample a batch, given its calls by command name, as if all came through its first client's port.
 
-        Return the weight with which its keys should be examined, or 0.
+        Return the weight with which its keys should be examined, or 0.  `examine_pipeline` is given if the
+        batch's pipelines are ordered.
         """
         stride = 1 + self._samples // SAMPLES_PER_STRIDE
         commands = stride * sum([count for name, count in counts.items() if name in _ON_KEYS])
         self._sampled[from_cluster_client] += commands
         self._samples += 1
         self.to_skip = self._samples // SAMPLES_PER_STRIDE
-        if commands > 0 and not _MAY_SPAN.isdisjoint(counts):
+        may_span = commands > 0 and not _MAY_SPAN.isdisjoint(counts)
+        if examine_pipeline and commands > stride and _SCRIPTS.isdisjoint(counts):
+            odds = self.cross_slot.draw(commands)
+            if not odds or examine_pipeline(odds * commands):
+                return 0.0
+            if may_span:
+                return stride * odds
+            commands = round(odds * commands)
+        elif may_span:
             return stride * self.cross_slot.draw(commands)
         self.cross_slot.plain += commands
         for name in _SCRIPTS.intersection(counts):
@@ -88,7 +102,6 @@ class TrafficMeter:
             sampled=spans.commands,
             cross_writes=spans.writes,
             cross_reads=spans.reads,
-            waited_ms=self._increase("usec", sum([totals[name].usec for name in calls])) / 1000,
         )
 
     def _increase(self, counter: str, count: int) -> int:

@@ -179,8 +179,6 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "last-writes-not-copied": (migrations.migration_under_writes, Checker.SLOTS),
     "gathering-takes-the-last-slot": (layouts.gathering_and_spreading, Checker.LAYOUT),
     "saturation-alone-spreads": (layouts.gathering_and_spreading, Checker.LAYOUT),
-    "slower-layout-kept": (layouts.spreading_proves_slower, Checker.LAYOUT),
-    "slower-layout-tried-again": (layouts.spreading_proves_slower, Checker.LAYOUT),
     "shared-leader-is-the-primary": (layouts.gathering_and_spreading, Checker.LAYOUT),
     "leader-stays-behind-broken-link": (broken_links.leaders_avoid_broken_links, Checker.LAYOUT),
     "sick-leader-stays": (sick_nodes.writes_hang_at_leader, Checker.AVAILABILITY),

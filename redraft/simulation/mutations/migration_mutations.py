@@ -198,18 +198,6 @@ def saturation_alone_spreads() -> Iterator[None]:
         yield
 
 
-@mutation("a layout that proves slower is undone")
-def slower_layout_kept() -> Iterator[None]:
-    with replaced(layout, verdict=lambda *_: None):
-        yield
-
-
-@mutation("a layout that was undone is not tried again at once")
-def slower_layout_tried_again() -> Iterator[None]:
-    with replaced(layout, why_not_again=lambda *_, **_options: ""):
-        yield
-
-
 @mutation("a group keeps its primary while it shares a leader")
 def shared_leader_is_the_primary() -> Iterator[None]:
     original = map_builder._group

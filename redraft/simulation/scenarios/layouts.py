@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
-from redraft.node.balancer.load_reports import Traffic
 from redraft.raft.messages import AppendEntries
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
@@ -74,26 +71,3 @@ def gathering_and_spreading(stage: Stage) -> None:
     readers.node = None
     slots = [group.slots for group in stage.process(1).node.topology.current.groups]
     Checker.LAYOUT.require(slots == [group.slots for group in stage.cluster.map.groups], "other ranges")
-
-
-@scenario(Shape(groups=3, front_ends=True, adaptive=True), is_swept=False)
-def spreading_proves_slower(stage: Stage) -> None:
-    """Cluster clients saturate the leader, but their rate falls to a third once the slots are spread."""
-
-    def is_together() -> bool:
-        return stage.process(1).node.topology.current.gathering.is_together
-
-    def report(number: int) -> Traffic:
-        stage.cluster.machines[number].clock.worked_ms += 10 * REPORT_MS
-        commands = 90 if is_together() else 30
-        return Traffic(commands, cluster=commands, waited_ms=500)
-
-    readers = Readers(stage)
-    readers.node = 2
-    readers.await_layout()
-    readers.node = None
-    for process in stage.cluster.processes:
-        process.node.controller.take_traffic = partial(report, process.number)
-    stage.until(lambda: not is_together(), "the trial")
-    Checker.LAYOUT.require(stage.wait(20_000, is_together), "the slower layout stays")
-    Checker.LAYOUT.require(not stage.wait(2000, lambda: not is_together()), "the slower layout returns")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from itertools import dropwhile, groupby, pairwise
 
 import pytest
-from msgspec import UNSET
+from msgspec import UNSET, msgpack
 from msgspec.structs import astuple, replace
 
 from redraft.base.limits import GIB, MIB
@@ -72,7 +72,9 @@ class Model:
         self.may_gather, self.may_follow, self.leader_locality = True, True, ""
         self.keeps_spread = self.splits_by_size = False
         self.hot_slot: Callable[[int], tuple[int, int, int] | None] = lambda _node: None
-        self._decided_ms = 0.0
+        self.may_hold = True
+        self.disk, self.memory, self.growth = None, None, 0.0
+        """The size of each node's disk and memory, and the bytes per second that clients add."""
         self.now_ms = 1.7e12
         self.log: list[Decision] = []
         self._changed_ms: dict[int, float] = {}
@@ -89,6 +91,7 @@ class Model:
         nodes = {}
         for node, used in cpu.items():
             sent, is_full = self.clients.get(node, Traffic()), self.stored > 0.9 * self.maxmemory
+            part = sum(slot_count(each.slots) for each in self.topology.groups if node in each.voters) / SLOTS
             nodes[node] = NodeFacts(
                 node,
                 0,
@@ -96,11 +99,13 @@ class Model:
                 is_full,
                 sent,
                 sent,
-                self.stored,
+                self.stored * part,
                 0.0,
                 min(1, used),
                 hot_slot=self.hot_slot(node),
-                latest=sent,
+                free_bytes=self.disk and self.disk - self.stored * part,
+                machine_memory=self.memory,
+                growth=self.growth * part,
             )
         nodes |= {node: NodeFacts(node, self.silent_ms) for node in self.silent}
         return ClusterFacts(
@@ -113,7 +118,7 @@ class Model:
             self.now_ms,
             maxmemory=self.maxmemory,
             keeps_spread=self.keeps_spread,
-            steady_ms=self.now_ms - self._decided_ms,
+            may_hold=self.may_hold,
             splits_by_size=self.splits_by_size,
         )
 
@@ -133,11 +138,11 @@ class Model:
             decisions = self.plan().decisions
             for decision in decisions:
                 self.do(decision.action)
-                self._decided_ms = self.now_ms
             if decisions and decisions[0].kind in LAYOUT:
                 assert self.masters()[: len(masters)] == masters, "cluster clients see other masters"
             self.log += decisions
             self.now_ms += 1000 * step_s
+            self.stored += self.growth * step_s
         return [each for each in self.log[before:] if each.kind in LAYOUT]
 
     def _finish_changes(self) -> None:
@@ -239,7 +244,7 @@ def test_shared_leader_stays_until_cluster_clients_saturate_it() -> None:
     model.run(15, at(2))
     assert not model.run(15, dict.fromkeys((1, 2, 3), Traffic(900, cluster=900)))
     made = model.run(15, everywhere(cluster=1.0))
-    assert [each.reason.rpartition(": ")[2] for each in made] == ["use more leaders", "keep it"]
+    assert [each.reason.rpartition(": ")[2] for each in made] == ["use more leaders"]
     assert model.leaders() == [1, 2, 3]
     model.run(70, step_s=10)
     assert model.topology.gathering.leader is UNSET
@@ -391,16 +396,21 @@ def test_all_machines_get_slots_before_data_arrives_under_maxmemory() -> None:
         assert held == pytest.approx([SLOTS * 3 / 5] * 5, rel=0.01)
 
 
-def test_cache_of_cluster_clients_is_spread_before_it_is_full() -> None:
-    """Full nodes are given neither slots nor new groups, so one leader would serve it forever."""
+@pytest.mark.parametrize("maxmemory", [math.inf, 256 * MIB])
+def test_light_cluster_client_spreads_nothing(maxmemory: float) -> None:
     model = gathered()
-    model.maxmemory = 256 * MIB
-    assert not model.run(5, at(1))
-    model.run(5, {1: Traffic(900, cluster=900)})
-    assert (model.slots(), model.leaders()) == (Model().slots(), [1, 1, 1])
-    model.stored = model.maxmemory
-    model.run(5, everywhere(cluster=1.0))
-    assert model.leaders() == [1, 2, 3]
+    model.maxmemory = maxmemory
+    assert not model.run(300, {1: Traffic(900, cluster=900)}, step_s=10)
+    assert model.slots() == [GATHERED, 1, 1]
+
+
+def test_full_cache_is_split_when_cluster_clients_saturate_its_leader() -> None:
+    """A split in place needs no room."""
+    model = gathered()
+    model.stored = model.maxmemory = 256 * MIB
+    model.cpu_per_command *= 2
+    model.run(60, everywhere(cluster=1.0))
+    assert sorted(main_leaders(model)) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("limit", [{"groups_max": 3}, {"switched_off": frozenset({DecisionKind.SPLIT})}])
@@ -517,16 +527,22 @@ def scaled(sent: Traffic, factor: float) -> Traffic:
 
 
 @pytest.mark.parametrize(
-    "given", [{"gather_cluster_share": 0.5}, {"spread_node_share": 0.8}, {"light_cpu": 0.8}]
+    "given",
+    [
+        {"gather_cluster_share": 0.5},
+        {"spread_node_share": 0.8},
+        {"light_cpu": 0.8},
+        {"spread_span_share": 0.5},
+    ],
 )
 def test_thresholds_without_a_gap_are_refused(given: dict) -> None:
     with pytest.raises(ValueError, match="must leave a gap"):
         Thresholds(**given)
 
 
-# ---- forecasts and trials ----
+# ---- a saturated leader ----
 
-TAGGED = Traffic(9000, scripts=9000, waited_ms=50_000)
+TAGGED = Traffic(9000, scripts=9000)
 QUEUE = replace(TAGGED, cross_writes=9000)
 
 
@@ -540,19 +556,17 @@ def is_spread(model: Model) -> bool:
     return sum(slots > 1 for slots in model.slots()) > 1
 
 
-def serve(model: Model, seconds: int, sent: Traffic, spread: Traffic | None = None, step_s: int = 4) -> str:
-    """Give every node a load, which becomes `spread` while the slots are.  Return the decisions' reasons."""
-    made = []
+def main_leaders(model: Model) -> list[int]:
+    return [node for node, slots in zip(model.leaders(), model.slots(), strict=True) if slots > 1]
+
+
+def serve(model: Model, seconds: int, sent: Traffic, step_s: int = 4) -> str:
+    """Give every node a load, and return the reasons of all decisions."""
+    before = len(model.log)
     for _ in range(0, seconds, step_s):
-        load = spread if spread and is_spread(model) else sent
-        made += model.run(step_s, {each.node_id: load for each in model.topology.nodes}, step_s)
+        model.run(step_s, {each.node_id: sent for each in model.topology.nodes}, step_s)
         model.topology = decode_topology(encode_topology(model.topology))
-    return "\n".join(each.reason for each in made)
-
-
-def at_speed(sent: Traffic, factor: float) -> Traffic:
-    """Return the load of the same clients on a slower or faster cluster."""
-    return replace(scaled(sent, factor), waited_ms=sent.waited_ms)
+    return "\n".join(each.reason for each in model.log[before:])
 
 
 def described(model: Model) -> str:
@@ -565,8 +579,9 @@ def described(model: Model) -> str:
         (TAGGED, {"hot_slot": lambda node: (node, 9, 9)}, ""),
         (TAGGED, {"hot_slot": lambda _node: (7, 9, 9)}, "the busiest slot gets 100%"),
         (QUEUE, {}, "100% of the commands span slots"),
-        (replace(TAGGED, cross_writes=2700), {}, "30% of the commands span slots"),
-        (replace(TAGGED, cross_reads=2700), {}, ""),
+        (replace(TAGGED, cross_writes=900, cross_reads=900), {}, "20% of the commands span slots"),
+        (replace(TAGGED, cross_writes=800), {}, ""),
+        (replace(TAGGED, cluster=5000, cross_writes=4000), {}, ""),
     ],
 )
 def test_saturated_cluster_is_spread_only_if_that_should_help(
@@ -577,69 +592,37 @@ def test_saturated_cluster_is_spread_only_if_that_should_help(
     serve(model, 16, sent)
     assert is_spread(model) == (not why_not)
     assert why_not in described(model)
-    assert (b"trial" in encode_topology(model.topology)) == (not why_not)
 
 
-@pytest.mark.parametrize(("speed", "is_undone"), [(0.3, False), (2, True)])
-def test_busy_cluster_tries_gathering_when_its_writes_begin_to_span_slots(
-    speed: float, is_undone: bool
+@checks(cluster_rules.LAYOUT_DOES_NOT_OSCILLATE)
+@pytest.mark.parametrize(("spanning", "is_gathered"), [(0.4, False), (0.6, True)])
+def test_busy_small_cluster_is_gathered_once_most_commands_span_slots(
+    spanning: float, is_gathered: bool
 ) -> None:
     model = six_nodes()
-    assert "keep it" in serve(model, 40, TAGGED)
-    assert serve(model, 120, QUEUE, at_speed(QUEUE, speed)).count("gather the slots") == 1
-    assert is_spread(model) == is_undone
-
-
-@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
-@pytest.mark.parametrize("sent", [TAGGED, replace(TAGGED, cluster=9000)])
-def test_spreading_that_is_slower_is_undone_and_tried_ever_more_rarely(sent: Traffic) -> None:
-    model, slower = six_nodes(), at_speed(sent, 0.5)
-    for wait_s in (600, 1200, 2400):
-        assert "from 54000 to 27000 commands/s: gather the slots" in serve(model, 100, sent, slower)
-        assert not serve(model, wait_s - 100, sent, slower, step_s=100)
-        assert not is_spread(model)
-        assert "is not tried again" in described(model)
-        model.now_ms = model.topology.gathering.trial.since_ms + 1000 * wait_s
-
-
-@pytest.mark.parametrize("change", ["load", "nodes", "no faster"])
-def test_failed_trial_is_repeated_soon_if_its_lesson_no_longer_applies(change: str) -> None:
-    model, slower = six_nodes(), at_speed(TAGGED, 0.5)
-    serve(model, 60, TAGGED, slower)
-    assert not is_spread(model)
-    if change == "nodes":
-        grow(model, 7)
-    serve(model, 60, {"load": replace(TAGGED, cluster=9000), "nodes": TAGGED, "no faster": slower}[change])
+    serve(model, 40, TAGGED)
     assert is_spread(model)
-
-
-@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
-@pytest.mark.parametrize("fewer", [scaled(TAGGED, 0.7), at_speed(scaled(TAGGED, 0.4), 0.7)])
-def test_trial_waits_for_clients_that_have_left(fewer: Traffic) -> None:
-    model = six_nodes()
-    serve(model, 40, TAGGED, fewer)
-    assert "on trial" in described(model)
-    assert "gather the slots" in serve(model, 4, at_speed(TAGGED, 0.0001))
-
-
-@checks(cluster_rules.SLOWER_LAYOUT_IS_UNDONE)
-@pytest.mark.parametrize(("latest", "is_undone"), [(at_speed(TAGGED, 0.3), True), (Traffic(50), False)])
-def test_trial_is_not_judged_by_clients_that_have_only_just_left(latest: Traffic, is_undone: bool) -> None:
-    """The mean of the last five reports still has them."""
-    model = six_nodes()
-    serve(model, 40, TAGGED, scaled(TAGGED, 0.7))
-    model.clients = dict.fromkeys(model.clients, at_speed(TAGGED, 0.3))
-    facts = model.facts()
-    nodes = {node: replace(each, lasting=latest, latest=latest) for node, each in facts.nodes.items()}
-    assert bool(make_plan(replace(facts, nodes=nodes), model.thresholds).decisions) == is_undone
+    reasons = serve(model, 300, replace(TAGGED, cross_writes=9000 * spanning), step_s=10)
+    assert (reasons.count("gather the slots"), is_spread(model)) == (is_gathered, not is_gathered)
 
 
 def test_spreading_by_an_operator_is_not_undone() -> None:
-    model = six_nodes()
-    serve(model, 8, TAGGED)
+    model = held()
     model.keeps_spread, model.may_gather, model.may_follow = True, False, False
-    for sent in (TAGGED, QUEUE):
-        assert "gather" not in serve(model, 60, at_speed(sent, 0.1))
+    assert "gather" not in serve(model, 100, QUEUE)
+    assert (len(main_leaders(model)), model.topology.gathering.spanned_ms) == (6, UNSET)
+
+
+def test_trial_of_release_0_9_keeps_its_bytes_until_the_layout_changes() -> None:
+    model = gathered()
+    trial = {"spreads": True, "since_ms": 1, "nodes": 3, "mix": [1.0], "commands": 9.0, "waiting": 1.0}
+    fields = msgpack.decode(encode_topology(model.topology))
+    fields["gathering"]["trial"] = trial | {"failures": 1, "undone_at": 3.0}
+    model.topology = decode_topology(stored := msgpack.encode(fields))
+    assert encode_topology(model.topology) == stored
+    model.run(5, everywhere(cluster=1.0))
+    assert is_spread(model)
+    assert b"trial" not in encode_topology(model.topology)
 
 
 @pytest.mark.parametrize("founders", [3, 6])
@@ -647,29 +630,183 @@ def test_data_gets_only_the_groups_and_leaders_that_it_needs(founders: int) -> N
     model = gathered() if founders == 3 else Model(6, 6)
     if founders == 6:
         model.topology = with_gathered_slots(model.topology)
-    model.stored = 1.5 * GIB
+    model.stored, model.memory = 1.5 * GIB, 2.9 * GIB
     grow(model, 6)
-
-    def leaders() -> list[int]:
-        return [node for node, slots in zip(model.leaders(), model.slots(), strict=True) if slots > 1]
-
     serve(model, 300, QUEUE, step_s=10)
     hosts = {node for each in model.topology.groups if slot_count(each.slots) > 1 for node in each.voters}
-    assert (len(hosts), len(leaders()), len(set(leaders()))) == (6, 2, 2)
+    assert (len(hosts), len(main_leaders(model)), len(set(main_leaders(model)))) == (6, 2, 2)
     drained = model.topology.gathering.leaders[1]
     model.do(Drain(drained, draining=True))
     serve(model, 4, QUEUE)
-    assert drained not in leaders()
+    assert drained not in main_leaders(model)
     serve(model, 200, TAGGED, step_s=10)
-    assert len(set(leaders())) >= 4
+    assert len(set(main_leaders(model))) >= 4
 
 
 def test_no_group_is_split_for_a_new_node_while_leaders_are_shared() -> None:
     model = gathered()
-    model.stored = 600 * MIB
+    model.stored, model.memory = 600 * MIB, GIB
     grow(model, 6)
     serve(model, 100, scaled(QUEUE, 0.1), step_s=10)
     assert sum(slots > 1 for slots in model.slots()) == 2
+
+
+# ---- standard clients that span slots ----
+
+LIGHT = Traffic(100)
+SPANNING = Traffic(100, cross_writes=10)
+HOUR_S = 3600
+
+
+def held(**facts: object) -> Model:
+    """Return a cluster whose clients spanned slots before it grew to six nodes."""
+    model = gathered()
+    vars(model).update(facts)
+    serve(model, 4, SPANNING)
+    grow(model, 6)
+    model.run(30, {}, step_s=2)
+    assert not is_spread(model)
+    return model
+
+
+@checks(cluster_rules.SPANNED_DATA_STAYS_TOGETHER)
+@pytest.mark.parametrize("maxmemory", [math.inf, 100 * GIB])
+@pytest.mark.parametrize(
+    ("sent", "is_held"),
+    [
+        (SPANNING, True),
+        (Traffic(100, cross_reads=10), True),
+        (Traffic(100, cluster=90, cross_writes=1), True),
+        (Traffic(100, cross_writes=4), False),
+        (Traffic(100, cluster=100), False),
+        (Traffic(), False),
+    ],
+)
+def test_size_is_a_reason_only_if_standard_clients_span_no_slots(
+    sent: Traffic, is_held: bool, maxmemory: float
+) -> None:
+    model = gathered()
+    model.maxmemory = maxmemory
+    serve(model, 4, sent)
+    grow(model, 6)
+    model.stored = 20 * GIB
+    serve(model, 200, sent, step_s=10)
+    assert is_spread(model) != is_held
+
+
+@checks(cluster_rules.SPANNED_DATA_STAYS_TOGETHER)
+@pytest.mark.parametrize("maxmemory", [math.inf, 100 * GIB])
+def test_light_cluster_client_spreads_nothing_while_the_application_rests(maxmemory: float) -> None:
+    model = held(maxmemory=maxmemory)
+    model.stored = GIB
+    serve(model, 12 * HOUR_S, Traffic(100, cluster=100), step_s=HOUR_S)
+    assert not is_spread(model)
+
+
+@checks(cluster_rules.SPANNED_DATA_STAYS_TOGETHER)
+def test_hold_lasts_for_a_day_after_the_last_spanning_command_and_through_any_pause() -> None:
+    model = held()
+    model.stored = GIB
+    assert serve(model, HOUR_S // 2, SPANNING, step_s=60).count("keep the data") == 0
+    for hours, sent in ((30, SPANNING), (72, Traffic()), (1, SPANNING), (23, LIGHT)):
+        serve(model, hours * HOUR_S, sent, step_s=HOUR_S)
+        assert not is_spread(model)
+    assert "standard clients no longer span slots" in serve(model, 60, LIGHT)
+    assert is_spread(model)
+
+
+@checks(cluster_rules.SPANNED_DATA_STAYS_TOGETHER)
+@pytest.mark.parametrize("size", [200 * MIB, 10 * GIB])
+@pytest.mark.parametrize("limit", ["maxmemory", "memory", "disk"])
+def test_held_data_is_shared_at_half_of_the_room_and_stays_so(limit: str, size: float) -> None:
+    model = held(**{limit: size})
+    model.stored = 0.49 * size
+    serve(model, 100, SPANNING, step_s=10)
+    assert not is_spread(model)
+    model.stored = 0.51 * size
+    assert "that fit: the machines may share the data" in serve(model, 100, SPANNING, step_s=10)
+    assert max(each.stored_bytes for each in model.facts().nodes.values()) < 0.3 * size
+    model.stored = 0.25 * size
+    serve(model, 600, SPANNING, step_s=30)
+    assert len(main_leaders(model)) == 2
+
+
+@pytest.mark.parametrize(("seconds_left", "is_early"), [(40, True), (300, False)])
+def test_held_data_is_shared_early_for_a_fast_writer(seconds_left: int, is_early: bool) -> None:
+    model = held(maxmemory=GIB)
+    model.growth = GIB / seconds_left
+    serve(model, 8, SPANNING, step_s=1)
+    assert model.stored < 0.25 * GIB
+    assert is_spread(model) == is_early
+
+
+def test_data_that_arrives_with_slots_or_at_one_node_is_no_fast_writer() -> None:
+    model = held(maxmemory=GIB)
+    facts = model.facts()
+    host = model.topology.groups[0].voters[1]
+    one = {**facts.nodes, host: replace(facts.nodes[host], growth=GIB)}
+    assert not make_plan(replace(facts, nodes=one), model.thresholds).decisions
+    every = {node: replace(each, growth=GIB) for node, each in facts.nodes.items()}
+    assert make_plan(replace(facts, nodes=every), model.thresholds).decisions
+    fresh = {**facts.groups, 1: replace(facts.groups[1], steady_ms=1000)}
+    assert not make_plan(replace(facts, nodes=every, groups=fresh), model.thresholds).decisions
+
+
+def test_full_machines_keep_one_group_until_another_machine_joins() -> None:
+    model = gathered()
+    model.stored, model.maxmemory = 0.8 * GIB, GIB
+    serve(model, 100, SPANNING, step_s=10)
+    assert not is_spread(model)
+    grow(model, 6)
+    serve(model, 100, SPANNING, step_s=10)
+    assert is_spread(model)
+
+
+@checks(cluster_rules.SPANNED_DATA_STAYS_TOGETHER)
+@pytest.mark.parametrize("by_size", [False, True])
+@pytest.mark.parametrize(("growth", "is_gathered"), [(0, True), (10 * MIB, False)])
+def test_cluster_that_was_spread_for_maxmemory_is_gathered_unless_it_fills_quickly(
+    growth: float, is_gathered: bool, by_size: bool
+) -> None:
+    model = Model(nodes=5)
+    model.topology, model.stored, model.maxmemory = with_gathered_slots(model.topology), 0.0, GIB
+    model.splits_by_size = by_size
+    model.run(30)
+    assert is_spread(model)
+    model.growth = growth
+    serve(model, 16, SPANNING, step_s=1)
+    assert is_spread(model) != is_gathered
+
+
+def test_held_data_is_spread_for_cluster_clients_that_saturate_its_leader() -> None:
+    model = held()
+    model.stored = GIB
+    serve(model, 200, Traffic(9000, cluster=8000, cross_writes=1000), step_s=5)
+    assert len(set(main_leaders(model))) > 2
+
+
+def test_held_data_is_still_split_by_a_size_that_the_operator_has_set() -> None:
+    model = held(splits_by_size=True)
+    model.stored = GIB
+    serve(model, 40, SPANNING)
+    assert is_spread(model)
+
+
+def test_size_stays_a_reason_until_all_members_can_read_the_hold() -> None:
+    model = six_nodes()
+    model.may_hold, model.stored = False, GIB
+    serve(model, 40, SPANNING)
+    assert is_spread(model)
+    assert b"spanned_ms" not in encode_topology(model.topology)
+
+
+def test_explanation_says_that_clients_span_slots_and_what_would_spread_the_data() -> None:
+    facts = replace(held(maxmemory=GIB).facts(), nodes={}, groups={})
+    assert why_together(ClusterState(facts, Thresholds()), 1, is_on=True) == (
+        "Group 1 holds nearly all keys because standard clients span slots, which is faster in one group; "
+        "they spread when they fill 50% of a node's maxmemory, memory or disk or when cluster clients keep "
+        "its leader 50% busy, or now with `redraft slots spread`."
+    )
 
 
 # ---- spreading at an operator's request ----
@@ -724,7 +861,8 @@ def test_spreading_says_what_it_waits_for() -> None:
         (3, {}, "holds all the data; they spread when cluster clients keep its leader 50% busy"),
         (3, {"splits_by_size": True}, "at 537 MB or when cluster clients"),
         (6, {}, "at 537 MB"),
-        (3, {"maxmemory": GIB}, "when cluster clients send 50% of the commands"),
+        (3, {"maxmemory": GIB}, "they spread when cluster clients keep its leader 50% busy"),
+        (6, {"maxmemory": GIB}, "as soon as all nodes are ready"),
         (3, {"may_gather": False}, "the layout is fixed"),
     ],
 )

@@ -4,6 +4,7 @@ import pytest
 
 from redraft.node.balancer.load_reports import Traffic
 from redraft.server.diagnostics.cross_slot import SAMPLES, CrossSlot, CrossSlotMeter
+from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
 JOB = "redis.call('set','job:'..redis.call('incr',KEYS[1]),1)"
@@ -12,7 +13,7 @@ MANY = " ".join(f"k{number}" for number in range(100))
 
 @pytest.fixture
 def site():
-    with ServedCluster(groups=1) as served:
+    with ServedCluster(groups=1, ordered_pipelines=True) as served:
         served.cluster.nodes[1].controller.take_traffic = Traffic
         yield served
 
@@ -40,6 +41,50 @@ def test_requests_count_by_the_slots_of_their_keys(site, is_fast):
         for line in lines.split(";"):
             client.call(*line.split())
         assert meter.take() == expected, lines[:80]
+
+
+def pipeline(client, lines):
+    client.send(b"".join(request(*line.split()) for line in lines.split(";")))
+    return [client.next() for _ in lines.split(";")]
+
+
+@pytest.mark.parametrize("is_fast", [True, False])
+def test_ordered_pipelines_count_by_the_slots_of_all_their_keys(site, is_fast):
+    client, traffic = site.client(1), site.fronts[1].stats.traffic
+    if not is_fast:
+        client.call("CLIENT", "TRACKING", "ON", "OPTIN")
+    for lines, expected in {
+        "SET {a}1 1; GET {a}2; DEL {a}3": CrossSlot(3),
+        "SET u:a 1; SET u:b 2": CrossSlot(2, 2, 0, "pipeline", "u:"),
+        "SET u:a 1; GET u:b": CrossSlot(2, 2, 0, "pipeline", "u:"),
+        "GET u:a; SET u:b 1": CrossSlot(2, 2, 0, "pipeline", "u:"),
+        "GET k1; GET k2; GET k1": CrossSlot(3, 0, 3, "pipeline", "k"),
+    }.items():
+        traffic.take()
+        pipeline(client, lines)
+        assert traffic.cross_slot.take() == expected, lines
+    for _ in range(8):
+        pipeline(client, "MULTI; INCR k1; INCR k2; EXEC")
+    assert traffic.cross_slot.take().command == "multi"
+
+
+@pytest.mark.parametrize(("is_ordered", "port"), [(False, "client_port"), (True, "primary_port")])
+def test_pipelines_without_order_or_of_cluster_clients_span_nothing(is_ordered, port):
+    with ServedCluster(size=1, groups=1, ordered_pipelines=is_ordered) as site:
+        site.cluster.nodes[1].controller.take_traffic = Traffic
+        client, traffic = site.client(1, port=port), site.fronts[1].stats.traffic
+        traffic.take()
+        assert pipeline(client, "SET a 1; SET b 2") == ["OK", "OK"]
+        assert traffic.cross_slot.take() == CrossSlot(2)
+
+
+def test_commands_of_different_clients_are_no_pipeline(site):
+    clients = [site.client(1) for _ in range(4)]
+    site.fronts[1].stats.traffic.take()
+    for number, client in enumerate(clients):
+        client.sock.sendall(request("SET", f"k{number}", "1"))
+    assert [client.next() for client in clients] == ["OK"] * 4
+    assert site.fronts[1].stats.traffic.cross_slot.take() == CrossSlot(4)
 
 
 def test_scripts_of_one_batch_count_apart(site):
