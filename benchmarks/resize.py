@@ -54,6 +54,7 @@ SPARE_KEYS, SPARE_BYTES = 1000, 4000
 """These keys follow the checked ones.  Clients use them during the fill, and they make the logs grow."""
 FILL_RATE = 50
 """The paced requests per second during the fill."""
+NO_HOLD = "controller_off=gather"
 SHARE_MIN = 0.2
 """A node has its share once it stores this part of what the average node does."""
 BASELINE_TRIES = 5
@@ -117,6 +118,7 @@ class Drill:
     def run(self, upgraded: dict[str, str] | None) -> None:
         """Take the steps.  `upgraded` has the settings with which the nodes restart first, if they do."""
         plan = self._plan
+        self._let_size_count()
         fill_redis(self._at.port, SPARE_KEYS, plan.size, plan.keys, is_random=True, host=self._at.host)
         with self._paced(FILL_RATE, SPARE_KEYS, f"--first={plan.keys}"):
             self._step("fill", self._fill)
@@ -149,6 +151,16 @@ class Drill:
             finally:
                 writer.kill()
 
+    def _let_size_count(self) -> None:
+        """Keep the controller from holding the data in one group, as it would for loads that span slots.
+
+        This can't be a setting from the start, because the cluster would then not begin gathered.
+        """
+        self._cluster.settings = settings_of(NO_HOLD) | dict(self._cluster.settings)
+        switched_off = self._cluster.settings["REDRAFT_CONTROLLER_OFF"]
+        for node in self._cluster.living:
+            self._cluster.ask(node, "CONFIG", "SET", "controller-off", switched_off)
+
     def _aim(self, without: Node | None = None) -> None:
         self._clients.aim(self._cluster.entrances(without))
 
@@ -177,7 +189,7 @@ class Drill:
     def _upgrade(self, settings: dict[str, str]) -> None:
         """Follow the manual, and end with the first node, which is most likely to lead."""
         cluster = self._cluster
-        cluster.settings = settings
+        cluster.settings = settings_of(NO_HOLD) | settings
         ping = ("ping", "--wait", f"{cluster.timeout_s:.0f}", "--check")
         for node in reversed(cluster.nodes):
             cluster.administer(*ping, "safe-to-stop", at=node.number)
