@@ -7,6 +7,7 @@ import logging
 from dataclasses import replace
 
 import pytest
+from msgspec import msgpack
 
 from redraft.base.limits import TICK_MS
 from redraft.commands.semantics import RELEASE_0_3
@@ -228,6 +229,11 @@ def test_load_report_includes_the_traffic():
         node = site.cluster.nodes[1]
         new = node.controller._load.measure(site.cluster.now + 1000, Traffic(5))
         assert decode_report(encode_report(new)).traffic.commands > 0
+
+
+def test_load_report_of_release_0_9_is_understood():
+    report = decode_report(msgpack.encode([0.5, False, [], [9, 0, 1, 2, 9, 3, 4, 500.0]]))
+    assert (report.traffic, report.machine_memory) == (Traffic(9, 0, 1, 2, 9, 3, 4), None)
 
 
 @pytest.fixture
