@@ -244,3 +244,5 @@ MEASURED_REPLIES: Final[Replay] = RELEASE_0_10
 """A mixed transaction is refused if the values that it reads or pops exceed a limit of their own."""
 ALL_VOTES_STICK: Final[Replay] = RELEASE_0_10
 """Any transaction that seems to wait for a lost group stops a freeze from barring others."""
+HELD_DATA: Final[Peers] = RELEASE_0_10
+"""The layout record can hold the data in one group, because standard clients span slots."""
