@@ -139,7 +139,7 @@ CROSS_GROUP_COMMAND_NOT_OVERTAKEN = Rule(
     mutations=("pipeline-overtakes-transaction",),
 )
 PIPELINE_BUNDLED_WHOLE = Rule(
-    "A pipeline joins a [bundle over several groups](transactions.md#bundles) as a whole or not at all. The "
+    "A pipeline joins a [bundle over several groups](transactions.md#writes) as a whole or not at all. The "
     "bundle is taken apart only when its try has had no effect.",
     without_it="Commands overtake each other, or are executed twice.",
 )

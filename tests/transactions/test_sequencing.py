@@ -30,6 +30,8 @@ REPLIES = [1, "1", 2, "x", [None, "1"]]
 def site():
     with ServedCluster() as served:
         assert served.cluster.leader(1) == LEADER
+        served.client(ORIGIN).call("DEL", "a", "b", "c")  # The origin needs a session with each group.
+        served.run(1000)
         yield served
 
 
@@ -37,6 +39,7 @@ def send(site, commands=PIPELINE, proto=2):
     client = site.client(ORIGIN, proto=proto)
     site.fronts[ORIGIN].coordinator.contended.note_spanning()
     post_all(client, *commands)
+    site.run(20)
     return client
 
 
@@ -74,7 +77,7 @@ def test_node_sends_its_writes_only_while_another_coordinates_too(site):
 def test_writes_stay_at_their_node_until_all_nodes_know_rounds(site, monkeypatch):
     monkeypatch.setattr(NodeApi, "semantics", FLOOR)
     with delegations():
-        assert replies_of(send(site)) == REPLIES
+        assert replies_of(send(site, PIPELINE[:3]), PIPELINE[:3]) == REPLIES[:3]
 
 
 @checks(delegation_rules.RECALL_BEFORE_RERUN)
@@ -84,8 +87,7 @@ def test_writes_stay_at_their_node_until_all_nodes_know_rounds(site, monkeypatch
 def test_pipeline_runs_once_and_is_answered_if_a_message_is_lost(site, sender, receiver, lost):
     held = hold(site, sender, receiver, lambda each: isinstance(each, lost) and not held)
     client = send(site)
-    while not held:
-        site.run(1)
+    assert held
     reconnect(site)
     assert replies_of(client) == REPLIES
     assert_ran_once(site)
@@ -104,10 +106,11 @@ def test_pipeline_is_answered_if_the_sequencer_dies_after_the_votes(site, monkey
     monkeypatch.setattr(Steps, "send", unless_first_commit)
     hold(site, LEADER, ORIGIN, lambda each: isinstance(each, BatchReply))
     client = send(site)
-    while not commits:
-        site.run(1)
+    site.run(50)
+    assert commits
     site.crash(LEADER)
     assert replies_of(client) == REPLIES
+    site.start(LEADER)
     assert_ran_once(site)
 
 

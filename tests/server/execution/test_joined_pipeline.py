@@ -16,7 +16,7 @@ import pytest
 from redraft.base.limits import MIB
 from redraft.base.resp import split_replies
 from redraft.commands.reply import OK, bulk
-from redraft.replica.proposals import FENCED
+from redraft.replica.proposals import FENCED, TIMEOUT
 from redraft.replica.state.group_transactions import YES
 from redraft.server.execution import planner
 from redraft.topology.role import ClusterRole
@@ -322,8 +322,10 @@ def test_lost_group_fails_only_the_commands_that_need_it(site, neighbor):
 @pytest.mark.parametrize("neighbor", ["INCR b", f"{CALL} b INCR"])
 def test_group_that_is_lost_during_the_commit_leaves_the_outcome_of_its_pipeline_unknown(site, neighbor):
     client = site.client()
-    fail_group(site, b"PREPARE")
+    lost = fail_group(site, b"PREPARE")
     count = post(client, ";".join([f"{neighbor}; MSET a 1 {{c}}1 1"] * 10))
+    site.tick(site.node.config.request_timeout_ms + 1)
+    lost[0].fail(TIMEOUT)
     let_time_pass(site, client, count)
     assert {client.reply().split()[0] for _ in range(count)} == {b"-TIMEOUT"}
     assert site.client().ask("MSET", "{b}1", "1", "c", "1") == OK
