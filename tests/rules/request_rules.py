@@ -131,7 +131,7 @@ ORDERED_PIPELINES = Rule(
     "[Otherwise](../using/transactions.md#pipelines), only the commands for one group keep their order.",
     without_it="A client sends `HSET` for a job and then `LPUSH` to a queue. The queue's group is faster, "
     "and a worker finds a job without data.",
-    mutations=("gathered-pipeline-reordered", "planned-pipeline-not-joined", "mixed-pipeline-not-joined"),
+    mutations=("gathered-pipeline-reordered", "planned-pipeline-not-joined", "fast-pipeline-not-joined"),
 )
 CROSS_GROUP_COMMAND_NOT_OVERTAKEN = Rule(
     "A command that spans groups runs alone on its connection, or in one transaction with its neighbors.",

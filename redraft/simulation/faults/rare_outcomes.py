@@ -22,8 +22,8 @@ SITES = requests.SITES | transactions.SITES | snapshots.SITES
 REMOTE_SITES = requests.REMOTE_SITES | transactions.REMOTE_SITES | snapshots.REMOTE_SITES
 REMOTE_SHARE = 0.5
 """The chance of each remote site to be on, in a run that names other sites, but no remote one."""
-DEFERRING_SITES = ("rounds are contended", "keys are held")
-"""Together, these make writes wait for the sequencer or for a blocked client."""
+DEFERRING_SITES = ("rounds are contended", "answer is lost", "keys are held")
+"""Together, these make writes wait for the sequencer, for a recall or for a blocked client."""
 _ALL = SITES | REMOTE_SITES
 
 

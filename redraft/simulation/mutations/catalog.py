@@ -275,7 +275,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "whole-keyspace-unlocked": (transactions.write_during_flushall, Checker.REPLIES),
     "gathered-pipeline-reordered": (transactions.gathered_pipelines, Checker.SERIALIZABILITY),
     "planned-pipeline-not-joined": (transactions.spread_pipelines, Checker.SERIALIZABILITY),
-    "mixed-pipeline-not-joined": (transactions.spread_pipelines, Checker.SERIALIZABILITY),
+    "fast-pipeline-not-joined": (transactions.spread_pipelines, Checker.SERIALIZABILITY),
     "pipeline-overtakes-transaction": (transactions.pipelines, Checker.REPLIES),
     "guesses-unverified": (jobs.wrong_guess_exceeds_a_limit, Checker.REPLIES),
     "failure-rests-on-guess": (jobs.wrong_guess_exceeds_a_limit, Checker.REPLIES),

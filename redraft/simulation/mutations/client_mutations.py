@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from functools import partial
 
 from redraft.accel.scan import key_slot
 from redraft.base.long_reply import LongReply
 from redraft.commands.command import Command
 from redraft.node.control import cluster_users
 from redraft.node.node_api import NodeApi
-from redraft.node.runtime.questions import Answer, Question
-from redraft.replica.request import Request
 from redraft.replica.state import group_transactions, prediction
-from redraft.replica.state.request_slots import slots_of_requests
 from redraft.server.execution.script_calls import LocalCaller
 from redraft.server.scripts.host import ScriptHost
 from redraft.server.sessions.session import Session
@@ -21,8 +17,6 @@ from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.group_votes import Branch
 from redraft.storage.keyspace.keyspace import Keyspace
-from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.requests.folded_transactions import split_requests
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.workspace import workspace
 from redraft.transactions.workspace.read_set import ReadSet
@@ -57,27 +51,9 @@ def planned_pipeline_not_joined() -> Iterator[None]:
         yield
 
 
-@mutation("a pipeline is joined even if it mixes reads and writes")
-def mixed_pipeline_not_joined() -> Iterator[None]:
-    submit = Coordinator.submit
-
-    def submit_unless_mixed(coordinator: Coordinator, request: Request) -> None:
-        if not request.write or b"LRANGE" not in request.data:
-            submit(coordinator, request)
-            return
-        node, replies = coordinator.node, dict[int, bytes]()
-        requests = split_requests(request.data)
-
-        def answered(at: int, answer: Answer) -> None:
-            replies[at] = answer.reply
-            if len(replies) == len(requests):
-                request.complete([reply for _at, reply in sorted(replies.items())])
-
-        for at, each in enumerate(requests):
-            group = node.group_of_slot[min(slots_of_requests(each))]
-            node.submit(Question(group, each, partial(answered, at), write=True))
-
-    with replaced(Coordinator, submit=submit_unless_mixed):
+@mutation("the fast path joins a standard client's pipeline if it spans groups")
+def fast_pipeline_not_joined() -> Iterator[None]:
+    with replaced(NodeApi, orders_pipelines=False), replaced(Session, orders_pipelines=True):
         yield
 
 

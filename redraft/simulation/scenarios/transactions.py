@@ -26,6 +26,7 @@ from redraft.transactions.reads import lookups
 
 TWO_GROUPS = Shape(groups=2, front_ends=True, settings={"request_timeout_ms": 1500})
 UNMIXED = replace(TWO_GROUPS, mixes_writes=False)
+DIVIDED_WATCH = replace(TWO_GROUPS, scaled_down=["watched writes"])
 RECOVERED_MS = 800
 """The time within which leaders resolve a transaction that its coordinator seems to have abandoned."""
 
@@ -174,13 +175,11 @@ def recovery_with_old_topology(stage: Stage) -> None:
     stage.release()
 
 
-@scenario(TWO_GROUPS)
+@scenario(DIVIDED_WATCH)
 def keys_expire_before_commit(stage: Stage) -> None:
     """Watched keys reach their expiry time between a transaction's vote and its COMMIT."""
     stage.transactions.watch_expiring(stage.process(3), lists_of(stage), life_ms=150)
-    stage.await_sent(step(b"PREPARE"))
-    stage.await_sent(step(b"COMMIT"))
-    stage.await_sent(step(b"PREPARE"))
+    stage.await_sent(step(b"PERSIST"))
     stage.stall_at(step(b"COMMIT"))
     stage.wait(200)
     stage.write(2, 2)
@@ -293,7 +292,7 @@ def _write_between_reads(stage: Stage) -> None:
     stage.reconnect()
 
 
-@scenario(TWO_GROUPS)
+@scenario(replace(TWO_GROUPS, delegates=False))
 def write_between_unshared_reads(stage: Stage) -> None:
     """Transactions commit during cross-group reads that run unbatched, as they do after several conflicts."""
     with replaced(lookups, LOOKUP_TRIES=0):
@@ -321,7 +320,7 @@ def script_at_deposed_leader(stage: Stage) -> None:
 # ---- clients that compete ----
 
 
-@scenario(TWO_GROUPS)
+@scenario(DIVIDED_WATCH)
 def write_skew(stage: Stage) -> None:
     """Two clients watch the same two lists, and each writes a different one and reaches its group first."""
     of, names = stage.transactions, lists_of(stage)
@@ -333,7 +332,7 @@ def write_skew(stage: Stage) -> None:
     stage.wait(70)
 
 
-@scenario(TWO_GROUPS)
+@scenario(DIVIDED_WATCH)
 def write_before_exec(stage: Stage) -> None:
     """A watched list is modified between WATCH and EXEC."""
     of, names = stage.transactions, lists_of(stage)
@@ -358,7 +357,7 @@ def writes_beside_watched_keys(stage: Stage) -> None:
     stage.wait(60)
 
 
-@scenario(TWO_GROUPS)
+@scenario(DIVIDED_WATCH)
 def write_behind_prepare(stage: Stage) -> None:
     """A write to a watched list follows the transaction's PREPARE in the same request batch."""
     of, names = stage.transactions, lists_of(stage)

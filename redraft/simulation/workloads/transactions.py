@@ -422,12 +422,13 @@ class Transactions:
         one, other = (b"pipeline:%d:%b" % (self._now(), name) for name in names[:2])
         commands = [[b"GET", other], [b"SET", one, b"1"], [b"MSET", one, b"2", other, b"2"], [b"GET", one]]
         commands[0][0] = commands[-1][0] = self._rng.choice((b"GET", b"GETDEL"))
+        commands += self._rng.choice(([], [[b"EVAL", b"return", b"0"]]))  # The planner then cuts it in steps.
 
         def answered(replies: list[bytes] | None) -> None:
             self.unanswered -= 1
             if replies is not None and all(outcome_of(reply) is Outcome.OK for reply in replies):
                 Checker.REPLIES.require(
-                    replies == [NIL[2], OK, OK, bulk(b"2")],
+                    replies[:4] == [NIL[2], OK, OK, bulk(b"2")],
                     f"a pipeline was executed out of order: {replies}",
                 )
 

@@ -109,6 +109,7 @@ FAMILIES: dict[str, dict[str, dict[str, Any]]] = {
         "transactions.workspace.loops": {"LOOP_ROUNDS": 2},
     },
     "shared replies": {"base.apply_format": {"SHARED_REPLIES_BYTES_MAX": 60}},
+    "watched writes": {"transactions.divided.ways": {"WATCHING_KEYS_MAX": 0}},
     "short steps": {"base.limits": {"STEP_SCRIPTS_MAX": 2}},
     "late groups": {"node.runtime.overload": {"LATE_GROUP_MS": 5.0}},
     "large transactions": {
