@@ -33,10 +33,9 @@ LAYOUTS = {
     "three leaders": Load((), (1, 2, 3)),
     "five nodes": Load((), (1, 2, 3), size=5),
 }
-ROUNDS_MAX = {"one group": 4, "three leaders": 4, "five nodes": 6}
-"""If the groups have different voters, a pipeline locks its keys first, which takes one more entry."""
-FACTORS = dict.fromkeys(("blocks", "blocks with messages", "MSET and MGET"), 2.1)
-"""A divided write takes two entries instead of one if its replies aren't predicted, or if it locks first."""
+ROUNDS_MAX = 4
+FACTORS = dict.fromkeys(("blocks", "blocks that read", "blocks and pops", "MSET and MGET"), 2.1)
+"""A divided write takes two entries instead of one if its replies aren't predicted."""
 
 
 def _has_votes(stage):
@@ -73,6 +72,6 @@ def test_neighbors_differ_at_most_twofold(layout):
     }
     for (mix, keys), row in rows.items():
         print(f"{layout}, {mix}, {keys} keys:", *(f"{each:.1f}" for each in row))
-    assert max(rounds.values()) <= ROUNDS_MAX[layout]
+    assert max(rounds.values()) <= ROUNDS_MAX
     for name, line in (*rows.items(), *columns.items()):
         assert all(max(pair) <= FACTORS.get(name[0], 2) * min(pair) for pair in pairwise(line)), (name, line)

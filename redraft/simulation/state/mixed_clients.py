@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 
+from msgspec import msgpack
+
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
 from redraft.base.resp import encode_request
@@ -26,6 +28,7 @@ from redraft.simulation.state.clients import Clients, Seen, step_of
 from redraft.simulation.state.replicas import Replicas
 from redraft.simulation.state.schedule import INCARNATION, ORIGIN, Actor, Schedule
 from redraft.simulation.world.event_queue import MS
+from redraft.simulation.world.violations import Checker
 from redraft.storage.keyspace.group_votes import Branch, Tally, TransactionId
 from redraft.topology.slots import SLOTS
 from redraft.transactions.commit.step_results import Result, StepAnswer, tally_of
@@ -97,14 +100,19 @@ class MixedClients(Clients):
         for number, branch in branches.items():
             assert branch.owners is not None
             commands = shares[number].commands
-            for own in commands.values() if rng.random() < 0.2 else ():
-                own.append(self._write_set_with_receipt(shares[number].group))
+            group, carrier = shares[number].group, rng.choice(("write set", "branch", "", "", ""))
+            for own in commands.values() if carrier == "write set" else ():
+                own.append(split_request(encode_write_set(0, (), (), carried=[self._new_receipt(group)])))
+            if carrier == "branch":
+                branch.owners.receipts = msgpack.encode(
+                    {each: [self._new_receipt(group)] for each in commands}
+                )
             branch.requests = [encode_request(words) for own in commands.values() for words in own]
             branch.owners.requests = [write for write, own in commands.items() for _words in own]
             branch.watched = tuple(seen.watched[0] for seen in shares[number].watched.values())
         return shares, branches
 
-    def _write_set_with_receipt(self, group: Replicas) -> list[bytes]:
+    def _new_receipt(self, group: Replicas) -> Receipt:
         def use_up(sequence: int) -> None:
             nothing = encode_write_set(0, (), ())
             batch = encode_batch(DELEGATING_ORIGIN, INCARNATION, sequence, 1, True, [mark(1, 2)], [nothing])
@@ -117,7 +125,7 @@ class MixedClients(Clients):
             use_up(1)  # This registers the session.
         if self._rng.random() < 0.3:
             self._schedule.events.after(self._rng.randrange(10 * MS), partial(use_up, receipt.sequence))
-        return split_request(encode_write_set(0, (), (), carried=[receipt]))
+        return receipt
 
     def _execute(self, commands: Commands, at_ms: int = 0) -> list[bytes]:
         """Leave out a final write set, because the model has no sessions."""
@@ -147,7 +155,7 @@ class MixedClients(Clients):
         vote, predicted = keyspace.transactions.votes[name], None
         if not (tally.refused or tally.unknown) and is_worth_predicting(vote.branches):
             predicted = predict(keyspace, vote, set(tally.left_out))
-        replies = steps.decode_replies((yield commit))
+        replies = steps.decode_replies(reply := (yield commit))
         executed = self._checker.mixed[name].executed[share.group.group]
         commands = [words for own in share.commands.values() for words in own]
         expected = [
@@ -157,5 +165,9 @@ class MixedClients(Clients):
         ]
         for each in (replies, predicted or replies):
             self._compare(commands, each, expected)
+        if self._rng.random() < 0.3:
+            due = steps.YES if self._checker.mixed[name].open[share.group.group] else reply
+            result = yield step_of(share.group, b"RESULT", name)
+            Checker.REPLIES.require(result == due, f"RESULT has replied {result!r} instead of {due!r}")
         if self._rng.random() < 0.3:
             self._schedule.send(commit, lambda _reply: None, self._rng.randint(1, 20))
