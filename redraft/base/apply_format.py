@@ -28,6 +28,11 @@ _GIB: Final = 1024 * _MIB
 
 # ---- timers: each says what would diverge ----
 
+CLOCK_AHEAD_MS_MAX: Final = 100
+"""How far a transaction's time may be ahead of a group's clock.  Beyond that, the group keeps its own time.
+
+A time to live may end early by 0.1 s, and a clock that lags by more must make that up slowly.
+"""
 KEPT_FREE_MS: Final = 50
 """How long KEEPFREE bars new locks, so that waiting commands can run.  Most existing locks end sooner.
 

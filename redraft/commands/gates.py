@@ -238,3 +238,5 @@ WHOLE_READS: Final[Peers] = RELEASE_0_10
 """A group says whether any key was written after an entry, and lists its keys as of an entry."""
 PROVEN_REFUSALS: Final[Peers] = RELEASE_0_10
 """A refusal in the peer handshake proves the cluster secret."""
+ONE_TIME: Final[Peers] = RELEASE_0_10
+"""Votes and locks report their time, and commits and reads tell all their groups the time to use."""

@@ -11,7 +11,7 @@ executes itself.  With one segment, the reply is the same as for Redis's EXEC.  
 with one bulk string of replies per segment.  `index` is what WATCH returned for `key`.  A leading zero in
 `protocol` marks internal or repeated reads, which do not count as keyspace hits or misses.  A plus sign
 before the first `protocol` asks for the transaction's `Position`, which becomes one more element of the
-reply.
+reply.  In a read over several groups, the first `index` may be followed by `:time` (see `at_time`).
 
 A transaction is a single log entry or a single read of the applied state, so no other command can interleave
 with it.  If a command fails, only that command is undone.  EXEC never misses a change to a watched key, and
@@ -26,7 +26,7 @@ from itertools import starmap
 from typing import Final
 
 from redraft.accel.scan import key_slot
-from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX, TRANSACTION_REPLIES_BYTES_MAX, Local
 from redraft.base.limits import LARGE_REPLY_BYTES
 from redraft.base.long_reply import Reply, join_replies
 from redraft.commands.context import REPLY_BYTES_UNLIMITED, Context
@@ -46,6 +46,10 @@ The positions at which a key is used ascend even if its slot moves, because that
 """
 POSITIONED: Final = b"+"
 """The sign with which a number in EXEC, WRITESET or PREPARE asks for the request's position."""
+EXACT: Final = b"="
+"""The sign before a read's time if its replies show that time."""
+READ_AGE_MS_MAX: Final[Local] = 5000
+"""A read's exact time is ignored if it is older than this, because the sender's clock may be wrong."""
 
 
 def position_in(reply: bytes) -> Position:
@@ -73,7 +77,10 @@ def take_position(reply: bytes, count: int) -> tuple[bytes, bytes]:
 
 
 def encode_exec(
-    segments: Sequence[Segment], watched: Sequence[tuple[bytes, int]], uncounted: Container[int] = ()
+    segments: Sequence[Segment],
+    watched: Sequence[tuple[bytes, int]],
+    uncounted: Container[int] = (),
+    time: bytes = b"",
 ) -> list[bytes]:
     """Build the internal EXEC request.  `uncounted` indexes the segments that count no hits or misses."""
     words = [b"EXEC", b"%d" % len(segments)]
@@ -81,6 +88,8 @@ def encode_exec(
         words += (b"%d" % count, (b"0%d" if at in uncounted else b"%d") % proto, requests)
     for key, index in watched:
         words += (b"%d" % index, key)
+    if time and watched:
+        words[_segments_end(words)] += b":" + time
     return words
 
 
@@ -109,10 +118,17 @@ def watched_keys(words: Sequence[bytes]) -> Sequence[bytes]:
 
 def execute_transaction(ctx: Context, words: list[bytes], execute: Execute) -> Reply:
     """Execute an internal EXEC request, calling `execute` for each run of queued commands."""
-    proto = ctx.proto
     watched = watched_of(words)
     if watched and has_changed(ctx, watched):
-        return NULL_ARRAY[proto]
+        return NULL_ARRAY[ctx.proto]
+    if watched and (time := words[_segments_end(words)].partition(b":")[2]):
+        with at_time(ctx, time):
+            return _execute_segments(ctx, words, execute)
+    return _execute_segments(ctx, words, execute)
+
+
+def _execute_segments(ctx: Context, words: list[bytes], execute: Execute) -> Reply:
+    proto = ctx.proto
     left, ctx.reply_bytes_left = ctx.reply_bytes_left, replies_bytes_max(ctx)
     answers = []
     for at, (count, segment_proto, requests) in enumerate(segments_of(words)):
@@ -158,6 +174,23 @@ def _joined(ctx: Context, head: bytes, replies: list[Reply]) -> Reply:
 
 
 @contextmanager
+def at_time(ctx: Context, time: bytes) -> Iterator[None]:
+    """Execute a group's part of a read no earlier than a steady time, or at it if it is `EXACT`.
+
+    Other groups may have removed the keys that expire by then.  If this group's clock is behind, the read
+    therefore waits for its own such keys to be removed.  Before going back to an exact time, the caller must
+    check that no key has expired since.
+    """
+    own_ms, time_ms = ctx.now_ms, int(time.removeprefix(EXACT) or 0) + ctx.clock_base_ms
+    if own_ms - READ_AGE_MS_MAX * time.startswith(EXACT) <= time_ms <= own_ms + CLOCK_AHEAD_MS_MAX:
+        ctx.now_ms = time_ms
+    try:
+        yield
+    finally:
+        ctx.now_ms = ctx.keyspace.now_ms = own_ms
+
+
+@contextmanager
 def without_counting(ctx: Context) -> Iterator[None]:
     """Exclude the reads in a `with` block from hit and miss statistics and `keymiss` events."""
     keyspace = ctx.keyspace
@@ -174,7 +207,8 @@ def without_counting(ctx: Context) -> Iterator[None]:
 
 def watched_of(words: Sequence[bytes]) -> list[tuple[bytes, int]]:
     """Extract (key, log index of its WATCH) for each watched key of an internal EXEC request."""
-    return [(words[at + 1], int(words[at])) for at in range(_segments_end(words), len(words), 2)]
+    positions = range(_segments_end(words), len(words), 2)
+    return [(words[at + 1], int(words[at].partition(b":")[0])) for at in positions]
 
 
 def has_changed(ctx: Context, watched: Sequence[tuple[bytes, int]]) -> bool:

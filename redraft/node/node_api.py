@@ -113,6 +113,10 @@ class NodeApi:
         replica = self._node.replicas.get(TOPOLOGY_GROUP)
         return direct_reads.latest_record(replica, key) if replica is not None else None
 
+    def steady_ms(self) -> int:
+        """Return the time that all groups' clocks follow, apart from their bases."""
+        return int(self.now_ms() + self._node.context.cluster_time.followed_ms)
+
     def leader_time(self, group: int) -> tuple[int, int, int] | None:
         """Return a group's clock, its offset and its base, or None unless this node leads the group.
 

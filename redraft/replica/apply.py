@@ -2,7 +2,8 @@
 
 Applying an entry is a pure function of the state and the entry.  Time comes from the entry's clock and
 randomness from its seed.  The time is never earlier than the time that imported slots had reached in their
-previous group (`SlotOwnership.clock_ms`).  Duplicate request batches are detected by `sessions`.
+previous group (`SlotOwnership.clock_ms`), or than that of an executed transaction.  Duplicate request batches
+are detected by `sessions`.
 
 Entries are applied exactly once and in order, and `applied_index` advances only after an entry has taken full
 effect.  Each call applies a limited number of bytes, in whole entries, and never waits.
@@ -22,7 +23,7 @@ from math import inf
 import msgspec
 
 from redraft.accel.scan import scan_args
-from redraft.base.apply_format import ENTRY_REPLIES_BYTES_MAX, TIMELINES_MAX
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX, ENTRY_REPLIES_BYTES_MAX, TIMELINES_MAX
 from redraft.base.denial import denies_all
 from redraft.base.limits import APPLY_SLICE_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
@@ -497,8 +498,9 @@ class Applier:
         clock_ms, ownership = header.clock_ms, self.keyspace.ownership
         if ownership is not None and ownership.clock_ms > clock_ms:
             clock_ms = ownership.clock_ms
-        assert clock_ms >= self.clock_ms, "a group's clock never runs back"
-        self.clock_ms, self.keyspace.clock_offset_ms = clock_ms, self.clock_offset_ms
+        latest_ms = self.keyspace.transactions.latest_ms = clock_ms + CLOCK_AHEAD_MS_MAX
+        assert latest_ms >= self.clock_ms, "only a transaction gets ahead of the leader's clock"
+        self.clock_ms, self.keyspace.clock_offset_ms = max(clock_ms, self.clock_ms), self.clock_offset_ms
 
     def _end_sessions(self, payload: bytes) -> None:
         for origin in decode_ended_sessions(payload):

@@ -29,6 +29,11 @@ def index_of(replica: Replica) -> int:
     return replica.applier.keyspace.index
 
 
+def applied_time_ms(replica: Replica) -> int:
+    """Return the steady time of the replica's state.  No key that expires later has been removed."""
+    return replica.applier.clock_ms - replica.applier.clock_base_ms
+
+
 def current_era(replica: Replica) -> int:
     """Return the era of the replica's positions."""
     return replica.applier.keyspace.era
@@ -93,9 +98,11 @@ def members(replica: Replica, index: int, key: bytes, query: Query, is_own: bool
     return engine.reader.read_now(partial(query.read, keyspace, index))
 
 
-def predicted_replies(replica: Replica, vote: Vote, left_out: Collection[int]) -> list[bytes] | None:
+def predicted_replies(
+    replica: Replica, vote: Vote, left_out: Collection[int], time_ms: int | None
+) -> list[bytes] | None:
     """Return the replies that COMMIT will produce for a prepared transaction, or None if uncertain."""
-    run = partial(predict, replica.applier.keyspace, vote, left_out)
+    run = partial(predict, replica.applier.keyspace, vote, left_out, time_ms)
     try:
         return run() if (engine := replica.applier.disk) is None else engine.reader.read_now(run)
     except NotCachedError:

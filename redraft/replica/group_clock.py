@@ -2,7 +2,7 @@
 
 It shows the steady time (`redraft.node.runtime.cluster_time`) plus a constant, the group's *base*.  It
 follows monotonic time, slewed towards that sum, and never runs backwards, even across leaders.  When slots
-arrive from a group whose clock is ahead, it advances to that group's time.
+arrive from a group whose clock is ahead, or a transaction executes at such a group's time, it advances to it.
 
 The clock's *offset* from Unix time is its base plus the recorded steps, which each group copies into its log.
 Times pass between groups by their bases, so it doesn't matter which has logged a step first.

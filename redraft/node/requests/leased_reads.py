@@ -90,7 +90,9 @@ class LeasedReads:
         if self._unapplied is None or self._unapplied.position != position_of(replica):
             self._unapplied = UnappliedWrites(replica, self._unapplied)
         passed_ms = (now_ms - raft.lease.asked_ms) * (1 + SLEW) / (1 - self._drift)
-        return LeasedView(self._unapplied, raft.lease.clock_ms + 1 + ceil(passed_ms))
+        # A transaction may have advanced the group's clock since the grant.
+        clock_ms = max(raft.lease.clock_ms + 1 + ceil(passed_ms), replica.applier.clock_ms)
+        return LeasedView(self._unapplied, clock_ms)
 
     def take_settled(self, replica: Replica) -> tuple[list[Request], int]:
         """Remove the pending reads that need no read index.  Return them, and the time for running them."""

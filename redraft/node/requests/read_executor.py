@@ -81,6 +81,8 @@ TRIAL_TURNS_MAX: Final = 32
 """While reads of unknown size are queued, reads with large replies run only once in this many turns."""
 DEFERRED_REST: Final = 8
 """While other costly reads wait, deferred reads rest for this many times as long as they have just run."""
+EXPIRY_WAITS_MAX: Final = 3
+"""After this many waits for expired keys, a read's time stands still, so that it meets no more of them."""
 
 Obstacle = NotCachedError | ExpiredKeyError | LongRead
 
@@ -99,6 +101,7 @@ class Read(Struct, eq=False):
     has_shared_fetch: bool = False
     restarts: int = 0
     """The number of times that a sliced read had to restart because its collection was replaced."""
+    expiry_waits: int = 0
 
 
 class ReadExecutor:
@@ -218,6 +221,9 @@ class ReadExecutor:
         data, in_pieces = b"".join(pieces), read.restarts < LONG_READ_TRIES
         applier.usage, applier.cluster_semantics = self._usage, self._context.semantics
         applier.read_memory = self._health.request_memory
+        # Entries since the read index may have removed some of the keys that expire together.
+        if applier.clock_ms > read.clock_ms and read.expiry_waits < EXPIRY_WAITS_MAX:
+            read.clock_ms = applier.clock_ms
         execute = partial(
             applier.read, data, marks, read.clock_ms, reply_bytes_max=limit, in_pieces=in_pieces
         )
@@ -336,7 +342,9 @@ class ReadExecutor:
             elif isinstance(obstacle, ExpiredKeyError):
                 if not has_met_expired:  # The timeout for reaching a leader starts only now.
                     request.submitted_ms, has_met_expired = self._context.request_clock.now_ms(), True
-                if not read.expiry.wait_for_removal(read.replica, request, read.clock_ms):
+                read.expiry_waits += 1
+                due_ms = max(read.clock_ms, obstacle.deadline_ms)  # The read may bring a later time.
+                if not read.expiry.wait_for_removal(read.replica, request, due_ms):
                     request.fail(CLUSTERDOWN)
                     return
             while self._made_bytes >= REPLIES_BYTES_PER_TURN:

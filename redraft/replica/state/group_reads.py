@@ -1,10 +1,11 @@
 """A group's side of batched cross-group reads (`redraft.transactions.reads.lookups`).
 
-    REDRAFT LOOKUP index requests keys    -> a bulk string with `Found`
+    REDRAFT LOOKUP index[:time] requests keys    -> a bulk string with `Found`
 
 Both lists are MessagePack, and `keys` contains the keys of all requests.  A request gets no reply if one of
 its keys has changed after `index`, is locked or is not served, but the other requests are still answered.  A
 lookup is never logged.  Requests may be retried, so the coordinator counts the keyspace hits and misses.
+`time` is as for `redraft.commands.transaction.at_time`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from redraft.base.resp import CommandError, encode_request
 from redraft.commands.collections.long_read import LongRead
 from redraft.commands.context import Context
 from redraft.commands.reply import bulk
-from redraft.commands.transaction import Execute, without_counting
+from redraft.commands.transaction import EXACT, Execute, at_time, without_counting
 from redraft.replica.state.request_slots import keys_of_requests
 
 NAME: Final = b"LOOKUP"
@@ -47,14 +48,17 @@ class Found(msgspec.Struct, array_like=True):
     """The reply to each request, or only to the first ones if the replies are large."""
     missing: set[bytes]
     """The looked-up keys that don't exist, for counting keyspace misses."""
+    time_ms: int = 0
+    """The steady time of the group's clock.  Groups tell it since release 0.10."""
 
 
 _decode_list: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 _decode_found: Final = msgspec.msgpack.Decoder(Found).decode
 
 
-def encode_lookup(index: int, requests: Sequence[bytes], keys: Sequence[bytes]) -> bytes:
-    return encode_request([b"REDRAFT", NAME, b"%d" % index, *map(msgspec.msgpack.encode, (requests, keys))])
+def encode_lookup(index: int, requests: Sequence[bytes], keys: Sequence[bytes], time: bytes = b"") -> bytes:
+    since = b"%d:%b" % (index, time) if time else b"%d" % index
+    return encode_request([b"REDRAFT", NAME, since, *map(msgspec.msgpack.encode, (requests, keys))])
 
 
 def keys_of_lookup(request: bytes) -> list[bytes]:
@@ -75,14 +79,19 @@ def lookup(ctx: Context, words: list[bytes], execute: Execute) -> bytes:
     """Execute a REDRAFT LOOKUP, and return the encoded `Found` as a bulk string."""
     assert not ctx.write, "the replies depend on the memory that is left for them"
     keys, requests = _decode_list(words[4]), requests_of_lookup(words)
-    left_out = []
-    if unsettled := _unsettled(ctx, keys, int(words[2])):
+    left_out, (index, _, time) = [], words[2].partition(b":")
+    if unsettled := _unsettled(ctx, keys, int(index)):
         # This also matches a non-key argument that equals an unsettled key, which only causes a retry.
         left_out = [at for at, each in enumerate(requests) if not unsettled.isdisjoint(split_request(each))]
         keys = [key for key in keys if key not in unsettled]
     for at in reversed(left_out):
         del requests[at]
-    found = _execute(ctx, requests, keys, execute)
+    if time.startswith(EXACT):  # The time may be earlier than the clock's, but expired keys must stay so.
+        ctx.keyspace.engine.expect_keys(keys)
+        list(map(ctx.keyspace.find, slots_of_keys(keys), keys))
+    with at_time(ctx, time):
+        found = _execute(ctx, requests, keys, execute)
+    found.time_ms = ctx.now_ms - ctx.clock_base_ms
     for at in left_out:
         if at <= len(found.replies):
             found.replies.insert(at, NO_REPLY)

@@ -18,14 +18,19 @@ executes the branches as of the time of the vote, and keeps the replies until FO
 In mode ALL, a group refuses unless it can lock all branches.  In mode SOME, it leaves out the branches that
 it can't lock and lists their positions, which is a no vote for those branches.  COMMIT executes the branches
 that no group left out.  Since release 0.7, a *mixed* transaction has one branch with many writes instead.
-They are left out one by one, also for a watched key, and COMMIT needn't wait for all votes
-(`redraft.replica.state.tallies`).
+They are left out one by one, also for a watched key (`redraft.replica.state.tallies`).
 
 Since release 0.4, COMMIT also uses the settings, clock offset and semantics version of the vote, so its
 replies can be predicted (`redraft.replica.state.prediction`).  PREPARE may also carry a time before
 `branches`, and returns CHANGED if the entry's time is later (`redraft.transactions.workspace.read_set`).
 Since 0.8, a plus sign before `groups` has the vote's position appended to the word YES.  Since 0.9, ASK
 repeats it, and COMMIT may end with the positions of all votes, for `redraft.replica.state.receipts`.
+
+Since 0.10, a tilde before `groups` asks for the vote's steady time, and the yes then ends with `~time`.  The
+transaction's time is the latest of its yes votes.  COMMIT carries it as `~time`, and all groups execute as of
+it, so that their keys expire together.  A group whose clock is behind advances it, unless that would take
+more than CLOCK_AHEAD_MS_MAX.  The yes also has `position~time` for each branch or write whose watched keys
+expire at that time.  If the transaction's time has reached it, that branch or write is left out.
 
 A transaction that must read before it knows what to write may lock its keys first:
 
@@ -38,7 +43,11 @@ LOCK grants a lease, not a vote.  Any node may end the lease, and PREPARE then r
 the branches may have additional keys, which PREPARE checks and locks.  In mode WRITES, the transaction has
 already held all its locks at once, so the group unlocks the keys that were only read (two-phase locking).
 UNLOCK ends a read-only transaction.  WRITES and UNLOCK are sent since release 0.3.  Since 0.8, a mixed
-transaction may vote in mode LOCKED too, and then keeps only the keys of its writes.
+transaction may vote in mode LOCKED too, and then keeps only the keys of its writes.  Since 0.10, a read can
+wait for the times of all its groups:
+
+    REDRAFT TRANSACTION LOCK id ~ branches        -> YES ~time; nothing is executed
+    REDRAFT TRANSACTION UNLOCK id ~time branches  -> a bulk string with the replies as of that time, or NO
 
 To prevent starvation, transactions queue for locked keys:
 
@@ -65,7 +74,7 @@ All groups reach the same outcome because of these rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from itertools import chain, compress, groupby
+from itertools import chain, compress, groupby, repeat
 from operator import attrgetter, itemgetter
 from typing import Final
 
@@ -96,8 +105,10 @@ from redraft.commands.reply import OK, REFUSED, bulk, simple
 from redraft.commands.transaction import Execute
 from redraft.replica.state import receipts, tallies
 from redraft.replica.state.shared_locks import SharedLocks
+from redraft.storage.engine.value_record import NEVER, next_expiry_of
 from redraft.storage.keyspace.group_votes import (
     POSITIONS,
+    TIMED,
     Branch,
     GroupVotes,
     Locks,
@@ -144,7 +155,7 @@ Admit = Callable[[Context, Sequence[bytes], Branch | None], None]
 The last argument is their branch if the transaction is mixed.
 """
 
-_REQUESTS, _WHOLE_SLOTS = attrgetter("requests"), attrgetter("whole_slots")
+_REQUESTS, _WATCHED, _WHOLE_SLOTS = map(attrgetter, ("requests", "watched", "whole_slots"))
 _decode_branches: Final = msgspec.msgpack.Decoder(list[Branch]).decode
 _decode_replies: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 
@@ -171,7 +182,7 @@ def branches_of_step(transactions: GroupVotes, words: Sequence[bytes]) -> Sequen
     """Return the branches that a step checks or executes, as far as they are known now."""
     if words[2] == b"COMMIT" and (vote := transactions.votes.get(TransactionId.decode(words[3]))) is not None:
         return vote.branches
-    return _decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK"} else ()
+    return _decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK", b"UNLOCK"} and words[4:] else ()
 
 
 def decode_replies(reply: bytes) -> list[bytes]:
@@ -184,15 +195,34 @@ def is_yes(vote: bytes) -> bool:
     return vote.startswith(b"+YES")
 
 
-def left_out_by(votes: Iterable[bytes]) -> list[bytes]:
-    """Return the positions of the branches that any group's yes vote left out, as COMMIT's arguments."""
-    return sorted({word for vote in votes for word in vote.split()[1:]})
+def yes_of(vote: Vote, position: bytes = b"") -> bytes:
+    """Return a yes vote's reply to PREPARE or ASK."""
+    words = [b"YES" + (position or vote.position), *(b"%d" % at for at in vote.left_out), vote.times]
+    return simple(b" ".join(words).rstrip())
 
 
-def _yes(vote: Vote, position: bytes) -> bytes:
-    if not (vote.left_out or position):
-        return YES
-    return simple(b" ".join([b"YES" + position, *(b"%d" % at for at in vote.left_out)]))
+def time_of(votes: Collection[bytes]) -> int | None:
+    """Return a transaction's steady time, given all its yes votes, or None if they have none."""
+    times = [vote.rpartition(TIMED)[2] for vote in votes if TIMED in vote]
+    return max(map(int, times), default=None)
+
+
+def time_words(votes: Collection[bytes]) -> list[bytes]:
+    """Return the argument that gives a transaction's time to COMMIT or UNLOCK, if it has one."""
+    return [] if (time_ms := time_of(votes)) is None else [TIMED + b"%d" % time_ms]
+
+
+def clock_at(vote: Vote, time_ms: int) -> int:
+    """Convert a transaction's steady time to the clock of a vote's group, by the base that it had then."""
+    return vote.clock_ms + time_ms - int(vote.times.rpartition(TIMED)[2])
+
+
+def left_out_by(votes: Collection[bytes]) -> list[bytes]:
+    """Return the positions of the branches that all yes votes together leave out, as COMMIT's arguments."""
+    words = (word.partition(TIMED) for vote in votes for word in vote.split()[1:])
+    named = [(at, end) for at, _sign, end in words if at]
+    time_ms = (time_of(votes) or 0) if named else 0
+    return sorted({at for at, end in named if not end or int(end) <= time_ms})
 
 
 # ---- the steps ----
@@ -225,10 +255,11 @@ def execute_step(
         return _vote(ctx, transaction_id, words, is_denied, admit)
     if step == b"COMMIT":
         positions = words[-1] if words[-1].startswith(POSITIONS) else b""
-        tally = Tally.decode(words[4:]) if words[4:] else Tally()
-        return _commit(ctx, transaction_id, tally, positions, execute)
+        time = words[-2] if positions else words[-1]
+        time_ms = int(time[1:]) if time.startswith(TIMED) else None
+        return _commit(ctx, transaction_id, Tally.decode(words[4:]), positions, time_ms, execute)
     if step == b"LOCK":
-        return _lock(ctx, transaction_id, _decode_branches(words[4]), execute)
+        return _lock(ctx, transaction_id, _decode_branches(words[-1]), None if words[4] == TIMED else execute)
     if step == b"CLAIM":
         slots, keys = list(decode_slots(words[4])), words[5:] or None
         transactions.claim(transaction_id, slots, keys, ctx.now_ms)
@@ -244,7 +275,10 @@ def execute_step(
             reached("a read has lost its lock lease")
             return NO
         _end(ctx, transaction_id)
-        return YES
+        if not words[4:]:
+            return YES
+        runs = runs_of(_decode_branches(words[5]))
+        return _execute_branches(ctx, runs, _as_of(ctx, vote, int(words[4][1:]) + ctx.clock_base_ms), execute)
     if step == b"ASK":
         return _ask(ctx, transaction_id)
     assert step == b"ABORT", f"there is no step {step!r}"
@@ -267,7 +301,7 @@ def _vote(
         if (on_slots := split_request(request))[:2] == [b"REDRAFT", b"SLOTS"]:
             check_size(ctx, on_slots[3:])
     earlier, mode = transactions.votes.get(transaction_id), words[4]
-    groups, carried = list(map(int, words[5].split(b","))), receipts.by_write(branches)
+    groups, carried = list(map(int, words[5].replace(TIMED, b"").split(b","))), receipts.by_write(branches)
     recalled = receipts.recalled(transactions, carried) if carried else set()
     is_mixed = bool(branches) and branches[0].owners is not None
     if recalled and not is_mixed:
@@ -285,6 +319,8 @@ def _vote(
     position = ctx.next_position() if words[5].startswith(transaction.POSITIONED) else b""
     if ctx.semantics >= KEPT_POSITIONS:
         vote.position = position
+    if TIMED in words[5]:
+        vote.clock_ms, vote.times = ctx.now_ms, _times(ctx, vote)
     if ctx.semantics >= PREDICTED_REPLIES:
         vote.terms = ctx.semantics, ctx.clock_offset_ms, ctx.keyspace.settings
         transactions.new_votes[transaction_id.origin] = vote
@@ -292,7 +328,18 @@ def _vote(
     if carried:
         for own in _undecided(vote, carried).values():
             receipts.store(transactions, own, is_decided=False)
-    return _yes(vote, position)
+    return yes_of(vote, position)
+
+
+def _times(ctx: Context, vote: Vote) -> bytes:
+    """Return the words that say when the watched keys of each branch or write expire, and the time now."""
+    ends: set[tuple[int, int]] = set()
+    for at, branch in compress(enumerate(vote.branches), map(_WATCHED, vote.branches)):
+        records = {key: ctx.keyspace.engine.get(key_slot(key), key) for key, _index in branch.watched}
+        users = zip(branch.owners.keys if branch.owners else repeat(at), branch.keys, strict=False)
+        ends.update((user, next_expiry_of(record)) for user, key in users if (record := records.get(key)))
+    words = [b"%d%b%d" % (at, TIMED, ms - ctx.clock_base_ms) for at, ms in sorted(ends) if ms != NEVER]
+    return b" ".join([*words, TIMED + b"%d" % (ctx.now_ms - ctx.clock_base_ms)])
 
 
 def _prepare(
@@ -393,21 +440,31 @@ def _left_out(ctx: Context, transaction_id: TransactionId, branch: Branch, lease
     return left_out
 
 
-def _lock(ctx: Context, transaction_id: TransactionId, branches: list[Branch], execute: Execute) -> bytes:
-    """Execute a transaction's reads and lock its keys under a lease, without voting."""
+def _lock(
+    ctx: Context, transaction_id: TransactionId, branches: list[Branch], execute: Execute | None
+) -> bytes:
+    """Lock a transaction's keys under a lease, without voting.  Execute its reads, or else tell the time."""
     if transaction_id in ctx.keyspace.transactions.votes:
         return NO
     slots, keys = locks_of(branches)
     if objection := _refusal(ctx, transaction_id, branches, (slots, keys)) or _check(ctx, branches):
         return objection
     lease = Vote(Phase.LOCKED, stored_slots(slots), keys, clock_ms=ctx.now_ms)
-    reply = _execute_branches(ctx, runs_of(branches), lease, execute)
+    if execute is None:
+        reply = simple(b"YES " + _times(ctx, lease))
+    else:
+        reply = _execute_branches(ctx, runs_of(branches), lease, execute)
     _keep_locked(ctx, transaction_id, lease)
     return reply
 
 
 def _commit(
-    ctx: Context, transaction_id: TransactionId, tally: Tally, positions: bytes, execute: Execute
+    ctx: Context,
+    transaction_id: TransactionId,
+    tally: Tally,
+    positions: bytes,
+    time_ms: int | None,
+    execute: Execute,
 ) -> bytes:
     """Execute a prepared transaction's branches.  A repeated COMMIT returns the stored replies."""
     transactions = ctx.keyspace.transactions
@@ -419,6 +476,9 @@ def _commit(
     # Unlock before executing, because SCAN and SORT check for locks themselves.
     carried = _end(ctx, transaction_id)
     ended = Vote(Phase.COMMITTED, vote.slots, [], vote.groups, left_out=vote.left_out, position=vote.position)
+    ended.times = vote.times
+    if time_ms is not None:
+        vote = _as_of(ctx, vote, clock_at(vote, time_ms))
     if vote.is_mixed:
         ended = _commit_writes(ctx, vote, tally, ended, execute)
     else:
@@ -477,7 +537,7 @@ def _ask(ctx: Context, transaction_id: TransactionId) -> bytes:
     transactions = ctx.keyspace.transactions
     vote = transactions.votes.get(transaction_id)
     if vote is not None and vote.phase in {Phase.PREPARED, Phase.COMMITTED}:
-        return _yes(vote, vote.position)
+        return yes_of(vote)
     _end(ctx, transaction_id)
     has_ended = transactions.has_ended
     if has_ended is None or not has_ended(transaction_id.origin, transaction_id.incarnation):
@@ -499,6 +559,16 @@ def _abort(ctx: Context, transaction_id: TransactionId) -> bytes:
 
 
 # ---- shared by the steps ----
+
+
+def _as_of(ctx: Context, vote: Vote, clock_ms: int) -> Vote:
+    """Return a vote that executes at its transaction's time, which the group's clock then has reached."""
+    if clock_ms > max(ctx.now_ms, ctx.keyspace.transactions.latest_ms):
+        reached("a transaction's time is too far ahead of a group's clock")
+        clock_ms = ctx.now_ms
+    # Later commands must not find a key alive that expires together with one that the transaction removes.
+    ctx.now_ms = max(ctx.now_ms, clock_ms)
+    return replace(vote, clock_ms=clock_ms)
 
 
 def _may_lock(

@@ -5,7 +5,8 @@ equals that of COMMIT for these reasons:
 
 - The replica has applied the vote, so the keys are locked.  Locked keys are neither expired nor evicted, and
   transactions that share a lock don't affect each other's replies.
-- Both use the time, clock offset, settings and semantics version that are stored in the vote.
+- Both use the clock offset, settings and semantics version that are stored in the vote.
+- Both use the transaction's time, unless COMMIT might find that too far ahead of the group's clock.
 - Both skip the branches that any group left out.
 
 There is no prediction for commands that draw random numbers, cover whole slots, need data from disk, or are
@@ -24,7 +25,7 @@ from redraft.base.resp import error
 from redraft.commands.errors import REPLY_TOO_LARGE
 from redraft.replica.state import tallies, write_sets
 from redraft.replica.state.execute import execute_served
-from redraft.replica.state.group_transactions import runs_of
+from redraft.replica.state.group_transactions import clock_at, runs_of
 from redraft.replica.state.rehearsal import StoredKeys, overlay_context
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.keyspace.budget import RequestBudget
@@ -47,13 +48,17 @@ def is_worth_predicting(branches: Sequence[Branch]) -> bool:
     return sum(map(len, requests)) <= PREDICTED_BYTES_MAX and write_sets.NAME not in b"".join(requests)
 
 
-def predict(keyspace: Keyspace, vote: Vote, left_out: Collection[int]) -> list[bytes] | None:
+def predict(
+    keyspace: Keyspace, vote: Vote, left_out: Collection[int], time_ms: int | None = None
+) -> list[bytes] | None:
     """Return the replies that COMMIT will give, or None if they are uncertain.  May raise NotCachedError."""
-    if vote.terms is None or vote.tally is not None:
+    now_ms = vote.clock_ms if time_ms is None else clock_at(vote, time_ms)
+    is_far_ahead = now_ms > max(vote.clock_ms, keyspace.transactions.latest_ms)
+    if vote.terms is None or vote.tally is not None or is_far_ahead:
         return None
     overlay = NativeOverlay(StoredKeys(keyspace.engine))
     stage, replies = overlay_context(keyspace, overlay), []
-    stage.begin(now_ms=vote.clock_ms, write=True, reply_bytes_max=PREDICTED_BYTES_MAX)
+    stage.begin(now_ms=now_ms, write=True, reply_bytes_max=PREDICTED_BYTES_MAX)
     stage.semantics, stage.clock_offset_ms, stage.keyspace.settings = vote.terms
     stage.keyspace.budget = budget = RequestBudget(PREDICTED_STEPS_MAX, REQUEST_MEMORY_BYTES_MIN)
     try:

@@ -13,7 +13,9 @@ branch, whose `owners` say which write each key and request belongs to.  The rul
 5. A client is answered before COMMIT only if all groups have voted yes.  A refusal leaves no record, so
    backups and standbys learn of it only from COMMIT.
 
-Votes are final, so all tallies agree on every write that they decide.
+Votes are final, so all tallies agree on every write that they decide.  Since release 0.10, nodes send only
+tallies without unknown votes, because the transaction's time depends on all of them.  The others occur in
+older logs, beside nodes of 0.9, and at the end of a point-in-time recovery.
 """
 
 from __future__ import annotations

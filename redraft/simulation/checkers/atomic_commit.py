@@ -2,6 +2,7 @@
 
 - A group that has answered ASK with a no never votes yes, and one that has voted yes repeats that vote.
 - A group commits only if all groups have voted yes, and leaves out exactly the branches that any of them has.
+- COMMIT has the latest time of the votes, and also leaves out those whose watched keys expire by then.
 - No group drops its yes vote for a transaction that all groups vote for.
 - A group forgets a commit, and a node asks for that, only after all groups have committed.
 - A group withholds a transaction's keys until its end, and serves their slots until it forgets the vote.
@@ -21,6 +22,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -36,7 +38,16 @@ from redraft.simulation.checkers.mixed_outcomes import MixedOutcomes
 from redraft.simulation.world.first_applies import FirstApplies
 from redraft.simulation.world.patching import wrapped
 from redraft.simulation.world.violations import Checker, ViolationError
-from redraft.storage.keyspace.group_votes import LOCKING, POSITIONS, Branch, Phase, Tally, TransactionId, Vote
+from redraft.storage.keyspace.group_votes import (
+    LOCKING,
+    POSITIONS,
+    TIMED,
+    Branch,
+    Phase,
+    Tally,
+    TransactionId,
+    Vote,
+)
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
 from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.commit.steps import Steps
@@ -52,6 +63,10 @@ class _Transaction:
     yes: dict[int, set[int]] = field(default_factory=dict)
     """Maps each group that has voted yes to the branches that it has left out."""
     no: set[int] = field(default_factory=set)
+    times: dict[int, list[list[bytes]]] = field(default_factory=dict)
+    """Maps each group that has voted yes to its times, each after the position of its watcher, if any."""
+    too_late: set[int] = field(default_factory=set)
+    """The branches or writes whose watched keys have expired by the transaction's time."""
     committed: set[int] = field(default_factory=set)
     dropped: set[int] = field(default_factory=set)
     is_denied: bool = False
@@ -59,6 +74,10 @@ class _Transaction:
     promised: Replies = field(default_factory=dict, repr=False)
     """The replies that the clients may have got before COMMIT."""
     replies: dict[int, list[bytes]] = field(default_factory=dict, repr=False)
+
+
+def _left_out(vote: bytes) -> set[int]:
+    return set(map(int, filter(bytes.isdigit, vote.split())))
 
 
 class AtomicCommit:
@@ -160,13 +179,14 @@ class AtomicCommit:
         reply = step(ctx, words, record, *rest)
         if is_named and words[2] != b"ABORT":
             name = TransactionId.decode(words[3])
+            self._check_time(group, name, words, reply, is_executed=bool(executed))
             if (mixed := self.mixed.get(name)) is None:
                 self._stepped(group, name, words, reply, votes.get(name))
             elif words[2] == b"COMMIT":
                 tally = Tally.decode(words[4:])
                 self._report(name, mixed.committed(group, ctx.keyspace.index, tally, b"".join(executed)))
             elif is_yes(reply):
-                self._report(name, mixed.voted(group, set(map(int, reply.split()[1:]))))
+                self._report(name, mixed.voted(group, _left_out(reply)))
             elif words[2] == b"ASK":
                 self._report(name, mixed.voted(group, None))
             if words[2] == b"PREPARE" and is_yes(reply):
@@ -179,6 +199,23 @@ class AtomicCommit:
         if earlier and ctx.keyspace.interceptor is None:  # An operator may have skipped a write set.
             self._check_receipts(ctx, group, words, earlier, b"".join(executed))
         return reply
+
+    def _check_time(
+        self, group: int, name: TransactionId, words: list[bytes], reply: bytes, *, is_executed: bool
+    ) -> None:
+        """Note a vote's times, or check COMMIT's time and count late watchers as left out."""
+        known = self._transactions[name]
+        if is_yes(reply):
+            times = [word.split(TIMED) for word in reply.split() if TIMED in word]
+            self._require(known.times.setdefault(group, times) == times, name, f"{reply!r} has new times")
+        elif words[2] == b"COMMIT":
+            times = list(chain.from_iterable(known.times.values()))
+            latest = sorted(int(ms) for at, ms in times if not at)[-1:]
+            is_right = [int(word[1:]) for word in words[4:] if word.startswith(TIMED)] == latest
+            self._require(is_right or not is_executed, name, f"group {group} commits with {words[4:]}")
+            known.too_late = {int(at) for at, ms in times if at and int(ms) <= latest[0]}
+            if name in self.mixed:
+                self.mixed[name].too_late = known.too_late
 
     def _check_watched(self, ctx: Context, name: TransactionId) -> None:
         vote = ctx.keyspace.transactions.votes[name]
@@ -229,9 +266,9 @@ class AtomicCommit:
     ) -> None:
         known = self._transactions[name]
         if is_yes(reply):
-            left_out = set(map(int, reply.split()[1:]))
+            left_out = _left_out(reply)
             if words[2] == b"PREPARE":
-                known.groups |= {group, *map(int, words[5].split(b","))}
+                known.groups |= {group, *map(int, words[5].replace(TIMED, b"").split(b","))}
                 known.yes.setdefault(group, left_out)
             is_first = group not in known.no and known.yes.get(group) == left_out
             self._require(is_first, name, f"group {group} has changed its vote to {reply!r}")
@@ -245,7 +282,7 @@ class AtomicCommit:
             if reply.startswith(b"$"):
                 known.committed.add(group)
             self._require(group in known.groups == known.yes.keys(), name, "it commits without all votes")
-            is_same = set(Tally.decode(words[4:]).left_out) == set().union(*known.yes.values())
+            is_same = set(Tally.decode(words[4:]).left_out) == known.too_late.union(*known.yes.values())
             self._require(is_same, name, f"group {group} commits without the branches {words[4:]}")
 
     def _removed(self, group: int, name: TransactionId, phase: Phase) -> None:

@@ -23,6 +23,8 @@ class MixedOutcomes:
     """Maps each group that has voted yes to the writes that it has left out."""
     no: set[int] = field(default_factory=set)
     """The groups that anyone has relied on never to vote yes."""
+    too_late: set[int] = field(default_factory=set)
+    """The writes whose watched keys have expired by the transaction's time."""
     told: dict[int, set[int]] = field(default_factory=dict)
     """Maps each group to those whose votes it has learned from COMMIT."""
     open: dict[int, set[int]] = field(default_factory=dict)
@@ -58,7 +60,8 @@ class MixedOutcomes:
                 outcomes[write] = True
             else:
                 waiting_keys |= keys[write]
-            if any(group not in self.yes or write in self.yes[group] for group in groups[write] & known):
+            is_refused = any(write in self.yes.get(group, {write}) for group in groups[write] & known)
+            if is_refused or write in self.too_late:
                 outcomes[write] = False
         return outcomes
 
@@ -78,7 +81,7 @@ class MixedOutcomes:
         known, due = self.keys.keys() - set(tally.unknown), set()
         if not self.is_over:  # Afterwards a forgotten yes looks like a no, but no group acts on that.
             voters = known - set(tally.refused)
-            left_out = {write for each in voters for write in self.yes.get(each, ())}
+            left_out = {write for each in voters for write in self.yes.get(each, ())} | self.too_late
             if voters != known & self.yes.keys() or group not in voters or set(tally.left_out) != left_out:
                 yield f"{tally} is not how the groups have voted"
                 return

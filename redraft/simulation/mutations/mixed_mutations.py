@@ -17,8 +17,6 @@ from redraft.simulation.world.patching import replaced
 from redraft.storage.keyspace.group_votes import Tally, Vote
 from redraft.transactions.commit import mixed_commit
 from redraft.transactions.commit.mixed_commit import MixedCommit, Verdict
-from redraft.transactions.commit.recovery import Recovery
-from redraft.transactions.commit.step_results import Result, other_than
 from redraft.transactions.divided import mixed_writes
 from redraft.transactions.requests import plan
 from redraft.transactions.requests.transaction import Transaction
@@ -96,8 +94,8 @@ def forgotten_with_unknown_votes() -> Iterator[None]:
     has_ended = MixedCommit._has_ended
 
     def forget_early(commit: MixedCommit, tally: Tally) -> bool:
-        if tally.unknown and not commit._behind(tally):
-            commit._steps.forget(commit._commits, commit._word)
+        if tally.unknown:
+            commit._steps.forget(commit._votes, commit._word)
         return has_ended(commit, tally)
 
     with replaced(MixedCommit, _has_ended=forget_early):
@@ -114,7 +112,7 @@ def answered_despite_refusal() -> Iterator[None]:
         def _aborted(self, tally: Tally) -> Iterator[Verdict]:
             yield from super()._aborted(tally)
             if self._reply_ok and tally.refused and not tally.unknown:
-                yield from self._early(tally, self._done, reply_ok=True)
+                yield from self._early(self._done, reply_ok=True)
 
     with replaced(mixed_writes, MixedCommit=EagerCommit):
         yield
@@ -127,18 +125,6 @@ def coordinator_awaits_all_votes() -> Iterator[None]:
             wait(commit._news)
 
     with replaced(MixedCommit, _wait=wait_for_all):
-        yield
-
-
-@mutation("recovery ends the writes that the known votes decide")
-def recovery_awaits_all_votes() -> Iterator[None]:
-    finish_writes = Recovery._finish_writes
-
-    def finish(recovery: Recovery, word: bytes, vote: Vote) -> None:
-        if not other_than(recovery._votes(word, vote.groups), Result.YES, Result.NO):
-            finish_writes(recovery, word, vote)
-
-    with replaced(Recovery, _finish_writes=finish):
         yield
 
 

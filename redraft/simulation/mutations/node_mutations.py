@@ -42,8 +42,8 @@ from redraft.transactions.requests.plan import Plan
 def multi_group_read_torn() -> Iterator[None]:
     exec_request = Plan.exec_request
 
-    def unwatched(plan: Plan, group: int, _watched: object, *, is_counted: bool) -> bytes:
-        return exec_request(plan, group, (), is_counted=is_counted)
+    def unwatched(plan: Plan, group: int, _watched: object, time: bytes, *, is_counted: bool) -> bytes:
+        return exec_request(plan, group, (), time, is_counted=is_counted)
 
     with replaced(Plan, exec_request=unwatched):
         yield

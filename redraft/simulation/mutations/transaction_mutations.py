@@ -232,12 +232,10 @@ def left_transactions_stay() -> Iterator[None]:
 def left_out_part_executed() -> Iterator[None]:
     commit = group_transactions._commit
 
-    def commit_own(
-        ctx: Context, transaction_id: TransactionId, tally: Tally, positions: bytes, execute: Execute
-    ) -> bytes:
+    def commit_own(ctx: Context, transaction_id: TransactionId, tally: Tally, *rest: Any) -> bytes:
         vote = ctx.keyspace.transactions.votes.get(transaction_id)
         own = msgspec.structs.replace(tally, left_out=vote.left_out if vote is not None else [])
-        return commit(ctx, transaction_id, own, positions, execute)
+        return commit(ctx, transaction_id, own, *rest)
 
     with replaced(group_transactions, _commit=commit_own):
         yield

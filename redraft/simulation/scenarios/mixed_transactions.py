@@ -72,10 +72,8 @@ def quorum_and_coordinator_are_lost(stage: Stage) -> None:
 def reply_to_vote_is_lost(stage: Stage) -> None:
     """A group votes yes, but the coordinator gets a timeout instead of that reply."""
 
-    def lose(
-        take: Callable[..., None], commit: MixedCommit, group: int, tally: object, answer: Answer
-    ) -> None:
-        take(commit, group, tally, lost.pop(group, answer))
+    def lose(take: Callable[..., None], commit: MixedCommit, group: int, answer: Answer) -> None:
+        take(commit, group, lost.pop(group, answer))
 
     lost = {3: Answer(TIMEOUT)}
     with wrapped(MixedCommit, _take=lose):

@@ -25,6 +25,8 @@ PART_BYTES: Final[Local] = 1024 * 1024
 """The approximate size of each snapshot block of transaction votes."""
 POSITIONS: Final = b"@"
 """The first byte of the word that gives a commit's position in each group."""
+TIMED: Final = b"~"
+"""The sign that asks a group for its time, or that precedes a steady time in a step or a vote."""
 
 
 class Phase(IntEnum):
@@ -84,7 +86,7 @@ class Tally(msgspec.Struct, array_like=True, gc=False):
     @staticmethod
     def decode(words: Sequence[bytes]) -> Tally:
         """Parse the arguments of COMMIT, which may also just list the writes that were left out."""
-        if words and words[-1].startswith(POSITIONS):
+        while words and words[-1].startswith((POSITIONS, TIMED)):
             words = words[:-1]
         if words and not words[0].isdigit():
             return msgspec.msgpack.decode(words[0], type=Tally)
@@ -156,7 +158,7 @@ class Vote(msgspec.Struct, array_like=True, dict=True):
     left_out: list[int] = []
     """The branches, or the writes of a mixed branch, for which the vote is no; their keys are not locked."""
     clock_ms: int = 0
-    """The time of the vote.  The commands execute as of this time, so nothing expires before COMMIT."""
+    """The time of the vote.  The commands execute as of this time, unless COMMIT names a later one."""
     reply: bytes = b""
     """The group's saved reply to COMMIT."""
     terms: tuple[int, int, EntrySettings] | None = None
@@ -165,6 +167,8 @@ class Vote(msgspec.Struct, array_like=True, dict=True):
     """What the COMMITs of a mixed transaction have said.  While writes are undecided, it stays PREPARED."""
     position: bytes = b""
     """The position in the reply to PREPARE, if that has asked for one.  Votes keep it since release 0.9."""
+    times: bytes = b""
+    """The words with times in the reply to PREPARE, if that has asked for them."""
 
     @property
     def is_mixed(self) -> bool:
@@ -236,6 +240,7 @@ class GroupVotes:
         "contended_until_ms",
         "grants",
         "has_ended",
+        "latest_ms",
         "locked",
         "new_votes",
         "releases",
@@ -255,6 +260,8 @@ class GroupVotes:
         """Counts the transactions that have got their locks from the queue.  It is not replicated."""
         self.contended_until_ms = 0
         """The group time until which commands may be waiting for locks.  It is not replicated."""
+        self.latest_ms = 0
+        """The time to which a step of the current entry may advance the clock.  Each entry sets it."""
         self.new_votes: dict[int, Vote] = {}
         """The latest yes vote for each coordinator, until the node collects it.  It is not replicated."""
         self.locked = SlotSet()
@@ -429,8 +436,8 @@ class GroupVotes:
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
             votes.append((transaction_id, _stored_fields(vote)))
-            # Digests need the same parts as in release 0.6, which lacks `tally`, `position` and `owners`.
-            size += len(msgspec.msgpack.encode(vote)) - 3 - len(vote.branches)
+            # Digests need the parts of release 0.6, which lacks the fields from `tally` on, and `owners`.
+            size += len(msgspec.msgpack.encode(vote)) - 5 - len(vote.branches)
             if size > PART_BYTES:
                 yield msgspec.msgpack.encode((votes, [], self.commits))
                 votes, size = [], 0
@@ -450,7 +457,9 @@ def _stored_fields(vote: Vote) -> tuple[object, ...]:
         each if each.owners else astuple(each)[: -1 if each.ranges else -2] for each in vote.branches
     ]
     fields = astuple(msgspec.structs.replace(vote, branches=branches))
-    return fields if vote.position else fields[: -1 if vote.tally else -2 if vote.terms else -3]
+    if vote.times:
+        return fields
+    return fields[: -1 if vote.position else -2 if vote.tally else -3 if vote.terms else -4]
 
 
 _Stored = tuple[list[tuple[tuple[int, int, int], Vote]], list[tuple[tuple[int, int, int], Claim]], int]

@@ -75,8 +75,7 @@ Counts = tuple[int, int, int]
 class ExpiredKeyError(Exception):
     """A read found an expired key, and must be retried after a log entry has removed the key.
 
-    The retry uses the time of the first attempt or of that entry.  With a later time, it might find another
-    expired key on every attempt.
+    Only the first few retries use a later time, or the read might find another expired key on every attempt.
     """
 
     def __init__(self, deadline_ms: int) -> None:

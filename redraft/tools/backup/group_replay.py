@@ -8,6 +8,7 @@ from typing import Final
 
 from redraft.accel.loading import ExpiryRule
 from redraft.accel.payload import encode_string
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX
 from redraft.base.databases import STANDBY_KEY, database_of, name_of
 from redraft.base.long_reply import whole
 from redraft.base.resp import encode_request
@@ -130,13 +131,15 @@ class GroupReplay:
         if entry is None or entry.kind in _WITHOUT_CLOCK or entry.kind == EntryKind.END_SESSIONS:
             return False
         imported_ms = 0 if ownership is None else ownership.clock_ms
-        return max(decode_header(entry.data).clock_ms, imported_ms) < self.applier.clock_ms
+        # A transaction may have advanced the clock beyond the last entry's stamp.
+        latest_ms = max(self.keyspace.transactions.latest_ms, self.applier.clock_ms)
+        return max(decode_header(entry.data).clock_ms, imported_ms) + CLOCK_AHEAD_MS_MAX < latest_ms
 
     @property
     def floor_ms(self) -> int:
         """A lower bound on the Unix time of the group's future writes.
 
-        A pending transaction executes with the time at which it took its locks.
+        A pending transaction executes no earlier than the time at which it took its locks.
         """
         votes = self.keyspace.transactions.votes.values()
         locked = (vote.clock_ms for vote in votes if vote.phase in {Phase.LOCKED, Phase.PREPARED})

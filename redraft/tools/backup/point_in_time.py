@@ -23,7 +23,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from redraft.replica.state.group_transactions import encode_step
+from redraft.replica.state.group_transactions import encode_step, left_out_by, time_words, yes_of
 from redraft.storage.archive.archived_log import mixed_at
 from redraft.storage.archive.encryption import NO_KEYS, Keys
 from redraft.storage.archive.locations import Location
@@ -215,9 +215,12 @@ class Replay:
                 self._half_done.setdefault(transaction_id, {})[group] = vote
         for group, replay in self._state.groups.items():
             for transaction_id, vote in self._prepared(group).items():
-                tally = _tally_of(self._half_done[transaction_id], vote.groups)
+                tally = _tally_of(votes := self._half_done[transaction_id], vote.groups)
                 if vote.is_mixed or not tally.unknown:
-                    replay.execute(encode_step(b"COMMIT", transaction_id.encode(), *tally.encode()))
+                    # The replay may have stopped long before the entry with the real COMMIT.
+                    replay.keyspace.transactions.latest_ms = replay.applier.clock_ms + SKEW_MAX_MS
+                    time = time_words(list(map(yes_of, votes.values())))
+                    replay.execute(encode_step(b"COMMIT", transaction_id.encode(), *tally.encode(), *time))
 
     def _missing(self, group: int) -> BackupError:
         log, time = self._logs[group], show_time(self._state.unix_ms)
@@ -245,5 +248,5 @@ def _unknown(votes: dict[int, Vote], groups: list[int]) -> set[int]:
 
 def _tally_of(votes: dict[int, Vote], groups: list[int]) -> Tally:
     """Return what the yes votes of some groups show together."""
-    left_out = {write for vote in votes.values() for write in vote.left_out}
+    left_out = map(int, left_out_by(list(map(yes_of, votes.values()))))
     return Tally(sorted(left_out), sorted(_refused(votes)), sorted(_unknown(votes, groups)))

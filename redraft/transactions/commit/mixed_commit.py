@@ -1,8 +1,8 @@
 """The coordinator's side of a mixed transaction, in which each write has an outcome of its own.
 
-`redraft.replica.state.tallies` has the rules.  The coordinator sends PREPARE to all groups, and then COMMIT
-to those that have voted yes.  It doesn't wait long for any group: it ends the writes that it can, and sends
-COMMIT again when it has learned more votes.  After the request timeout it leaves the rest to recovery.
+`redraft.replica.state.tallies` has the rules.  The coordinator sends PREPARE to all groups.  Once it knows
+all votes, and so the transaction's time, it sends COMMIT to the groups that have voted yes.  It lets the next
+batch start while a group is late.  After the request timeout it leaves the transaction to recovery.
 
 This module doesn't know what the writes do, or what becomes of those that fail.
 """
@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import compress
-from operator import not_
 from typing import Final, NamedTuple
 
 from redraft.accel.request_division import Needs
@@ -22,8 +20,7 @@ from redraft.commands.errors import NO_QUORUM
 from redraft.commands.reply import OK
 from redraft.node.runtime.questions import Answer
 from redraft.node.runtime.scheduler import Event, wait
-from redraft.replica.state import tallies
-from redraft.replica.state.group_transactions import decode_replies
+from redraft.replica.state.group_transactions import decode_replies, time_words
 from redraft.storage.keyspace.group_votes import Branch, Tally
 from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.commit.step_results import (
@@ -36,6 +33,7 @@ from redraft.transactions.commit.step_results import (
     positions_words,
     result_of,
     tally_of,
+    yes_votes,
 )
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.requests.transaction import LockedError
@@ -77,14 +75,14 @@ class MixedCommit:
         self._branches = {group: [branch] for group, branch in branches.items()}
         self._owners = {group: branch.owners for group, branch in branches.items() if branch.owners}
         assert len(self._owners) == len(branches)
-        self._needs, self._prepares = needs, commit.begin_mixed_vote(self._branches, latest_ms)
+        self._prepares = commit.begin_mixed_vote(self._branches, latest_ms)
         self._open = set(range(len(needs)))
         """The writes that have no verdict yet."""
         self._votes: dict[int, StepAnswer] = {}
         self._lost: set[int] = set()
         """The groups whose replies to PREPARE were lost, so that PREPARE may still be on its way."""
-        self._commits: dict[int, tuple[Tally, StepAnswer]] = {}
-        """Maps each group to the last COMMIT that it has executed, and its answer."""
+        self._commits: dict[int, StepAnswer] = {}
+        """The answers of the groups that have executed COMMIT."""
         self._awaited: set[int] = set()
         self._late: set[int] = set()
         """The groups that have a step in flight, but aren't awaited any longer."""
@@ -103,27 +101,27 @@ class MixedCommit:
         has_priority, goes_first = self._commit.retries.has_priority, self._commit.goes_first
         for group in self._branches:
             self._awaited.add(group)
-            step, then = self._prepares.pop(group), partial(self._take, group, None)
+            step, then = self._prepares.pop(group), partial(self._take, group)
             self._steps.send(group, step, then, has_priority, goes_first)
         self._wait()
         tally = tally_of(self._branches, self._votes)
         yield from self._aborted(tally)
         if self._open and not (tally.refused or tally.unknown):
-            yield from self._early(tally, done, reply_ok=reply_ok)
+            yield from self._early(done, reply_ok=reply_ok)
         self._send_steps(tally)
         self._latch.end()
         self._wait()
         self._latch.release()
         while True:
-            if tally.unknown:
-                yield from self._aborted(tally := tally_of(self._branches, self._votes))
-            yield from self._executed(tally, done)
+            yield from self._executed(done)
             if self._has_ended(tally):
                 break
             reached("a mixed transaction waits for a late group")
             if when_late is not None:
                 when_late()
             wait(self._news, 0)
+            if tally.unknown:
+                yield from self._aborted(tally := tally_of(self._branches, self._votes))
             self._send_steps(tally)
             self._wait()
         self._steps.active.remove(self._commit.id)
@@ -131,40 +129,25 @@ class MixedCommit:
 
     # ---- steps ----
 
-    def _send(self, group: int, step: Sequence[bytes], tally: Tally | None) -> None:
-        assert group not in self._awaited
-        assert group not in self._late, "a group has one step in flight"
-        self._awaited.add(group)
-        self._steps.send(group, step, partial(self._take, group, tally), author=self._commit.author)
-
     def _send_steps(self, tally: Tally) -> None:
-        """Ask for lost votes, and send COMMIT to the groups that lack this tally."""
-        commit = [b"COMMIT", self._word, *tally.encode(), *positions_words(self._commit.positions)]
-        for group in self._behind(tally):
-            assert self._votes[group].result is Result.YES, "COMMIT goes only to groups that have voted yes"
-            if group not in self._late:
-                self._send(group, commit, tally)
-        for group in tally.unknown:
-            if group not in self._late and group not in self._votes:
-                self._send(group, (b"ASK", self._word), None)
+        """Ask for the lost votes, or else send COMMIT to the groups that have yet to execute it."""
+        groups, step = [group for group in tally.unknown if group not in self._votes], [b"ASK", self._word]
+        if not tally.unknown:
+            groups = [group for group in tally.voters(self._branches) if group not in self._commits]
+            time, positions = time_words(yes_votes(self._votes)), positions_words(self._commit.positions)
+            step = [b"COMMIT", self._word, *tally.encode(), *time, *positions]
+        for group in groups:
+            if group not in self._late:  # A group has one step in flight.
+                self._awaited.add(group)
+                self._steps.send(group, step, partial(self._take, group), author=self._commit.author)
 
-    def _behind(self, tally: Tally) -> list[int]:
-        """Return the groups whose yes is in a tally, but which have not executed its COMMIT."""
-        return [
-            group
-            for group in tally.voters(self._branches)
-            if group not in self._commits or self._commits[group][0] != tally
-        ]
-
-    def _take(self, group: int, tally: Tally | None, answer: Answer) -> None:
-        """Note the answer to the COMMIT with `tally`, or else to PREPARE or ASK."""
+    def _take(self, group: int, answer: Answer) -> None:
+        """Note a group's answer to PREPARE or ASK, or to COMMIT once it has voted."""
         result = result_of(answer)
-        is_vote = result in _VOTES if group in self._lost else result not in LOST
-        if tally is not None:
+        if group in self._votes:
             if result not in UNFINISHED:
-                self._commits[group] = tally, StepAnswer(result, answer.reply)
-        elif is_vote:
-            assert group not in self._votes, "a group's first vote is final"
+                self._commits[group] = StepAnswer(result, answer.reply)
+        elif result in _VOTES if group in self._lost else result not in LOST:
             self._votes[group] = StepAnswer(result, answer.reply)
             self._commit.note_positions({group: self._votes[group]})
             if result is not Result.YES:
@@ -190,7 +173,7 @@ class MixedCommit:
 
     def _has_ended(self, tally: Tally) -> bool:
         """End the transaction if all groups have done so or the time is up, and return whether it has."""
-        if tally.unknown or self._behind(tally):
+        if tally.unknown or self._commits.keys() != set(tally.voters(self._branches)):
             return self._node.request_clock_ms() > self._until_ms
         assert len(self._votes) == len(self._branches), "nothing is forgotten while a vote is unknown"
         # A no must be kept while PREPARE may still arrive.
@@ -219,9 +202,9 @@ class MixedCommit:
         if conflicting:
             yield from self._verdict(conflicting, LockedError())
 
-    def _early(self, tally: Tally, done: Callable[[int], None], *, reply_ok: bool) -> Iterator[Verdict]:
+    def _early(self, done: Callable[[int], None], *, reply_ok: bool) -> Iterator[Verdict]:
         """Answer before COMMIT if the replies are known.  All groups must have voted yes."""
-        self._commit.decide([b"%d" % write for write in tally.left_out])
+        self._commit.decide(yes_votes(self._votes))
         if reply_ok and self._commit.may_answer_early:
             replies: Replies | None = {group: [OK] * len(own.requests) for group, own in self._owners.items()}
         else:
@@ -238,21 +221,18 @@ class MixedCommit:
             elif self._latch.keys and self._commit.may_be_delayed:
                 self._node.latches.wait_for_write()
 
-    def _executed(self, tally: Tally, done: Callable[[int], None]) -> Iterator[Verdict]:
+    def _executed(self, done: Callable[[int], None]) -> Iterator[Verdict]:
         """Answer the committed writes whose groups have all executed them."""
-        ready = (
-            self._open - tallies.decide(enumerate(self._needs), tally)[1] if tally.unknown else {*self._open}
-        )
-        replies: dict[int, list[bytes]] = {}
+        ready, replies = set(self._open), dict[int, list[bytes]]()
         for group, owners in self._owners.items() if ready else ():
-            answer = self._commits[group][1] if group in self._commits else None
+            answer = self._commits.get(group)
             if answer is not None and answer.result is Result.REPLIES:
-                own = replies[group] = decode_replies(answer.reply)
-            else:
-                own = replies[group] = [b""] * len(owners.requests)
-                if answer is not None:
-                    reply = NOT_FORWARDED if answer.result is Result.NOT_FORWARDED else error(NO_QUORUM)
-                    yield from self._verdict(ready.intersection(owners.requests), AbortError(reply))
-            ready.difference_update(compress(owners.requests, map(not_, own)))
+                replies[group] = decode_replies(answer.reply)
+                continue
+            replies[group] = [b""] * len(owners.requests)
+            if answer is not None:
+                reply = NOT_FORWARDED if answer.result is Result.NOT_FORWARDED else error(NO_QUORUM)
+                yield from self._verdict(ready.intersection(owners.requests), AbortError(reply))
+            ready.difference_update(owners.requests if self._commits else owners.keys)
         done(len(ready))
         yield from self._verdict(ready, replies)

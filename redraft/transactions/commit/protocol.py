@@ -7,6 +7,8 @@ of three sequences of calls:
     lock, vote, commit    the writes depend on what is read under the locks
     lock, unlock          only reads; no group votes, so no lock depends on another group
 
+`read` makes the last sequence, and executes the reads at one time in all groups.
+
 If the replies are known after `vote`, the clients are answered then, and `finish` replaces `commit`.  For
 writes with separate outcomes, `redraft.transactions.commit.mixed_commit` replaces `vote` and `commit`, and
 has rules of its own.
@@ -42,6 +44,7 @@ from redraft.commands.errors import (
     SLOT_UNSERVED,
     locked_for_group,
 )
+from redraft.commands.gates import ONE_TIME
 from redraft.commands.transaction import POSITIONED, Position
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.questions import Round, send_all
@@ -56,11 +59,13 @@ from redraft.replica.state.group_transactions import (
     decode_replies,
     encode_branches,
     left_out_by,
+    time_of,
+    time_words,
 )
 from redraft.replica.state.prediction import is_worth_predicting
 from redraft.replica.state.shared_locks import may_share
 from redraft.replica.state.stored_reads import INDEX_REQUEST, ConflictError
-from redraft.storage.keyspace.group_votes import Branch, TransactionId, locks_of
+from redraft.storage.keyspace.group_votes import TIMED, Branch, TransactionId, locks_of
 from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX, RENEW_MS
 from redraft.transactions.commit.step_results import (
     LOST,
@@ -73,6 +78,7 @@ from redraft.transactions.commit.step_results import (
     other_than,
     positions_in,
     positions_words,
+    yes_votes,
 )
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests.outcomes import AbortError
@@ -83,6 +89,8 @@ VOTE_APPLIED_MS_MAX: Final = 1.0
 
 A leader sends the coordinator its commit index together with the vote, so the wait is normally short.
 """
+_GRANTED: Final = (Result.REPLIES, Result.YES)
+"""The results of a successful LOCK or UNLOCK, which either executes reads or doesn't."""
 
 Branches = Mapping[int, Sequence[Branch]]
 """Maps each group to its parts of a transaction, with one branch per client."""
@@ -176,19 +184,34 @@ class Commit:
 
     def lock(self, branches: Branches) -> Replies:
         """Lock the keys of read-only branches, waiting if necessary, and return the branches' replies."""
+        return {group: decode_replies(answer.reply) for group, answer in self._lock(branches).items()}
+
+    def read(self, branches: Branches) -> Replies:
+        """Execute read-only branches under locks, as of the time at which the last group has locked."""
+        if self._node.semantics < ONE_TIME:
+            replies = self.lock(branches)
+            self.unlock()
+            return replies
+        time = time_words(yes_votes(self._lock(branches, TIMED)))
+        steps = {
+            group: [b"UNLOCK", self._word, *time, encode_branches(branches[group])] for group in branches
+        }
+        return {group: decode_replies(answer.reply) for group, answer in self._unlock(steps).items()}
+
+    def _lock(self, branches: Branches, *options: bytes) -> dict[int, StepAnswer]:
         self._begin(branches, in_order=True)
         self._enter(CommitPhase.LOCKING)
         self._latch_keys(branches)
         self._keeper = self._node.scheduler.spawn(self._keep_leases, current_task())
         answers = self._lease(
-            {group: [b"LOCK", self._word, encode_branches(own)] for group, own in branches.items()}
+            {group: [b"LOCK", self._word, *options, encode_branches(own)] for group, own in branches.items()}
         )
-        if refused := other_than(answers, Result.REPLIES):
+        if refused := other_than(answers, *_GRANTED):
             self.release()
             self._raise(refused)
         assert len(self.leased) == len(answers) == len(branches), "every group holds its lease"
         self._enter(CommitPhase.LOCKED)
-        return {group: decode_replies(answer.reply) for group, answer in answers.items()}
+        return answers
 
     def take_turn(self, branches: Branches) -> None:
         """Wait in the lowest group's lock queue.  Rivals that do so too don't meet in the other groups."""
@@ -214,7 +237,7 @@ class Commit:
             sent = self.steps.send_all({group: steps[group] for group in pending}, self.retries.has_priority)
             answers |= (given := self._await(sent))
             self.leased = held + sorted(set(pending).difference(groups_with(given, Result.REFUSED)))
-            if not (refused := other_than(answers, Result.REPLIES)):
+            if not (refused := other_than(answers, *_GRANTED)):
                 break
             del pending[: pending.index(min(refused))]
             self.has_rivals = True
@@ -227,7 +250,7 @@ class Commit:
             # An UNLOCK without an answer could end the next lease.
             if not self._wait_in_queue(pending[0], until_ms) or other_than(self._await(unlocked), Result.YES):
                 break
-        self._claimed.difference_update(groups_with(answers, Result.REPLIES))
+        self._claimed.difference_update(groups_with(answers, *_GRANTED))
         return answers
 
     def _await(self, sent: Round) -> dict[int, StepAnswer]:
@@ -244,12 +267,17 @@ class Commit:
 
     def unlock(self) -> None:
         """End a read-only attempt.  Raises ConflictError unless all its locks were held throughout."""
+        self._unlock(dict.fromkeys(self.leased, (b"UNLOCK", self._word)))
+
+    def _unlock(self, steps: Mapping[int, Sequence[bytes]]) -> dict[int, StepAnswer]:
         assert self._phase is CommitPhase.LOCKED
-        refused = other_than(self.steps.ask_all(self.leased, b"UNLOCK", self._word), Result.YES)
+        answers = decode_steps(self.steps.send_all(steps).result())
+        refused = other_than(answers, *_GRANTED)
         self.leased = list(refused)
         self.release()
         if refused:
             self._raise(refused)
+        return answers
 
     def release(self) -> None:
         """Abort an attempt that has not asked for votes.  Do nothing if the attempt has already ended."""
@@ -291,7 +319,8 @@ class Commit:
 
         Locked keys are waited for only with `in_order`.  After `lock`, `frees_reads` unlocks the keys that
         the branches don't name, and the branches must then name only keys that are already locked.  A group
-        refuses if its clock has passed its time in `latest_ms`.
+        refuses if its clock has passed its time in `latest_ms`.  Only write sets have that argument, and they
+        need no common time, because their commands have already run.
         """
         leased = self.leased
         if not leased:
@@ -307,7 +336,7 @@ class Commit:
         self.note_positions(votes)
         assert len(votes) == len(branches), "every group must have voted"
         assert not other_than(votes, Result.YES), "a lost vote is not a yes"
-        self.decide(left_out_by([vote.reply for vote in votes.values()]))
+        self.decide(yes_votes(votes))
         return set(map(int, self._left_out))
 
     def note_positions(self, votes: Mapping[int, StepAnswer]) -> None:
@@ -345,6 +374,8 @@ class Commit:
             self._latch_keys(branches)
         self.latch.delays_peers, self._branches = self.goes_first, branches
         groups = b",".join([b"%d" % group for group in branches])
+        if latest_ms is None and self._node.semantics >= ONE_TIME:
+            groups = TIMED + groups
         if self.positions is not None:
             groups = POSITIONED + groups
         return {
@@ -359,10 +390,10 @@ class Commit:
             for group, own in branches.items()
         }
 
-    def decide(self, left_out: list[bytes]) -> None:
-        """Note that all groups have voted yes."""
+    def decide(self, votes: list[bytes]) -> None:
+        """Note that all groups have voted yes, with these replies."""
         self._enter(CommitPhase.DECIDED)
-        self._left_out = left_out
+        self._votes, self._left_out = votes, left_out_by(votes)
         self.latch.is_uncontended = self.may_answer_early and not (
             self.goes_first
             or self._node.change_feed.is_recording
@@ -419,6 +450,7 @@ class Commit:
         if not may_predict:
             return None
         until_ms, left_out = node.now_ms() + VOTE_APPLIED_MS_MAX, set(map(int, self._left_out))
+        time_ms = time_of(self._votes)
         for group in self._branches:
             while not (
                 (replica := node.replicas.get(group)) and (vote := replica.transactions.votes.get(self.id))
@@ -427,7 +459,7 @@ class Commit:
                     return None
                 node.timers.start(voted.notify, until_ms)
                 wait(voted)
-            if (own := direct_reads.predicted_replies(replica, vote, left_out)) is None:
+            if (own := direct_reads.predicted_replies(replica, vote, left_out, time_ms)) is None:
                 return None
             replies[group] = own
         # A listener or a blocked client may have appeared during the wait.
@@ -450,7 +482,8 @@ class Commit:
         """Send COMMIT, wait until all groups have executed it, and return the replies."""
         self._enter(CommitPhase.COMMITTING)
         assert self.id in self.steps.active, "recovery must leave a running attempt alone"
-        step = (b"COMMIT", self._word, *self._left_out, *positions_words(self.positions))
+        time, positions = time_words(self._votes), positions_words(self.positions)
+        step = (b"COMMIT", self._word, *self._left_out, *time, *positions)
         sent = self.steps.send_all(dict.fromkeys(self._branches, step), author=self.author)
         self.latch.end()
         answers = decode_steps(sent.result())

@@ -3,8 +3,8 @@
 Recovery asks all groups for their votes, which turns a missing vote into a no, and sends COMMIT or ABORT
 accordingly.  Several nodes may do this concurrently, even while the coordinator is still working, and all
 reach the same result.  A lock lease without a vote is simply ended.  Whichever message is lost, no key
-therefore stays locked as long as all groups have a quorum.  In a mixed transaction, recovery ends the writes
-that the known votes decide, so a group without a quorum delays no others (`redraft.replica.state.tallies`).
+therefore stays locked as long as all groups have a quorum.  A mixed transaction gets COMMIT even after a no,
+which aborts only some of its writes (`redraft.replica.state.tallies`).
 
 Recovery needs no free disk space, because its steps may use the log's reserve.
 """
@@ -17,17 +17,17 @@ from typing import Final
 from redraft.base.apply_format import CLAIM_MS
 from redraft.base.rare_states import reached
 from redraft.replica.replica import Replica
-from redraft.replica.state.group_transactions import NO, left_out_by
+from redraft.replica.state.group_transactions import NO, left_out_by, time_words
 from redraft.storage.keyspace.group_votes import NOBODY, Claim, Phase, TransactionId, Vote
 from redraft.transactions.commit.step_results import (
     Result,
     StepAnswer,
-    decode_steps,
     groups_with,
     other_than,
     positions_in,
     positions_words,
     tally_of,
+    yes_votes,
 )
 from redraft.transactions.commit.steps import Steps
 
@@ -126,47 +126,31 @@ class Recovery:
         if vote.phase is Phase.LOCKED:  # ASK ends the lease, unless the group has voted in the meantime.
             reached("recovery ends a lock lease")
             steps.ask_all([group], b"ASK", word)
-        elif vote.is_mixed:
-            self._finish_writes(word, vote)
-        elif groups_with(votes := self._votes(word, vote.groups), Result.NO):
+        elif groups_with(votes := self._votes(word, vote.groups), Result.NO) and not vote.is_mixed:
             reached("recovery aborts a transaction")
             steps.ask_all(vote.groups, b"ABORT", word)
-        elif not other_than(votes, Result.YES):  # If some votes are still unknown, a later search retries.
-            reached("recovery commits a transaction")
-            left_out = left_out_by(each.reply for each in votes.values())
-            if left_out:
-                reached("recovery commits only some branches")
-            positions = positions_words(positions_in(votes))
-            answers = steps.ask_all(vote.groups, b"COMMIT", word, *left_out, *positions)
-            pending = other_than(answers, Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
-            if vote.phase is Phase.COMMITTED and not pending:
-                reached("recovery forgets a transaction")
-                # FORGET waits for a later pass than the first COMMIT, since the coordinator may want the
-                # replies.
-                steps.forget(vote.groups, word)
+        elif not other_than(votes, Result.YES, Result.NO):  # If some are unknown, a later search retries.
+            self._commit(word, vote, votes)
         self.active.remove(transaction_id)
 
-    def _finish_writes(self, word: bytes, vote: Vote) -> None:
-        """Send COMMIT with the votes that arrive promptly, and again with the late ones."""
-        reached("recovery decides a mixed transaction")
-        steps, told = self._steps, None
-        asked = steps.send_all(dict.fromkeys(vote.groups, (b"ASK", word)))
-        while True:
-            answers = self._with_gone(decode_steps(asked.answers_within(self._node.overload.late_ms)))
-            votes = {group: answers[group] for group in groups_with(answers, Result.YES, Result.NO)}
-            if (tally := tally_of(vote.groups, votes)) != told:
-                told, voters = tally, tally.voters(vote.groups)
-                positions = positions_words(positions_in(votes))
-                sent = steps.send_all(dict.fromkeys(voters, (b"COMMIT", word, *tally.encode(), *positions)))
-            if len(answers) == len(vote.groups):
-                break
-        pending = other_than(decode_steps(sent.result()), Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
-        if vote.phase is Phase.COMMITTED and not (pending or tally.unknown):
-            steps.forget(voters, word)
+    def _commit(self, word: bytes, vote: Vote, votes: dict[int, StepAnswer]) -> None:
+        voters, replies = groups_with(votes, Result.YES), yes_votes(votes)
+        if vote.is_mixed:
+            reached("recovery decides a mixed transaction")
+            outcome = tally_of(vote.groups, votes).encode()
+        else:
+            reached("recovery commits a transaction")
+            if outcome := left_out_by(replies):
+                reached("recovery commits only some branches")
+        positions = positions_words(positions_in(votes))
+        answers = self._steps.ask_all(voters, b"COMMIT", word, *outcome, *time_words(replies), *positions)
+        pending = other_than(answers, Result.REPLIES, Result.NOT_FORWARDED, Result.DONE)
+        if vote.phase is Phase.COMMITTED and not pending:
+            reached("recovery forgets a transaction")
+            # FORGET waits for a later pass than the first COMMIT, since the coordinator may want the replies.
+            self._steps.forget(voters, word)
 
     def _votes(self, word: bytes, groups: list[int]) -> dict[int, StepAnswer]:
-        return self._with_gone(self._steps.ask_all(groups, b"ASK", word))
-
-    def _with_gone(self, votes: dict[int, StepAnswer]) -> dict[int, StepAnswer]:
+        votes = self._steps.ask_all(groups, b"ASK", word)
         gone = filter(self._node.is_gone, groups_with(votes, Result.REFUSED))
         return votes | dict.fromkeys(gone, StepAnswer(Result.NO, NO))

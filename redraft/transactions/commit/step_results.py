@@ -88,6 +88,10 @@ def other_than(answers: Mapping[int, StepAnswer], *results: Result) -> dict[int,
     return {group: answer for group, answer in answers.items() if answer.result not in results}
 
 
+def yes_votes(votes: Mapping[int, StepAnswer]) -> list[bytes]:
+    return [vote.reply for vote in votes.values() if vote.result is Result.YES]
+
+
 def positions_in(votes: Mapping[int, StepAnswer]) -> dict[int, Position]:
     return {
         group: position_in(each.reply) for group, each in votes.items() if each.reply.startswith(b"+YES@")
@@ -101,7 +105,7 @@ def positions_words(positions: Mapping[int, Position] | None) -> list[bytes]:
 
 def tally_of(groups: Iterable[int], votes: Mapping[int, StepAnswer]) -> Tally:
     """Count the final `votes` of a transaction's `groups`.  Any answer but a yes is a refusal."""
-    left_out = left_out_by([vote.reply for vote in votes.values() if vote.result is Result.YES])
+    left_out = left_out_by(yes_votes(votes))
     return Tally(
         sorted(map(int, left_out)), sorted(other_than(votes, Result.YES)), sorted(groups - votes.keys())
     )

@@ -44,6 +44,8 @@ class Run(Generic[JobT]):
                 raise
             self.is_complete = True
             workspace.reads.settle(workspace.uses_time_of)
+            if not workspace.reads.confirm_time(has_shown_time=workspace.has_shown_time):
+                raise WrongGuessError
             if workspace.reads.has_guessed:
                 workspace.reads.note_loss()
         except WrongGuessError:

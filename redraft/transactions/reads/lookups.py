@@ -25,6 +25,7 @@ from redraft.replica.state.group_reads import LIMIT_CODES, NO_REPLY, Found, deco
 from redraft.replica.state.stored_reads import ConflictError
 from redraft.transactions.batching.batches import RunningBatch
 from redraft.transactions.reads.late_groups import LateGroups
+from redraft.transactions.reads.single_reads import SHOWING_TIME, read_time
 from redraft.transactions.requests.outcomes import Executed, outcome_of_error
 from redraft.transactions.requests.plan import Plan
 from redraft.transactions.requests.transaction import Sharing, Transaction
@@ -44,14 +45,18 @@ class Lookups:
         self.count: CountLookups = unwired
         self._indexes: dict[int, tuple[int, Route | None]] = {}
         """Maps each group to the log index of its last answer, and the route at that time."""
+        self._times_ms: dict[int, int] = {}
+        """Maps each group to the steady time of its last answer."""
 
     def execute(self, batch: list[Transaction], done: RunningBatch[Transaction]) -> None:
         """Make one attempt, and answer or retry each read."""
         node = self._node
         keys: defaultdict[int, list[bytes]] = defaultdict(list)
         requests: defaultdict[int, list[bytes]] = defaultdict(list)
+        names = set[bytes]()
         for lookup in batch:
             plan = cast("Plan", lookup.plan)
+            names |= plan.names
             for group, branch in plan.by_group.items():
                 keys[group] += branch.keys
                 requests[group] += branch.requests
@@ -59,8 +64,10 @@ class Lookups:
         routes, (_proto, quorums) = {group: node.route_of(group) for group in keys}, done.name
         is_shared = not quorums
         known = {group: self._known_index(group, route) for group, route in routes.items()}
+        told_ms = [self._times_ms[group] for group, index in known.items() if index]
+        time = read_time(node, keys, told_ms, is_shown=not SHOWING_TIME.isdisjoint(names))
         lookups = {
-            group: encode_lookup(known[group] or node.applied_index(group), requests[group], own)
+            group: encode_lookup(known[group] or node.applied_index(group), requests[group], own, time)
             for group, own in keys.items()
             if not is_shared or self._late.is_prompt(group)
         }
@@ -74,7 +81,7 @@ class Lookups:
         found = {group: decode_found(each.reply) for group, each in answers.items() if each.is_bulk}
         for group, each in found.items():
             route = node.route_of(group)
-            self._indexes[group] = each.index, route
+            self._indexes[group], self._times_ms[group] = (each.index, route), each.time_ms
             if each.index < known[group] or (known[group] and route != routes[group]):
                 each.replies = [NO_REPLY] * len(requests[group])
         self._answer(batch, requests, found)

@@ -230,12 +230,16 @@ class Plan:
         self.proto = proto
         """The RESP version of all replies, or 0 if the versions differ or RULES couldn't divide a command."""
 
-    def exec_request(self, group: int, watched: Sequence[tuple[bytes, int]], *, is_counted: bool) -> bytes:
+    def exec_request(
+        self, group: int, watched: Sequence[tuple[bytes, int]], time: bytes, *, is_counted: bool
+    ) -> bytes:
         """Encode a group's branch as an EXEC.  With `is_counted`, it counts keyspace hits and misses."""
         branch = self.by_group[group]
         resp3 = set(branch.resp3)
         segments = [(1, 3 if at in resp3 else 2, request) for at, request in enumerate(branch.requests)]
-        return encode_request(encode_exec(segments, watched, () if is_counted else range(len(segments))))
+        return encode_request(
+            encode_exec(segments, watched, () if is_counted else range(len(segments)), time)
+        )
 
     def branch(self, group: int, watched: Sequence[tuple[bytes, int]] = ()) -> Branch:
         """Return a group's branch, extended with `watched`, which has (key, log index at WATCH) pairs."""

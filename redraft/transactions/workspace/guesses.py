@@ -122,13 +122,14 @@ class GuessingReads(ReadSet):
         self.runs += 1
         self._resumed_ms, self._run_ms, self._is_alone = now_ms, 0.0, is_alone
         self._may_guess = self.runs - self._free_runs <= RUNS_MAX
+        self.choose_time()
         self.resume()
 
     def resume(self) -> None:
         """Guess from now on, if this run may."""
         self.is_guessing = self._may_guess and self._saved_ms >= 0 and self._history.guessing_debt_ms <= 0
         for group, view in self.views.items() if self.is_guessing else ():
-            self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
+            self.clocks[group] = view.now_ms, self.clock_offset_ms
 
     def resume_in_loop(self) -> None:
         """Let a long script guess again, if a rerun costs less than its round trips and repeats no trace."""
@@ -467,7 +468,7 @@ class GuessingReads(ReadSet):
 
     def _had_right_time(self, group: int, guessed: GroupView) -> bool:
         view, lag_ms_max = self.views[group], self._resumed_ms - self._began_ms + SCRIPT_CLOCK_LAG_MS_MAX
-        return 0 <= view.clock_ms + view.shift_ms - guessed.clock_ms <= lag_ms_max
+        return 0 <= view.own_ms - guessed.clock_ms <= lag_ms_max
 
 
 def _are_absent(names: Collection[bytes], fetched: Mapping[bytes, bytes | None]) -> bool:

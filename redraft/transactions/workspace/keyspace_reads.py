@@ -108,10 +108,8 @@ class KeyspaceReads:
         self._reads.expect(map(prefix.__add__, tuple(self._ahead)))
 
     def _ask(self, groups: Sequence[int], query_at: Callable[[int], WholeKeyspace]) -> list[bytes]:
-        views = self._reads.views
-        replies: list[bytes] = self._reads.fetch(
-            {group: query_at(views[group].clock_ms if group in views else NOW) for group in groups}
-        )
+        times = {group: view.now_ms - view.shift_ms for group, view in self._reads.views.items()}
+        replies: list[bytes] = self._reads.fetch({group: query_at(times.get(group, NOW)) for group in groups})
         for reply in replies:
             if reply.startswith((b"-" + TOO_MUCH_WORK, b"-OOM")):
                 raise AbortError(reply)

@@ -16,6 +16,9 @@ An attempt that seems to only read skips that read in groups for which this node
 Such a *leased* view has a time that is ahead.  It counts only if the attempt calls no write command, finds
 nothing expired, doesn't show the time, and reads no key that an unapplied entry may change
 (`redraft.replica.unapplied_writes`).
+
+A run of commands has one time, the latest of the views that exist when it first reads.  Only a group whose
+clock is far from that time keeps its own.  `confirm_time` deals with the groups whose clocks show another.
 """
 
 from __future__ import annotations
@@ -31,12 +34,13 @@ from msgspec import Struct, field
 from redraft.accel.scan import key_slot
 from redraft.accel.table import Table
 from redraft.accel.words import slots_of_keys
-from redraft.base.apply_format import KEY_OVERHEAD_BYTES
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX, KEY_OVERHEAD_BYTES
 from redraft.base.limits import SCRIPT_CLOCK_LAG_MS_MAX, TRANSACTION_BYTES_MAX
 from redraft.base.resp import error
 from redraft.commands.errors import SLOT_UNSERVED
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import Answer, send_all
+from redraft.node.runtime.scheduler import Event, wait
 from redraft.replica import direct_reads
 from redraft.replica.group_clock import LAG_MS_MAX, SLEW, STEP_MS
 from redraft.replica.state.stored_reads import (
@@ -55,7 +59,7 @@ from redraft.replica.unapplied_writes import UnappliedWrites
 from redraft.storage.engine.interface import Bounds
 from redraft.storage.engine.overlay import Member
 from redraft.storage.engine.store_reader import NotCachedError
-from redraft.storage.engine.value_record import shifted
+from redraft.storage.engine.value_record import next_expiry_of, shifted
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.requests.plan import WatchedKey
 
@@ -77,6 +81,20 @@ class GroupView(Struct):
     fetched: dict[bytes, bytes | None] = field(default_factory=dict)
     """The records that the group has sent, whether or not they have been read."""
     era: int = 0
+    seen_ms: float = 0.0
+    """The monotonic time by which the group's clock had reached `clock_ms`."""
+    now_ms: int = 0
+    """The workspace time at which the run's commands use the group's keys."""
+
+    @property
+    def own_ms(self) -> int:
+        """The group's clock in workspace time."""
+        return self.clock_ms + self.shift_ms
+
+    def has_read_expiring(self, by_ms: int) -> bool:
+        """Return whether a key that was read, or one of its fields, expires by a workspace time."""
+        records = filter(None, self.records.values())
+        return any(map((by_ms - self.shift_ms).__ge__, map(next_expiry_of, records)))
 
 
 class ReadSet:
@@ -134,6 +152,7 @@ class ReadSet:
         """The number of times that the attempt has waited for groups to answer its reads."""
         self._clock_base_ms = self.clock_offset_ms = 0
         """The offset of the workspace's clock from Unix time, taken from the first group accessed."""
+        self._time_ms = 0
 
     def leads(self, groups: Iterable[int]) -> bool:
         """Return whether this node leads all of these groups."""
@@ -196,12 +215,40 @@ class ReadSet:
 
         A command on several keys uses that clock, so that none of the keys expires early.
         """
+        views = {slot: self.view_of(slot) for slot in slots_of_keys(keys)}
+        return min(views, key=lambda slot: views[slot].now_ms)
 
-        def time_ms(slot: int) -> int:
-            view = self.view_of(slot)
-            return view.clock_ms + view.shift_ms
+    def choose_time(self) -> None:
+        """Begin a run at the latest time of the views."""
+        self._time_ms = max([view.own_ms for view in self.views.values()], default=0)
+        for group in self.views:
+            self._follow_time(group)
 
-        return min(set(slots_of_keys(keys)), key=time_ms)
+    def _follow_time(self, group: int) -> None:
+        view, age_ms = self.views[group], self._node.now_ms() - self._created_ms
+        is_near = abs(view.own_ms - self._time_ms) <= CLOCK_AHEAD_MS_MAX + age_ms * (1 + SLEW)
+        view.now_ms = self._time_ms if is_near else view.own_ms
+        if self.is_guessing or group in self._replicas:
+            self.clocks[group] = view.now_ms, self.clock_offset_ms
+
+    def confirm_time(self, *, has_shown_time: bool) -> bool:
+        """Return whether a finished run may keep its time.  If not, it must be repeated with the same views.
+
+        A group that was viewed later may have removed keys that the run has found alive in other groups.  A
+        group whose clock is behind must reach the time before anybody learns that one of its keys has expired.
+        """
+        views, node = self.views.values(), self._node
+        later_ms = max([view.own_ms for view in views if view.own_ms > view.now_ms], default=None)
+        if later_ms is not None and (
+            has_shown_time or any(each.has_read_expiring(later_ms) for each in views)
+        ):
+            return False
+        for view in views:
+            reached_ms = view.seen_ms + (view.now_ms - view.own_ms) / (1 - SLEW)
+            if node.now_ms() < reached_ms and view.has_read_expiring(view.now_ms):
+                node.timers.start((turn := Event[None]()).notify, reached_ms)
+                wait(turn)
+        return True
 
     def _view_without_round(self, group: int) -> bool:
         """Try to view a group without a linearizable read.  Return True on success."""
@@ -250,9 +297,11 @@ class ReadSet:
         if not self.views:
             self.clock_offset_ms, self._clock_base_ms = offset_ms, base_ms
         shift_ms = self._shift_ms(clock_ms, base_ms) if self.views else 0
-        view = self.views[group] = GroupView(index, clock_ms, shift_ms, taken_ms)
-        if self.is_guessing or group in self._replicas:
-            self.clocks[group] = view.clock_ms + view.shift_ms, self.clock_offset_ms
+        self.views[group] = GroupView(index, clock_ms, shift_ms, taken_ms, seen_ms=self._node.now_ms())
+        if self.size:
+            self._follow_time(group)
+        else:
+            self.choose_time()
 
     def _shift_ms(self, clock_ms: int, base_ms: int) -> int:
         """Return how far the workspace's clock is ahead of a group's.

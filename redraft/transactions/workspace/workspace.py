@@ -463,8 +463,7 @@ class Workspace:
         return count
 
     def _use_clock_of(self, slot: int) -> None:
-        view = self.reads.view_of(slot)
-        self._context.now_ms = self._keyspace.now_ms = view.clock_ms + view.shift_ms
+        self._context.now_ms = self._keyspace.now_ms = self.reads.view_of(slot).now_ms
         self._context.clock_offset_ms = self._keyspace.clock_offset_ms = self.reads.clock_offset_ms
 
     def has_changed(self, watched: Sequence[WatchedKey]) -> bool:
