@@ -354,9 +354,23 @@ CLOCK_JUMP_SETS_OFFSET = Rule(
     "is treated as past. Or groups disagree, and a slot that moves between them expires keys.",
     mutations=("groups-follow-steps-alone", "time-ignores-steps"),
 )
+ONE_TIME_ACROSS_GROUPS = Rule(
+    "A command, transaction or script over several groups has one time, the latest of their clocks. A group "
+    "reaches that time before anybody learns that one of its keys has expired by then. A watched key must "
+    "last until that time.",
+    without_it="A transaction renews only one of two keys with the same expiry time.",
+    mutations=(
+        "groups-commit-at-their-votes",
+        "clock-stays-behind-commit",
+        "watched-key-expires-during-vote",
+        "groups-read-at-their-clocks",
+        "workspace-uses-each-clock",
+        "later-view-ignored",
+    ),
+)
 EARLIEST_CLOCK_ACROSS_GROUPS = Rule(
-    "A command that combines keys of several groups uses the earliest of their clocks. A key that it takes "
-    "to another group keeps its expiry time.",
+    "If the clocks are far apart, each group keeps its own, and a command that combines their keys uses the "
+    "earliest. A key that it takes to another group keeps its expiry time.",
     without_it="`SUNION` deletes a key that has not yet expired in its own group, or `RENAME` changes an "
     "expiry time.",
     mutations=("first-key-sets-the-clock", "written-deadline-not-shifted"),

@@ -259,8 +259,8 @@ WRITE_WAITS_FOR_PREDECESSORS = Rule(
     mutations=("earlier-writes-ignored", "indirect-predecessors-ignored"),
 )
 TALLIES_ADD_UP = Rule(
-    "A group adds each `COMMIT`'s tally to those that it has, executes the newly committed writes in order, "
-    "and keeps exactly the keys of undecided writes locked.",
+    "Release 0.9 also sends `COMMIT` with unknown votes. A group adds each tally to those that it has, "
+    "executes the newly committed writes in order, and keeps exactly the keys of undecided writes locked.",
     without_it="A write is executed twice, or a client sees half of it.",
     mutations=("earlier-tally-forgotten", "undecided-writes-unlocked"),
 )
@@ -275,10 +275,11 @@ EARLY_ANSWER_NEEDS_ALL_VOTES = Rule(
     without_it="A restore lacks an acknowledged write, because no log shows the refusal that decided it.",
     mutations=("answered-despite-refusal",),
 )
-LATE_VOTE_SPARES_OTHER_WRITES = Rule(
-    "The coordinator and recovery end the writes that the known votes decide, without the late votes.",
-    without_it="One group without a quorum keeps the keys of a whole batch locked.",
-    mutations=("coordinator-awaits-all-votes", "recovery-awaits-all-votes"),
+LATE_VOTE_SPARES_LATER_WRITES = Rule(
+    "The coordinator and recovery send `COMMIT` only when they know all votes. Later batches don't wait for "
+    "a late vote.",
+    without_it="Groups execute a write at different times, or one group without a quorum stops all batches.",
+    mutations=("coordinator-awaits-all-votes",),
 )
 WATCHERS_SHARE_NO_KEY = Rule(
     "Writes that watch keys share a mixed transaction only if they share no key.",

@@ -63,7 +63,7 @@ def test_mutation_is_found_on_nodes_with_many_replicas(name: str, monkeypatch: p
 @checks(transaction_rules.TALLIES_ADD_UP)
 @checks(transaction_rules.FORGET_AFTER_COMPLETE_TALLY)
 @checks(transaction_rules.EARLY_ANSWER_NEEDS_ALL_VOTES)
-@checks(transaction_rules.LATE_VOTE_SPARES_OTHER_WRITES)
+@checks(transaction_rules.LATE_VOTE_SPARES_LATER_WRITES)
 @checks(transaction_rules.WATCHERS_SHARE_NO_KEY)
 @checks(transaction_rules.BACKUP_LOCKS_ALL_SLOTS)
 @checks(delegation_rules.RESULTS_COMMITTED_WITH_WRITES)

@@ -131,18 +131,21 @@ def test_writes_of_different_groups_need_one_vote_per_group(site):
 
 
 @checks(transaction_rules.SHARED_BATCH_SPARES_OTHERS)
-@pytest.mark.parametrize(("step", "locked"), [(b"PREPARE", [[b"b"]]), (b"COMMIT", [])])
-def test_silent_group_holds_up_only_its_own_writers(site, step, locked):
+@pytest.mark.parametrize(
+    ("step", "answer", "locked"),
+    [(b"PREPARE", b"", ([[b"b", b"{b}2"]], [[b"c"]])), (b"COMMIT", b":0\r\n", ([], []))],
+)
+def test_silent_group_holds_up_only_its_own_batch(site, step, answer, locked):
     """Later writers that need the group take no locks, and are told that nothing was executed."""
     fail_group(site, step)
-    stuck, spared = send_together(site, "DEL a b", "DEL {b}2 c")
+    stuck, companion = send_together(site, "DEL a b", "DEL {b}2 c")
     for _ in range(2):
         site.tick(site.node.overload.late_ms)
-    assert spared.reply() == b":0\r\n"
-    held, spared = send_together(site, "MSET {a}3 1 {b}3 1", "MSET {b}2 2 c 2")
+    assert companion.read() == answer
+    held, spared = send_together(site, "MSET {a}3 1 {b}3 1", "MSET {b}4 2 {c}4 2")
     assert spared.reply() == OK
     site.tick()
-    assert (locks(site, 1), locks(site, 2), stuck.read(), held.read()) == (locked, [], b"", b"")
+    assert (locks(site, 1), locks(site, 2), stuck.read(), held.read()) == (*locked, b"", b"")
     site.tick(site.node.config.request_timeout_ms + 1)
     assert (stuck.reply().split()[0], held.reply().split()[0]) == (b"-TIMEOUT", b"-CLUSTERDOWN")
 

@@ -23,7 +23,7 @@ MODELS = Path(__file__).parent / "models"
 @checks(transaction_rules.TALLIES_ADD_UP)
 @checks(transaction_rules.FORGET_AFTER_COMPLETE_TALLY)
 @checks(transaction_rules.EARLY_ANSWER_NEEDS_ALL_VOTES)
-@checks(transaction_rules.LATE_VOTE_SPARES_OTHER_WRITES)
+@checks(transaction_rules.LATE_VOTE_SPARES_LATER_WRITES)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "optimization"), [("commit.pml", "-O1"), ("recall.pml", "-O0"), ("leases.pml", "-O0")]

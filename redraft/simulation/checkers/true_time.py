@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from math import inf
 
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX
 from redraft.node.node import Node
 from redraft.node.runtime.cluster_time import VAGUE_MS, ClusterTime, Reading
 from redraft.node.transport.node_messages import TimeBasis
@@ -71,6 +72,13 @@ class TrueTime:
     def keeps_expiry_times(self) -> bool:
         """Whether only steps may move expiry times.  Clocks that drift apart for long can also do so."""
         return self.is_true and 2 * self._cluster.drift * self._passed_ms <= LAG_MS_MAX
+
+    @property
+    def keeps_clocks_together(self) -> bool:
+        """Whether the groups' clocks must have been so near each other that each command has one time."""
+        cluster = self._cluster
+        apart_ms = cluster.frozen_ms + 2 * cluster.drift * self._passed_ms
+        return self.is_true and not cluster.clock_jumps and apart_ms <= CLOCK_AHEAD_MS_MAX / 2
 
     @property
     def moved_ms_max(self) -> float:

@@ -5,12 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from redraft.node.control import migration_driver
 from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.runtime.cluster_time import ClusterTime, Reading
 from redraft.node.runtime.context import NodeContext
+from redraft.replica.state import group_transactions, prediction
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
+from redraft.storage.engine.value_record import NEVER
+from redraft.transactions.reads import single_reads
+from redraft.transactions.workspace import read_set
+from redraft.transactions.workspace.read_set import ReadSet
 
 
 @mutation("only a majority of all machines' clocks moves the cluster time")
@@ -60,4 +67,43 @@ def lag_moves_expiry_times() -> Iterator[None]:
 @mutation("TIME follows a recorded step, as the Unix times in commands do")
 def time_ignores_steps() -> Iterator[None]:
     with replaced(NodeContext, wall_ms=lambda context: context.now_ms() + context.cluster_time.followed_ms):
+        yield
+
+
+@mutation("all groups execute a transaction at the latest time of its votes")
+def groups_commit_at_their_votes() -> Iterator[None]:
+    with (
+        replaced(group_transactions, clock_at=lambda vote, _time_ms: vote.clock_ms),
+        replaced(prediction, clock_at=lambda vote, _time_ms: vote.clock_ms),
+    ):
+        yield
+
+
+@mutation("a group's clock advances to the time at which it executes a transaction")
+def clock_stays_behind_commit() -> Iterator[None]:
+    with replaced(group_transactions, _as_of=lambda _ctx, vote, clock_ms: replace(vote, clock_ms=clock_ms)):
+        yield
+
+
+@mutation("a transaction is left out if a watched key expires by its time")
+def watched_key_expires_during_vote() -> Iterator[None]:
+    with replaced(group_transactions, next_expiry_of=lambda _record: NEVER):
+        yield
+
+
+@mutation("groups read no earlier than the latest time that any of them had reached")
+def groups_read_at_their_clocks() -> Iterator[None]:
+    with replaced(single_reads, ONE_TIME=NEVER):
+        yield
+
+
+@mutation("a run on a workspace uses one time for all groups")
+def workspace_uses_each_clock() -> Iterator[None]:
+    with replaced(read_set, CLOCK_AHEAD_MS_MAX=-NEVER):
+        yield
+
+
+@mutation("a run is repeated if a group that it has viewed later shows that its keys have expired")
+def later_view_ignored() -> Iterator[None]:
+    with replaced(ReadSet, confirm_time=lambda *_arguments, **_options: True):
         yield

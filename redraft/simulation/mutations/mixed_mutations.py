@@ -118,7 +118,7 @@ def answered_despite_refusal() -> Iterator[None]:
         yield
 
 
-@mutation("a coordinator goes on without a late group")
+@mutation("a coordinator lets the next batch start while a group is late")
 def coordinator_awaits_all_votes() -> Iterator[None]:
     def wait_for_all(commit: MixedCommit) -> None:
         while commit._awaited:

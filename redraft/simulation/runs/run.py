@@ -74,6 +74,7 @@ from redraft.simulation.workloads.races import Races
 from redraft.simulation.workloads.searches import Searches, small_slices
 from redraft.simulation.workloads.timed_locks import TimedLocks
 from redraft.simulation.workloads.transactions import Transactions
+from redraft.simulation.workloads.twin_keys import TwinKeys
 from redraft.simulation.workloads.users import Users
 from redraft.simulation.workloads.values import Values
 from redraft.simulation.workloads.visitors import Visitors
@@ -251,8 +252,10 @@ class Run(ABC):
         self.true_time = true_time = TrueTime(cluster)
         self.locks = TimedLocks(cluster, self.rng_of("locks"), true_time)
         self.expiry_times = ExpiryTimes(cluster, self.rng_of("expiry times"), true_time)
+        self.twins = TwinKeys(cluster, self.rng_of("twins"), true_time)
         self._workloads = (
             self.locks,
+            self.twins,
             self.expiry_times,
             self.digests,
             self.queues,
@@ -426,6 +429,7 @@ class Run(ABC):
             self.values,
             self.changes,
             self.expiry_times,
+            self.twins,
             self.messages,
         )
         progress.converge(

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from redraft.node.transport.node_messages import TimeReport
 from redraft.replica.group_clock import STEP_LASTS_MS
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.workloads.single_commands import tags_of_group
+from redraft.simulation.world.server import items_of
 from redraft.simulation.world.violations import Checker
 
 ONE_WRONG = Shape(wrong_clocks={3: 0.0})
 """The clock of node 3 is right until the scenario changes it."""
 FROZEN_MS = 400
+THREE_GROUPS = Shape(groups=3, front_ends=True, wrong_clocks={})
 
 
 def _lose_a_node_and_a_clock(stage: Stage) -> None:
@@ -108,3 +113,50 @@ def slots_move_after_a_correction(stage: Stage) -> None:
         stage.wait(250)
     stage.call(2, [b"REDRAFT", b"SPLIT-GROUP", b"1"])
     stage.wait(1000)
+
+
+def put_ahead(stage: Stage, by_ms: int) -> None:
+    """Put the clock of group 1 ahead of the true time."""
+    if (replica := stage.replica(1)).clock is not None:
+        stage.process(1).node.heartbeat.group_clock_ms(replica)  # An idle clock would add its idle time.
+        stage.faults.machines.advance_group_clock(replica, by_ms)
+
+
+def _expire_twins(stage: Stage, *forms: str) -> None:
+    """Keep the clock of group 1 ahead of the others, by less than a transaction may advance those."""
+    stage.twins.trusts_clocks, stage.twins.forms = True, forms
+    stage.twins.start(mean_ms=20)
+    for _ in range(8):
+        put_ahead(stage, 30)
+        stage.wait(60)
+
+
+@scenario(replace(THREE_GROUPS, delegates=False), is_swept=False)
+def twins_expire_in_blocks(stage: Stage) -> None:
+    """Blocks, MGET and EXISTS use keys of groups with different clocks while these keys expire."""
+    _expire_twins(stage, "multi")
+
+
+@scenario(THREE_GROUPS, is_swept=False)
+def twins_expire_in_scripts(stage: Stage) -> None:
+    """Scripts do the same, and some of them don't declare their keys."""
+    _expire_twins(stage, "declared", "undeclared")
+
+
+@scenario(THREE_GROUPS, is_swept=False)
+def twin_is_removed_early(stage: Stage) -> None:
+    """A clock that is ahead ends one of two twins, first in its own group and then through a transaction."""
+    script = b"return {redis.call('exists', ARGV[1]), redis.call('exists', ARGV[2])}"
+    for name in (b"own", b"other"):
+        first, second, third = (name + tags_of_group(stage.cluster, group)[0] for group in (1, 2, 3))
+        stage.call(2, [b"MSETEX", b"3", first, b"", second, b"", third, b"", b"PX", b"200"])
+        stage.wait(130)
+        put_ahead(stage, 80)
+        if name == b"own":
+            stage.call(2, [b"GET", first])
+            found = items_of(stage.call(2, [b"EVAL", script, b"0", second, first])[0])
+        else:
+            stage.call(2, [b"MULTI"], [b"DEL", first], [b"SET", second, b"", b"XX", b"KEEPTTL"], [b"EXEC"])
+            found = items_of(stage.call(2, [b"MGET", second, third])[0])
+        Checker.ONE_TIME.require(found[0] == found[1], f"keys that expire together differ: {found}")
+        stage.wait(1000)

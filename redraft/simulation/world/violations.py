@@ -38,6 +38,7 @@ class Checker(Enum):
     CACHES = "caches"
     FIELD_EXPIRY = "field expiry"
     TIME_TO_LIVE = "time to live"
+    ONE_TIME = "one time"
     SEARCH = "search"
     CHANGES = "change streams"
     BACKUPS = "backups"

@@ -192,10 +192,8 @@ class Commit:
             replies = self.lock(branches)
             self.unlock()
             return replies
-        time = time_words(yes_votes(self._lock(branches, TIMED)))
-        steps = {
-            group: [b"UNLOCK", self._word, *time, encode_branches(branches[group])] for group in branches
-        }
+        step = [b"UNLOCK", self._word, *time_words(yes_votes(self._lock(branches, TIMED)))]
+        steps = {group: [*step, encode_branches(own)] for group, own in branches.items()}
         return {group: decode_replies(answer.reply) for group, answer in self._unlock(steps).items()}
 
     def _lock(self, branches: Branches, *options: bytes) -> dict[int, StepAnswer]:

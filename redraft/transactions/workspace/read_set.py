@@ -235,7 +235,7 @@ class ReadSet:
         """Return whether a finished run may keep its time.  If not, it must be repeated with the same views.
 
         A group that was viewed later may have removed keys that the run has found alive in other groups.  A
-        group whose clock is behind must reach the time before anybody learns that one of its keys has expired.
+        group whose clock is behind must reach the time before anybody learns that its keys have expired.
         """
         views, node = self.views.values(), self._node
         later_ms = max([view.own_ms for view in views if view.own_ms > view.now_ms], default=None)

@@ -354,6 +354,8 @@ class FakeNode:
     def wall_ms(self) -> float:
         return self.unix_ms
 
+    steady_ms = wall_ms
+
     def script_record(self, key: bytes) -> bytes | None:
         return stored_scripts.record_of(self.stored_scripts.keyspace, key)
 

@@ -8,6 +8,9 @@
  * may lead to a step at any later time, again, or never.  That covers a coordinator that dies, any number of
  * concurrent recoveries, and all delays and losses.  Only PREPARE arrives at most once, as sessions ensure.
  *
+ * Only nodes of release 0.9 send tallies with unknown votes.  A complete tally also has the transaction's time,
+ * which is a function of the yes votes that it counts.
+ *
  * The environment variable BUG breaks one rule.  The comment on each bug names the check that finds it.
  */
 
@@ -22,7 +25,8 @@
 #define FORGOTTEN_WITH_UNKNOWN_VOTES (bug == 9) /* is_serializable */
 #define RETRY_AFTER_LOST_VOTE (bug == 10) /* is_executed_once */
 #define ANSWERED_BEFORE_COMMIT (bug == 11) /* is_restorable */
-#define RECOVERY_AWAITS_ALL_VOTES (bug == 12) /* is_unlocked */
+#define RECOVERY_IGNORES_NO (bug == 12) /* is_unlocked */
+#define TIME_FROM_SOME_VOTES (bug == 13) /* has_one_time */
 
 #define GROUPS 4
 #define BIT(n) (1 << (n))
@@ -46,11 +50,11 @@ byte may_vote = ALL, has_ended, may_forget;
 /* The answers that the groups have given.  A group that has forgotten its yes has given both. */
 byte said_yes, said_no;
 /* The history that only the checks read. */
-byte logged_refusals, missed;
+byte logged_refusals, missed, time_from;
 byte bug;
 
 hidden byte g, aborted, undecided, answered, lacking;
-hidden byte is_serializable, is_executed_once, is_restorable, is_unlocked;
+hidden byte is_serializable, is_executed_once, is_restorable, is_unlocked, has_one_time;
 
 inline decide(its_known, its_refused) {
     aborted = (REFUSAL_IGNORED -> 0 : WRITES_OF(its_refused));
@@ -106,6 +110,13 @@ inline commit(at, known, refused) {
     if
     :: locked[at] ->
         logged_refusals = logged_refusals | refused;
+        if
+        :: (known == ALL && !bug) || TIME_FROM_SOME_VOTES ->
+            has_one_time = !time_from || time_from == (known & ~refused);
+            assert(has_one_time);
+            time_from = known & ~refused
+        :: else
+        fi;
         decide((told[at] | known), (told_refused[at] | refused));
         executed[at] = executed[at] | (locked[at] & ~aborted & ~undecided);
         locked[at] = (UNDECIDED_WRITES_UNLOCKED -> 0 : locked[at] & undecided);
@@ -159,7 +170,7 @@ end:
     od
 }
 
-/* From any state, one pass of recovery unlocks all writes that don't wait for a lost group. */
+/* From any state, one pass of recovery unlocks all writes, unless a group is lost. */
 proctype Recovery(byte living) {
 end:
     do
@@ -168,12 +179,12 @@ end:
         may_vote = may_vote & ~living;
         for (g : 0 .. GROUPS - 1) {
             if
-            :: HAS(living & yes, g) && (living == ALL || !RECOVERY_AWAITS_ALL_VOTES) ->
+            :: HAS(living & yes, g) && living == ALL && (yes == ALL || !RECOVERY_IGNORES_NO) ->
                 commit(g, living, (living & ~yes))
             :: else
             fi
         }
-        is_unlocked = WITHIN(UNION(locked, living), WITH_LATER(WRITES_OF(ALL & ~living)));
+        is_unlocked = living != ALL || !UNION(locked, ALL);
         assert(is_unlocked);
         check()
     }
