@@ -246,3 +246,5 @@ ALL_VOTES_STICK: Final[Replay] = RELEASE_0_10
 """Any transaction that seems to wait for a lost group stops a freeze from barring others."""
 HELD_DATA: Final[Peers] = RELEASE_0_10
 """The layout record can hold the data in one group, because standard clients span slots."""
+ONE_TIME: Final[Peers] = RELEASE_0_10
+"""Votes and locks report their time, and commits and reads tell all their groups the time to use."""

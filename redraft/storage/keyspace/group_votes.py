@@ -25,6 +25,8 @@ PART_BYTES: Final[Local] = 1024 * 1024
 """The approximate size of each snapshot block of transaction votes."""
 POSITIONS: Final = b"@"
 """The first byte of the word that gives a commit's position in each group."""
+TIMED: Final = b"~"
+"""The sign that asks a group for its time, or that precedes a steady time in a step or a vote."""
 
 
 class Phase(IntEnum):
@@ -86,7 +88,7 @@ class Tally(msgspec.Struct, array_like=True, gc=False):
     @staticmethod
     def decode(words: Sequence[bytes]) -> Tally:
         """Parse the arguments of COMMIT, which may also just list the writes that were left out."""
-        if words and words[-1].startswith(POSITIONS):
+        while words and words[-1].startswith((POSITIONS, TIMED)):
             words = words[:-1]
         if words and not words[0].isdigit():
             return msgspec.msgpack.decode(words[0], type=Tally)
@@ -158,7 +160,7 @@ class Vote(msgspec.Struct, array_like=True, dict=True):
     left_out: list[int] = []
     """The branches, or the writes of a mixed branch, for which the vote is no; their keys are not locked."""
     clock_ms: int = 0
-    """The time of the vote.  The commands execute as of this time, so nothing expires before COMMIT."""
+    """The time of the vote.  The commands execute as of this time, unless COMMIT names a later one."""
     reply: bytes = b""
     """The group's saved reply to COMMIT."""
     terms: tuple[int, int, EntrySettings] | None = None
@@ -167,6 +169,8 @@ class Vote(msgspec.Struct, array_like=True, dict=True):
     """What the COMMITs of a mixed transaction have said.  While writes are undecided, it stays PREPARED."""
     position: bytes = b""
     """The position in the reply to PREPARE, if that has asked for one.  Votes keep it since release 0.9."""
+    times: bytes = b""
+    """The words with times in the reply to PREPARE, if that has asked for them."""
 
     @property
     def is_mixed(self) -> bool:
@@ -238,6 +242,7 @@ class GroupVotes:
         "contended_until_ms",
         "grants",
         "has_ended",
+        "latest_ms",
         "locked",
         "new_votes",
         "releases",
@@ -257,6 +262,8 @@ class GroupVotes:
         """Counts the transactions that have got their locks from the queue.  It is not replicated."""
         self.contended_until_ms = 0
         """The group time until which commands may be waiting for locks.  It is not replicated."""
+        self.latest_ms = 0
+        """The time to which a step of the current entry may advance the clock.  Each entry sets it."""
         self.new_votes: dict[int, Vote] = {}
         """The latest yes vote for each coordinator, until the node collects it.  It is not replicated."""
         self.locked = SlotSet()
@@ -432,8 +439,8 @@ class GroupVotes:
         size = 0
         for transaction_id, vote in sorted(self.votes.items(), key=lambda item: item[0]):
             votes.append((transaction_id, _stored_fields(vote)))
-            # Digests need the same parts as in release 0.6, which lacks `tally`, `position` and `owners`.
-            size += len(msgspec.msgpack.encode(vote)) - 3 - len(vote.branches)
+            # Digests need the parts of release 0.6, which lacks the fields from `tally` on, and `owners`.
+            size += len(msgspec.msgpack.encode(vote)) - 5 - len(vote.branches)
             if size > PART_BYTES:
                 yield msgspec.msgpack.encode((votes, [], self.commits))
                 votes, size = [], 0
@@ -458,7 +465,9 @@ def _stored_fields(vote: Vote) -> tuple[object, ...]:
     """Return a vote without its unused new fields, so that its digest is the same in older releases."""
     branches: list[Any] = list(map(_stored_branch, vote.branches))
     fields = astuple(msgspec.structs.replace(vote, branches=branches))
-    return fields if vote.position else fields[: -1 if vote.tally else -2 if vote.terms else -3]
+    if vote.times:
+        return fields
+    return fields[: -1 if vote.position else -2 if vote.tally else -3 if vote.terms else -4]
 
 
 _Stored = tuple[list[tuple[tuple[int, int, int], Vote]], list[tuple[tuple[int, int, int], Claim]], int]
