@@ -46,9 +46,8 @@ KEPT_REPLIES_ARE_OWN = Rule(
     mutations=("replies-of-first-write-read", "slot-map-unchecked"),
 )
 SEQUENCER_ADDS_NO_GROUP = Rule(
-    "Jobs on other keys and quorums have separate outcomes at the sequencer. An origin that loses the "
-    "sequencer recalls its jobs through their own groups.",
-    without_it="One lost group stops all writes on contended keys.",
+    "An origin that loses the sequencer recalls its work through that work's own groups.",
+    without_it="The loss of the sequencer's group stops all work that spans groups.",
     mutations=("lost-sequencer-awaited",),
 )
 DELEGATION_KEEPS_ORDER = Rule(

@@ -126,9 +126,9 @@ WRITE_WAITS_FOR_READ = Rule(
     "new value.",
 )
 ORDERED_PIPELINES = Rule(
-    "With `ordered_pipelines`, or while the slots are gathered, a connection has commands in flight at only "
-    "one group or in one transaction, even after a redirect. "
-    "[Otherwise](../using/transactions.md#pipelines), only the commands for one group keep their order.",
+    "A standard client has commands in flight at only one group or in one transaction, even after a "
+    "redirect. With [`ordered_pipelines = false`](../using/transactions.md#pipelines), that holds only "
+    "while the slots are gathered.",
     without_it="A client sends `HSET` for a job and then `LPUSH` to a queue. The queue's group is faster, "
     "and a worker finds a job without data.",
     mutations=("gathered-pipeline-reordered", "planned-pipeline-not-joined", "fast-pipeline-not-joined"),

@@ -61,11 +61,6 @@ GUESSED_TIME_UNUSED = Rule(
     without_it="A key expires early, because its expiry time comes from another group's clock.",
     mutations=("guessed-time-stored",),
 )
-DEPENDENT_JOBS_SHARE_OUTCOME = Rule(
-    "In a mixed transaction, jobs that touch a common key form one write. So does a pipeline, unless all "
-    "keys are locked. The votes check all keys that were read without a lock.",
-    without_it="A script commits what it has read from another one, which is left out and runs again.",
-)
 TIME_FOLLOWS_READS = Rule(
     "The `TIME` of a script is no earlier than its view of any group. A run that views a group after it has "
     "called `TIME` is repeated with a new time.",
@@ -228,21 +223,15 @@ BACKUP_LOCKS_ALL_SLOTS = Rule(
     mutations=("backup-instant-unlocked",),
 )
 LOST_QUORUM_BLOCKS_NO_OTHERS = Rule(
-    "A read never votes, and it releases its locks when it has to wait for a group without a leader. Nothing "
-    "is locked while one of the groups is known to have no leader.",
+    "A read votes only as part of a round, and otherwise releases its locks when it has to wait for a group "
+    "without a leader. Nothing is locked while one of the groups is known to have no leader.",
     without_it="One group without a quorum blocks the clients of all other groups.",
     mutations=("read-votes", "locks-kept-without-quorum"),
 )
 SHARED_BATCH_SPARES_OTHERS = Rule(
-    "A batch whose commands need different quorums gives up on a late group. The clients that don't need "
-    "it, and are in no chain with one that does, go on without an error.",
-    without_it="Any group that loses its quorum holds up every node's batch.",
-)
-OUTCOME_NEEDS_ONE_SET_OF_QUORUMS = Rule(
-    "Commands, scripts and `MULTI` blocks have the same outcome, or use a common key in one commit, only if "
-    "they need the same quorums or form a chain, in which common keys link them all. The others wait for a "
-    "later commit.",
-    without_it="A lost group keeps keys locked that no commands link to it.",
+    "Only work that spans groups shares a commit over several groups. Later rounds, batches and lookups go "
+    "on without the clients that need a lost group or its locks.",
+    without_it="Any group that loses its quorum holds up every node's clients.",
 )
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "
@@ -278,10 +267,6 @@ LATE_VOTE_SPARES_LATER_WRITES = Rule(
     "a late vote.",
     without_it="Groups execute a write at different times, or one group without a quorum stops all batches.",
     mutations=("coordinator-awaits-all-votes", "stuck-script-bars-others"),
-)
-WATCHERS_SHARE_NO_KEY = Rule(
-    "Writes that watch keys share a mixed transaction only if they share no key.",
-    without_it="Two clients read the same value, and one vote lets both write.",
 )
 MIXED_WRITES_REPLAYED_WHOLE = Rule(
     "A restore or a replication stream takes a write of a mixed transaction from all its groups at once. It "

@@ -40,13 +40,11 @@ from redraft.simulation.world.patching import replaced
 from redraft.transactions.batching import batches, returning_jobs
 from redraft.transactions.batching.batches import RunningBatch
 from redraft.transactions.batching.contended_keys import ContendedKeys
-from redraft.transactions.batching.quorums import Quorums
 from redraft.transactions.commit import mixed_commit, steps
 from redraft.transactions.commit.lock_waits import LockWaits
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.coordinator import Coordinator
-from redraft.transactions.divided import ways, writes
-from redraft.transactions.divided.ways import Way
+from redraft.transactions.divided import rounds, ways, writes
 from redraft.transactions.jobs import batch, contention
 from redraft.transactions.jobs.job_queues import JobQueues
 from redraft.transactions.reads import lookups
@@ -149,24 +147,14 @@ def no_fetching_scripts() -> AbstractContextManager[object]:
     return replaced(ScriptCosts, note=lambda *given, **found: note(*given, **found | {"has_fetched": False}))
 
 
-def no_mixed_writes() -> AbstractContextManager[object]:
-    best_way = ways._best_way
-
-    def unmixed_way(*arguments):
-        way = best_way(*arguments)
-        return Way.BY_QUORUMS if way in {Way.OPTIMISTIC, Way.QUEUED} else way
-
-    return replaced(ways, _best_way=unmixed_way)
-
-
-def no_mixed_jobs() -> AbstractContextManager[object]:
+def no_shared_jobs() -> AbstractContextManager[object]:
     queue_of = JobQueues._queue_of
 
-    def by_quorums(queues, jobs, keys):
-        jobs[0].sharing = Sharing.SAME_QUORUMS
+    def apart(queues, jobs, keys):
+        jobs[0].sharing = Sharing.APART
         return queue_of(queues, jobs, keys)
 
-    return replaced(JobQueues, _queue_of=by_quorums)
+    return replaced(JobQueues, _queue_of=apart)
 
 
 def no_sequencer() -> AbstractContextManager[object]:
@@ -206,7 +194,6 @@ STALE_WATCH = f"WATCH count{{1}} | {INCR} | {MULTI_2}; PING"
 GET_ITEMS = ",".join(f"redis.call('GET','item{at}{{{at % 4 + 1}}}')" for at in range(12))
 UNDECLARED_ITEMS = "EVAL return({{" + GET_ITEMS + "}}) 0"
 SHARED_PIPELINE = "; ".join(f"MSET a{at}{{1}} 1 a{at}{{{at % 3 + 2}}} 1" for at in range(16))
-UNRELATED_WRITES = "MSET a{1} 1 a{2} 1; MSET b{2} 1 b{3} 1; MSET c{1} 1 c{3} 1"
 
 at_one_node = partial(Load, nodes=(1,))
 nearby = partial(at_one_node, hop_us=100, sync_us=300)
@@ -240,6 +227,7 @@ SCATTERED_WRITES = on_six_nodes(
 SCATTERED_DELETES = SCATTERED_WRITES._replace(
     clients=tuple("DEL a{own}" + each.replace(" 1", "") for each in PAIRS) * 3, pause_us=4500
 )
+DELETES_AT_ALL_NODES = on_six_nodes(SCATTERED_DELETES.clients[:5], nodes=(2, 3, 4, 5, 6))
 BOTH = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INCR',KEYS[2])) 2 "
 MULTIS_AND_WRITES = Load(
     (MULTI_2, MULTI_2, INCR_2), (1, 2), hop_us=100, sync_us=300, warm_up_rounds=50, measured_rounds=60
@@ -325,17 +313,14 @@ HEURISTICS = {
     "overlapping-batches": Heuristic(
         setting(batch, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
     ),
-    "queue-for-all-groups": Heuristic(
-        returning(Quorums, "review"), at_one_node((UNRELATED_WRITES,), (1, 2, 3)), "rounds", 2
-    ),
     "locks-from-the-start": Heuristic(
         setting(contention, LOCKING_COMMITS_MAX=0),
         MULTIS_AND_WRITES._replace(warm_up_rounds=100),
         "slowest_rounds",
         1.1,
     ),
-    "mixed-jobs": Heuristic(
-        no_mixed_jobs,
+    "one-queue-for-all-groups": Heuristic(
+        no_shared_jobs,
         on_six_nodes(tuple(BOTH + "a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
         "calls",
         1.3,
@@ -351,7 +336,7 @@ HEURISTICS = {
     # The steps of a transaction
     "predicted-replies": Heuristic(returning(Commit, "predict"), LONE_MULTI, "rounds", 1.5),
     "ok-without-prediction": Heuristic(
-        fixed(Transaction, "is_early", False), profiled((OWN_MSET,), (1, 2)), "calls", 1.03
+        fixed(Transaction, "is_early", False), on_six_nodes((OWN_MSET,), pause_us=3000), "rounds", 1.5
     ),
     "delayed-commit": Heuristic(setting(Commit, may_be_delayed=False), LONE_MULTI, "entries", 1.5),
     "backoff-of-delayed-commit": Heuristic(
@@ -385,19 +370,19 @@ HEURISTICS = {
     "guesses": Heuristic(setting(guesses, RUNS_MAX=0), on_six_nodes((UNDECLARED_ITEMS,)), "rounds", 2),
     # Nodes without a replica
     "shared-reads": Heuristic(
-        fixed(Transaction, "sharing", Sharing.SAME_QUORUMS),
+        fixed(Transaction, "sharing", Sharing.APART),
         on_six_nodes(tuple("MGET a{own}" + each.replace(" 1", "") for each in PAIRS) * 2, profiled=(6,)),
         "calls",
         1.3,
     ),
-    "mixed-writes": Heuristic(
-        no_mixed_writes,
+    "rounds": Heuristic(
+        returning(ways, "queue_of"),
         SCATTERED_DELETES._replace(profiled=(6,), pause_us=0, measured_rounds=15),
         "calls",
         1.3,
     ),
     "writes-await-wave": Heuristic(
-        returning(writes, "await_wave"),
+        returning(rounds, "await_wave"),
         SCATTERED_DELETES._replace(hop_us=10_000),
         "entries",
         1.1,
@@ -406,8 +391,17 @@ HEURISTICS = {
     "commit-joins-wave": Heuristic(
         setting(mixed_commit, COMMIT_WAVE_SHARE=0), SCATTERED_WRITES, "entries", 1.1, overloaded
     ),
-    "forget-joins-wave": Heuristic(
-        setting(steps, FORGET_WAVES=0), SCATTERED_DELETES, "entries", 1.03, overloaded
+    "rounds-at-the-sequencer": Heuristic(
+        setting(LockWaits, has_other_coordinators=False), DELETES_AT_ALL_NODES, "entries", 1.5
+    ),
+    "round-waits-for-other-nodes": Heuristic(
+        returning(RunningBatch, "await_returning"), DELETES_AT_ALL_NODES, "rounds", 1.2
+    ),
+    "reads-join-rounds": Heuristic(
+        returning(Coordinator, "_joins_round", False),
+        on_six_nodes((MULTI_2, "; ".join(["GET count{1}; GET count{2}"] * 8)), nodes=(4, 5, 6)),
+        "slowest_rounds",
+        1.5,
     ),
     "sequencer": Heuristic(
         no_sequencer,
@@ -457,9 +451,7 @@ WEAK = {
     "barrier-waits-only-for-prompt-jobs",
     "batched-forget",
     "commit-joins-wave",
-    "forget-joins-wave",
     "locks-from-the-start",
-    "ok-without-prediction",
     "overlapping-batches",
     "read-waits-for-commit",
     "writes-await-wave",

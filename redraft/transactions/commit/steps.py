@@ -29,8 +29,6 @@ from redraft.transactions.commit.step_results import (
 
 FORGET_MS: Final = 100.0
 """The interval at which a coordinator tells groups to forget its finished transactions."""
-FORGET_WAVES: Final = 4
-"""An overloaded node adds this many waves to the interval, and waits as long again for a PREPARE to join."""
 _ENDING_STEPS: Final = (b"COMMIT", b"ABORT", b"UNLOCK", b"ASK", b"RESULT", b"FORGET")
 
 
@@ -154,17 +152,13 @@ class Steps:
         node = self.node
         for group in groups:
             if not self._to_forget:
-                delay_ms = max(0, self._forget_ms - node.now_ms()) + self._slack_ms()
+                delay_ms = max(0, self._forget_ms - node.now_ms())
                 self._forget_timer = node.scheduler.call_later(self._send_forget, delay_ms)
             self._to_forget.setdefault(group, []).extend(transactions)
 
-    def _slack_ms(self) -> float:
-        """Return how much longer FORGET waits at an overloaded node.  A migration may be waiting for it."""
-        return 0 if self.node.migrations else FORGET_WAVES * self.node.overload.wave_ms
-
     def _send_forget(self) -> None:
         self.node.scheduler.cancel_timer(self._forget_timer)
-        self._forget_ms = self.node.now_ms() + FORGET_MS + self._slack_ms()
+        self._forget_ms = self.node.now_ms() + FORGET_MS
         to_forget, self._to_forget = self._to_forget, {}
         for group, transactions in to_forget.items():
             self.send(group, [b"FORGET", *transactions], partial(self._forgotten, group, transactions))
