@@ -227,8 +227,9 @@ SCATTERED_WRITES = on_six_nodes(
 SCATTERED_DELETES = SCATTERED_WRITES._replace(
     clients=tuple("DEL a{own}" + each.replace(" 1", "") for each in PAIRS) * 3, pause_us=4500
 )
-DELETES_AT_ALL_NODES = on_six_nodes(SCATTERED_DELETES.clients[:5], nodes=(2, 3, 4, 5, 6))
+DELETES_AT_ALL_NODES = on_six_nodes(SCATTERED_DELETES.clients[:5], nodes=(2, 3, 4, 5, 6), warm_up_rounds=150)
 BOTH = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INCR',KEYS[2])) 2 "
+SCRIPT_2 = BOTH + "count{1} count{2}"
 MULTIS_AND_WRITES = Load(
     (MULTI_2, MULTI_2, INCR_2), (1, 2), hop_us=100, sync_us=300, warm_up_rounds=50, measured_rounds=60
 )
@@ -263,10 +264,10 @@ HEURISTICS = {
     # Barriers
     "barriers": Heuristic(returning(NodeApi, "barrier_in"), SCRIPTS_AND_WRITES, "rounds", 1.5),
     "barrier-waits-for-clients": Heuristic(
-        returning(RunningBatch, "is_gathered", True), SHARED_SCRIPTS, "entries", 1.15
+        returning(RunningBatch, "is_gathered", True), SHARED_SCRIPTS, "entries", 1.2
     ),
     "barrier-waits-longer-in-long-rounds": Heuristic(
-        setting(batches, ROUND_SHARE=0), SHARED_SCRIPTS._replace(pause_us=700), "entries", 1.1
+        setting(batches, ROUND_SHARE=0), SHARED_SCRIPTS._replace(pause_us=700), "entries", 1.2
     ),
     "barrier-waits-for-other-nodes": Heuristic(
         setting(returning_jobs, WAIT_SHARE=0), SHARED_SCRIPTS, "slowest_rounds", 1.3, seeds=range(1, 11)
@@ -275,7 +276,7 @@ HEURISTICS = {
         setting(returning_jobs, PROMPT_SHARE_MIN=0),
         Load((SCRIPT,) * 4, (1,), nodes=(2, 3), pause_us=12_000, measured_rounds=40),
         "rounds",
-        1.05,
+        1.1,
     ),
     "barrier-gives-way": Heuristic(
         fixed(Barrier, "give_way", lambda: None),
@@ -288,7 +289,7 @@ HEURISTICS = {
     "latch-waits-for-earlier-writes": Heuristic(returning(Latch, "settle"), QUEUE, "rounds", 2),
     "latch-delays-peers": Heuristic(
         returning(Latches, "after_commit", False),
-        Load((MULTI_2, INCR, INCR_2), (1, 1)),
+        Load((SCRIPT_2, INCR, INCR_2), (1, 1)),
         "rounds",
         1.5,
         seeds=(2,),
@@ -297,7 +298,7 @@ HEURISTICS = {
         returning(Latches, "wait_for_commit"),
         at_one_node((OWN_MSET + " | MGET a{own}{1} a{own}{2}",), (1, 2), pause_us=600),
         "messages",
-        1.1,
+        1.2,
     ),
     # Batches of transactions and scripts
     "batches-of-jobs": Heuristic(
@@ -311,13 +312,13 @@ HEURISTICS = {
         1.4,
     ),
     "overlapping-batches": Heuristic(
-        setting(batch, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.1
+        setting(batch, LONG_ROUND_MS=inf), Load((OWN_SCRIPT,) * 2, (1,), pause_us=600), "rounds", 1.2
     ),
     "locks-from-the-start": Heuristic(
         setting(contention, LOCKING_COMMITS_MAX=0),
-        MULTIS_AND_WRITES._replace(warm_up_rounds=100),
+        MULTIS_AND_WRITES._replace(clients=(SCRIPT_2, SCRIPT_2, INCR_2), warm_up_rounds=100),
         "slowest_rounds",
-        1.1,
+        1.2,
     ),
     "one-queue-for-all-groups": Heuristic(
         no_shared_jobs,
@@ -343,15 +344,19 @@ HEURISTICS = {
         setting(latches, PAUSE_MS_MAX=0),
         nearby((OWN_MSET + " | GET a{own}{1}",), (1, 2), pause_us=2000, measured_rounds=150),
         "rounds",
-        1.1,
+        1.2,
     ),
     "prepare-behind-commit": Heuristic(no_prepare_behind_commit, LONE_MULTI, "rounds", 1.5),
     "prompt-commit-index": Heuristic(no_prompt_commit_index, LONE_MULTI._replace(nodes=(3,)), "rounds", 1.5),
     "batched-forget": Heuristic(
-        setting(steps, FORGET_MS=0), LONE_MULTI._replace(pause_us=50_000, measured_rounds=200), "entries", 1.1
+        setting(steps, FORGET_MS=0), LONE_MULTI._replace(pause_us=50_000, measured_rounds=200), "entries", 1.2
     ),
     "shared-locks": Heuristic(
-        setting(shared_locks, _COMMANDS={}), Load((CELERY,), (1, 2), nodes=(1, 2)), "rounds", 1.5
+        setting(shared_locks, _COMMANDS={}),
+        Load((CELERY,), (1, 2), nodes=(1, 2)),
+        "rounds",
+        1.5,
+        NO_DELEGATION,
     ),
     "contend": Heuristic(returning(LockWaits, "contend"), REMOTE_WRITER, "slowest_rounds", 2, seeds=(2,)),
     "keep-free": Heuristic(
@@ -385,14 +390,17 @@ HEURISTICS = {
         returning(rounds, "await_wave"),
         SCATTERED_DELETES._replace(hop_us=10_000),
         "entries",
-        1.1,
+        1.2,
         overloaded,
     ),
     "commit-joins-wave": Heuristic(
-        setting(mixed_commit, COMMIT_WAVE_SHARE=0), SCATTERED_WRITES, "entries", 1.1, overloaded
+        setting(mixed_commit, COMMIT_WAVE_SHARE=0), SCATTERED_WRITES, "entries", 1.2, overloaded
     ),
     "rounds-at-the-sequencer": Heuristic(
-        setting(LockWaits, has_other_coordinators=False), DELETES_AT_ALL_NODES, "entries", 1.5
+        setting(LockWaits, has_other_coordinators=False),
+        DELETES_AT_ALL_NODES._replace(profiled=(1, 2, 3, 4, 5, 6)),
+        "calls",
+        1.5,
     ),
     "round-waits-for-other-nodes": Heuristic(
         returning(RunningBatch, "await_returning"), DELETES_AT_ALL_NODES, "rounds", 1.2
@@ -416,7 +424,11 @@ HEURISTICS = {
         setting(Redirects, __init__=no_prompt_resending), MULTIS_AND_WRITES, "slowest_rounds", 2
     ),
     "lock-notices": Heuristic(
-        returning(LockWaits, "_tell_others"), on_six_nodes((SHARED_PIPELINE,), nodes=(4, 5, 6)), "rounds", 2
+        returning(LockWaits, "_tell_others"),
+        on_six_nodes((SHARED_PIPELINE,), nodes=(4, 5, 6)),
+        "rounds",
+        2,
+        NO_DELEGATION,
     ),
     "known-indexes": Heuristic(
         no_known_indexes, on_six_nodes(("INCR a{1}" + " | MGET a{1} a{2}" * 9,)), "rounds", 1.3
@@ -444,19 +456,8 @@ HEURISTICS = {
 }
 
 GAIN_MIN = 1.2
-WEAK = {
-    "backoff-of-delayed-commit",
-    "barrier-waits-for-clients",
-    "barrier-waits-longer-in-long-rounds",
-    "barrier-waits-only-for-prompt-jobs",
-    "batched-forget",
-    "commit-joins-wave",
-    "locks-from-the-start",
-    "overlapping-batches",
-    "read-waits-for-commit",
-    "writes-await-wave",
-}
-"""The heuristics of transactions whose rows still require less than GAIN_MIN.  Never add one."""
+WEAK = {"barrier-waits-only-for-prompt-jobs"}
+"""It only avoids a wait of half a round, so it can't gain more.  Never add another."""
 
 
 def test_every_heuristic_must_gain_a_fifth() -> None:
