@@ -148,4 +148,4 @@ def are_alike(command: list[bytes], got: bytes, expected: bytes) -> bool:
         return sorted(words_in(got)) == sorted(words_in(expected))
     if command[0] == b"BLMOVE" and got == b"*-1\r\n":  # Its timeout has another null than a transaction gets.
         got = b"$-1\r\n"
-    return got == expected or (got, expected) == (b"$-1\r\n", b"*-1\r\n")  # Lua has only one null.
+    return got in {expected, expected.replace(b"*-1\r\n", b"$-1\r\n")}  # Lua has only one null.

@@ -388,7 +388,7 @@ class PipelineClient:
             elif (expected := self._expected(words, got, proto)) != got:
                 Checker.REPLIES.require(
                     are_alike(words, got, expected),
-                    f"in a pipeline, {words} got {got!r} instead of {expected!r}",
+                    f"in a pipeline ({form}), {words} got {got!r} instead of {expected!r}",
                 )
 
     def _check_denial(self, commands: Commands, reply: bytes) -> None:
