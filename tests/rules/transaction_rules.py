@@ -232,6 +232,7 @@ SHARED_BATCH_SPARES_OTHERS = Rule(
     "Only work that spans groups shares a commit over several groups. Later rounds, batches and lookups go "
     "on without the clients that need a lost group or its locks.",
     without_it="Any group that loses its quorum holds up every node's clients.",
+    mutations=("all-jobs-share-a-queue", "strays-kept"),
 )
 WRITE_ABORTED_BY_OWN_GROUPS = Rule(
     "A write of a mixed transaction is aborted exactly if one of its groups has left it out, or is known "

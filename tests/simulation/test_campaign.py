@@ -25,7 +25,6 @@ from redraft.simulation.runs.run import Summary
 from redraft.simulation.scenarios.stage import SCENARIOS, Stage
 from redraft.simulation.scenarios.sweep import Sweep, Trial
 from redraft.simulation.world.violations import Checker, ViolationError
-from redraft.transactions.batching.quorums import SharedCommit
 from redraft.transactions.commit import recovery
 from redraft.transactions.commit.step_results import tally_of
 from redraft.transactions.workspace import workspace
@@ -121,28 +120,15 @@ def test_races_find_reads_that_are_not_validated(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("owner", "name", "bug", "checker"),
-    [
-        (workspace, "_PLACEHOLDER", None, Checker.WATCH),
-        (
-            SharedCommit,
-            "admit",
-            lambda _commit, operations, outcome=None: len(operations),
-            Checker.LOCK_RULES,
-        ),
-    ],
-    ids=["watch misses a key that comes and goes", "a pipeline ties keys to a group that they don't need"],
-)
-def test_races_find_a_bug_of_release_0_8_without_a_scenario(owner, name, bug, checker, monkeypatch):
-    monkeypatch.setattr(owner, name, bug)
+def test_races_find_a_watch_that_misses_a_key_that_comes_and_goes(monkeypatch):
+    monkeypatch.setattr(workspace, "_PLACEHOLDER", None)
     monkeypatch.setattr(random_run, "AGES", [None])
-    # Both bugs need pipelines that span groups and run as transactions.
+    # The bug needs pipelines that span groups and run on a workspace.
     monkeypatch.setitem(random_run.FEATURES, "gathered slots", (0, 1))
-    monkeypatch.setitem(random_run.FEATURES, "ordered pipelines", (1, 1))
+    monkeypatch.setitem(random_run.FEATURES, "unordered pipelines", (0, 1))
     monkeypatch.setitem(random_run.FEATURES, "frozen clocks", (0, 1))  # A migration would wait for minutes.
     results = (run_seed(seed, RunOptions(steps=5000, kind=Kind.RACES)) for seed in range(55, 150))
-    assert any(isinstance(each, Failure) and each.checker is checker for each in results)
+    assert any(isinstance(each, Failure) and each.checker is Checker.WATCH for each in results)
 
 
 @pytest.mark.parametrize(

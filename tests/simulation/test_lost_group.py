@@ -16,6 +16,7 @@ from redraft.raft.messages import AppendEntries
 from redraft.simulation.scenarios.stage import Match
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.transactions.commit.steps import Steps
+from tests.rules import checks, transaction_rules
 from tests.simulation.steady_load import SETTINGS, Load, on_stage
 from tests.support.campaign import seeds
 
@@ -76,6 +77,7 @@ def _lose_group(operations, stage, _load):
     return {key for vote in votes for key in vote.keys or ()} & spared, failed
 
 
+@checks(transaction_rules.SHARED_BATCH_SPARES_OTHERS)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 4))
 @pytest.mark.parametrize("mix", MIXES)

@@ -284,6 +284,8 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "failure-rests-on-guess": (jobs.wrong_guess_exceeds_a_limit, Checker.REPLIES),
     "miss-fails-job": (jobs.wrong_guess_needs_a_silent_group, Checker.REPLIES),
     "guessed-time-stored": (jobs.guessed_time_is_behind, Checker.REPLIES),
+    "all-jobs-share-a-queue": (jobs.scripts_of_one_group_meet_others, Checker.LOCK_RULES),
+    "strays-kept": (jobs.scripts_of_one_group_meet_others, Checker.LOCK_RULES),
     "publications-not-awaited": (messages.first_publisher_hears_late, Checker.MESSAGES),
     "plain-message-overtakes": (messages.publishers_share_keys, Checker.MESSAGES),
     "messages-unconfirmed": (messages.publishers_share_keys, Checker.MESSAGES),

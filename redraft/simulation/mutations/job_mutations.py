@@ -1,4 +1,4 @@
-"""Mutations of guessed reads."""
+"""Mutations of guessed reads, and of the choice of jobs that share a commit."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any
 from redraft.replica.state.stored_reads import Records
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
+from redraft.transactions.jobs.batch import Batch
+from redraft.transactions.jobs.job_queues import JobQueues
 from redraft.transactions.workspace.guesses import GuessingReads
 
 
@@ -46,4 +48,16 @@ def miss_fails_job() -> Iterator[None]:
 def guessed_time_stored() -> Iterator[None]:
     verify = GuessingReads._verify
     with replaced(GuessingReads, _verify=lambda self, *_uses_time: verify(self, lambda _groups: False)):
+        yield
+
+
+@mutation("jobs on one group don't wait with those that span groups")
+def all_jobs_share_a_queue() -> Iterator[None]:
+    with replaced(JobQueues, _stray=lambda *_: True):
+        yield
+
+
+@mutation("a batch of one group gives up the scripts that stray into other groups")
+def strays_kept() -> Iterator[None]:
+    with replaced(Batch, _gives_up_strays=lambda *_: False):
         yield

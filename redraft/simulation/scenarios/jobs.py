@@ -10,6 +10,7 @@ from redraft.commands.reply import bulk, integer
 from redraft.node.transport.node_messages import ForwardBatch, ForwardRead
 from redraft.simulation.runs.run import Shape
 from redraft.simulation.scenarios.stage import Match, Stage, scenario
+from redraft.simulation.workloads.pipeline_client import OWN
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.violations import Checker
 
@@ -77,3 +78,22 @@ def one_job_conflicts(stage: Stage) -> None:
         found == [bulk(b"2")] * 2 and sorted(filter(None, answers)) == [[integer(n)] for n in (1, 1, 2)],
         f"the scripts have replied {answers} and left {found}",
     )
+
+
+@scenario(SPREAD)
+def scripts_of_one_group_meet_others(stage: Stage) -> None:
+    """Scripts within one group reach a node together with scripts that span groups, or stray into another."""
+    script, answers = b"redis.call('INCR', KEYS[1]) return redis.call('INCR', %b)", list[object]()
+    (confined, _), spanning, straying = (_keys(stage, OWN + stem) for stem in (b"c", b"s", b"u"))
+    stage.pipelines.link([confined])
+    calls = (
+        [b"EVAL", script % b"KEYS[2]", b"2", confined, confined],
+        [b"EVAL", script % b"KEYS[2]", b"2", *spanning],
+        [b"EVAL", script % b"ARGV[1]", b"1", *straying],
+    )
+    for call in calls:
+        stage.call(1, [b"SCRIPT", b"LOAD", call[1]])
+    with stage.in_one_turn(1):
+        for call in calls:
+            stage.process(1).server.session().send([call], answers.append)
+    stage.until(lambda: len(answers) == len(calls), "the replies to the scripts")

@@ -98,6 +98,10 @@ class Pipelines:
         found = self._ledger.companions.get(name := name_of(key))
         return found if found and name.startswith(OWN) and ANY_KEY not in found else None
 
+    def link(self, keys: list[bytes]) -> None:
+        """Note the keys of a pipeline that a scenario sends."""
+        self._ledger.link(set(keys))
+
     def start(self, clients: int) -> None:
         if clients:
             self._change_permissions()
