@@ -52,9 +52,10 @@ def predict(
     keyspace: Keyspace, vote: Vote, left_out: Collection[int], time_ms: int | None = None
 ) -> list[bytes] | None:
     """Return the replies that COMMIT will give, or None if they are uncertain.  May raise NotCachedError."""
+    if vote.terms is None or vote.tally is not None:
+        return None
     now_ms = vote.clock_ms if time_ms is None else clock_at(vote, time_ms)
-    is_far_ahead = now_ms > max(vote.clock_ms, keyspace.transactions.latest_ms)
-    if vote.terms is None or vote.tally is not None or is_far_ahead:
+    if now_ms > max(vote.clock_ms, keyspace.transactions.latest_ms):
         return None
     overlay = NativeOverlay(StoredKeys(keyspace.engine))
     stage, replies = overlay_context(keyspace, overlay), []

@@ -362,7 +362,7 @@ class RandomRun(Run):
                 self.cluster.events.step()
         if self.shape.wrong_clocks is not None and not self.shape.all_slots:
             self.expiry_times.start(mean_ms=25)
-            self.twins.start(mean_ms=100)
+            self.twins.start(mean_ms=50)
         rng, is_for_queues = self._rng, self.kind is Kind.QUEUES
         self.transactions.protocols = self.queues.protocols = (2, 3)
         if self._has("visitors"):

@@ -19,7 +19,7 @@ from redraft.replica.state.prediction import predict
 from redraft.replica.state.request_slots import keys_of_requests
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.keyspace.expiry import expire_due
-from redraft.storage.keyspace.group_votes import Branch, TransactionId
+from redraft.storage.keyspace.group_votes import Branch, Phase, TransactionId, Vote
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
 from redraft.topology.slots import SLOTS
@@ -150,3 +150,8 @@ def test_commands_in_c(ctx, seed):
 def test_json_get_does_not_fail_by_the_smaller_budget_of_a_prediction(ctx):
     executed(ctx, [[b"JSON.SET", b"a", b"$", b"[%b1]" % (b"1," * 200)]], 2)
     check(ctx, [encode_request([b"JSON.GET", b"a", b"INDENT", b" " * 30_000])], Random(0))
+
+
+def test_lease_gives_no_prediction() -> None:
+    """A coordinator's replica may not have applied the vote that has replaced the lease."""
+    assert predict(new_context().keyspace, Vote(Phase.LOCKED), (), 1000) is None
