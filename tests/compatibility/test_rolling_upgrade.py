@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import random
+import threading
+from collections import Counter
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import redis
 
 from redraft.commands.semantics import FLOOR_RELEASE, NEWEST
 from tests.compatibility.mixed_cluster import MixedCluster
 from tests.support import contents
 from tests.support.cluster.digests import wait_for_equal_counts
-from tests.support.cluster.harness import Cluster, Node
+from tests.support.cluster.harness import Cluster, Node, connect
 from tests.support.cluster.parameters import SEED, report
 from tests.support.cluster.slot_moves import begin_move, until_no_moves
-from tests.support.cluster.untagged_writes import UntaggedWrites
+from tests.support.cluster.untagged_writes import RETRY_S, UntaggedWrites
+from tests.support.cluster.wait import wait_until
 from tests.support.cluster.workload import SCRIPTS_MIX, Workload
 
 pytestmark = [pytest.mark.live, pytest.mark.campaign]
@@ -206,4 +211,55 @@ def test_untagged_writes_on_six_nodes_go_on_through_the_upgrade(previous: Path, 
         report("untagged writes", {"writes": len(load.writes)})
         assert not load.errors
         load.check(node)
+        cluster.admin(node, "digest").check_returncode()
+
+
+def test_pipelines_over_several_groups_keep_their_order_through_the_upgrade(
+    previous: Path, tmp_path: Path
+) -> None:
+    """The clients of all nodes raise the same two counters in turn, and read them in between."""
+    keys, stop, rounds = ("started:{a}", "done:{b}"), threading.Event(), Counter[int]()
+
+    def run(node: Node) -> tuple[list[int], int]:
+        """Return the values that the second counter was raised to, and the number of unanswered tries."""
+        values, unknown = [], 0
+        with connect(node.port, timeout_s=30) as client:
+            while not stop.is_set():
+                pipeline = client.pipeline(transaction=False)
+                for _ in range(5):
+                    pipeline.incr(keys[0]).incr(keys[1]).mget(keys)
+                try:
+                    replies = pipeline.execute()
+                except redis.ConnectionError:
+                    unknown += 5
+                    stop.wait(RETRY_S)
+                    continue
+                assert all(int(started) >= int(done) for started, done in replies[2::3]), replies
+                values += replies[1::3]
+                rounds[node.number] += 1
+        assert values == sorted(values)
+        return values, unknown
+
+    def progress() -> None:
+        wanted = Counter({node.number: rounds[node.number] + 10 for node in cluster.nodes})
+        wait_until(lambda: rounds >= wanted or any(map(Future.done, clients)), timeout_s=90, what="progress")
+
+    settings = {"REDRAFT_ORDERED_PIPELINES": "yes"}
+    with MixedCluster(tmp_path, previous, groups=5, size=5, settings=settings) as cluster:
+        with ThreadPoolExecutor(len(cluster.nodes)) as pool:
+            clients = [pool.submit(run, node) for node in cluster.nodes]
+            try:
+                for node in cluster.nodes:
+                    progress()
+                    node.process.environment["REDRAFT_UPGRADE_DELAY_MS"] = "1"
+                    cluster.terminate(node)
+                    cluster.restart_with(node, today=True)
+                split_after_the_switch(cluster, "hash", 1, 6)
+                progress()
+            finally:
+                stop.set()
+        values, unknown = zip(*(each.result() for each in clients), strict=True)
+        raised = [value for own in values for value in own]
+        with cluster.client(0) as client:
+            assert len(set(raised)) == len(raised) <= int(client.get(keys[1])) <= len(raised) + sum(unknown)
         cluster.admin(node, "digest").check_returncode()

@@ -1,9 +1,9 @@
-"""`python -m tests.drills.lost_group`: a lost group harms only the keys that operations link to it.
+"""`python -m tests.drills.lost_group`: a lost group harms only the work that spans groups at that moment.
 
-Clients at each of six spread nodes send pipelines that mix commands, blocks and scripts on untagged keys.
-Again and again, two voters of a group are paused or killed.  An operation may then fail only if it has a key
-of a lost group, or one that operations link to such a key by using both.  Once the clients have stopped, all
-other keys must be writable.  Anything else ends the drill with exit code 1.
+Clients at each of six spread nodes send pipelines that mix commands, blocks and scripts.  Again and again,
+two voters of a group are paused or killed.  Pipelines within one healthy group must not fail.  Nor may those
+that span healthy groups, if they begin after the loss and on other keys.  Once the group is back, each
+client's counter must agree with its replies.  Anything else ends the drill with exit code 1.
 """
 
 from __future__ import annotations
@@ -14,18 +14,20 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, count, islice
 from pathlib import Path
 
 import click
 import redis
 
 from redraft.accel.scan import key_slot
+from redraft.topology.slots import slots_in
 from tests.support.cluster.harness import Cluster, connect, redraft_command
 from tests.support.cluster.operator import status
-from tests.support.server.lost_quorum import tied_keys
+from tests.support.cluster.wait import wait_until
 
-NODES, CLIENTS_PER_NODE = 6, 3
-LOAD_S, LOAD_IN_OUTAGE_S, REPLY_S = 1.0, 1.5, 60.0
+NODES = 6
+LOAD_S, LOAD_IN_OUTAGE_S, REPLY_S = 1.0, 2.5, 60.0
 INCREMENT = "EVAL table.foreach(%s,function(_,key)redis.call('incr',key)end)"
 DECLARED, UNDECLARED = INCREMENT % "KEYS", INCREMENT % "ARGV"
 ON_ONE_KEY = (
@@ -39,76 +41,108 @@ ON_TWO_KEYS = (
 
 
 class Load:
-    """The operations of one loss.  Half of the keys are used alone, and the others also in fixed pairs."""
+    """Pipelines on some keys.  Each begins by raising its client's counter."""
 
-    def __init__(self, rng):
-        self.keys = [f"key:{rng.getrandbits(48):x}" for _ in range(rng.choice((40, 120, 600)))]
-        paired = self.keys[::2]
-        self.pairs = [rng.sample(paired, 2) for _ in range(len(paired) * 2 // 3)]
-        self._forms = rng.sample(ON_ONE_KEY, 4) + rng.sample(ON_TWO_KEYS, rng.choice((0, 2, 4)))
-        self.stop = threading.Event()
+    def __init__(self, rng, name, keys, forms):
+        self._name, self._keys, self._forms = name, keys, forms
+        self._seed = rng.random()
+        self._clients = {}
+
+    def start(self, pool, nodes, stop):
+        self._clients = {node: pool.submit(self._run, node, stop) for node in nodes}
 
     def _draw(self, rng):
-        form = rng.choice(self._forms)
-        keys = rng.choice(self.pairs) if form in ON_TWO_KEYS else [rng.choice(self.keys)]
-        names = dict(zip("AB", keys, strict=False))
-        return keys, [[names.get(word, word) for word in line.split()] for line in form.split("; ")]
+        names = dict(zip("AB", rng.sample(self._keys[NODES:], 2), strict=True))
+        return [
+            [names.get(word, word) for word in line.split()] for line in rng.choice(self._forms).split("; ")
+        ]
 
-    def run(self, node, rng):
-        """Send pipelines until told to stop.  Return the keys, commands and last reply of each operation."""
-        results = []
+    def _run(self, node, stop):
+        """Send pipelines until told to stop.  Return the commands and the last reply of each operation."""
+        results, rng = [], random.Random(self._seed + node.number)
         with connect(node.port, timeout_s=REPLY_S) as client:
-            while not self.stop.is_set():
-                operations = [self._draw(rng) for _ in range(rng.choice((1, 2, 4, 10, 40)))]
+            while not stop.is_set():
+                operations = [
+                    self._counting(node),
+                    *(self._draw(rng) for _ in range(rng.choice((1, 3, 10, 40)))),
+                ]
                 pipeline = client.pipeline(transaction=False)
                 pipeline.response_callbacks = {}
-                for _keys, commands in operations:
-                    for words in commands:
-                        pipeline.execute_command(*words)
+                for words in chain(*operations):
+                    pipeline.execute_command(*words)
                 try:
                     replies = iter(pipeline.execute(raise_on_error=False))
                 except redis.ConnectionError:
                     assert not node.living, f"{node.process.name} has closed a connection"
                     break
-                results += [(keys, own, [next(replies) for _ in own][-1]) for keys, own in operations]
+                results += [(own, [next(replies) for _ in own][-1]) for own in operations]
         return results
 
-    def tied_keys(self, lost_slots):
-        """Return the keys that are in a lost group, or are linked to one that is."""
-        lost = {key for key in self.keys if key_slot(key.encode()) in lost_slots}
-        pairs = self.pairs if set(self._forms) & set(ON_TWO_KEYS) else ()
-        return tied_keys(pairs, lost)
+    def _counting(self, node):
+        return [["INCR", self._keys[node.number]]]
+
+    def results(self, nodes):
+        return [each for node in nodes for each in self._clients[node].result()]
+
+    def failures(self, nodes):
+        results = self.results(nodes)
+        return [f"{self._name}: {own}: {reply}" for own, reply in results if isinstance(reply, Exception)]
+
+    def wrong_counts(self, client, nodes):
+        """Return the faults of counters that have moved by less or more than their replies allow."""
+        faults = []
+        for node in nodes:
+            replies = [reply for own, reply in self.results([node]) if own == self._counting(node)]
+            done = sum(isinstance(each, int) for each in replies)
+            unknown = sum(str(each).startswith("TIMEOUT") for each in replies)
+            if not done <= (found := int(client.get(self._keys[node.number]) or 0)) <= done + unknown:
+                faults.append(f"{self._name}: {done} increments and {unknown} unknown ones gave {found}")
+        return faults
+
+
+def draw_loads(rng, lost_slots):
+    """Return a load on all groups, one within a healthy group, and one on all healthy groups."""
+
+    def is_healthy(key):
+        return key_slot(key.encode()) not in lost_slots
+
+    def keys(prefix="", may_use=bool):
+        drawn = (f"key:{prefix}{rng.getrandbits(48):x}" for _ in count())
+        return list(islice(filter(may_use, drawn), rng.choice((40, 120, 600))))
+
+    forms = rng.sample(ON_ONE_KEY, 4) + rng.sample(ON_TWO_KEYS, rng.choice((0, 2, 4)))
+    tag = next(filter(is_healthy, (f"{{{rng.random()}}}" for _ in count())))
+    # A script with undeclared keys counts as spanning groups once any of its calls has done so.
+    declared = [each for each in forms if not each.startswith(UNDECLARED)]
+    return (
+        Load(rng, "any groups", keys(), forms),
+        Load(rng, "one healthy group", keys(tag), declared),
+        Load(rng, "later", keys(may_use=is_healthy), forms),
+    )
 
 
 def lose_group(cluster, number, rng, counts):
     """Take a group's quorum away under load, bring it back, and return the faults that the clients met."""
-    report, load = status(cluster, cluster.nodes[0]), Load(rng)
-    groups = [each for each in report["groups"] if each["slots"]]
+    groups = [each for each in status(cluster, cluster.nodes[0])["groups"] if each["slots"]]
     victims = rng.sample(rng.choice(groups)["voters"], 2)
     lost = [each for each in groups if set(victims) <= set(each["voters"])]
-    tied = load.tied_keys(
-        {slot for each in lost for low, high in each["slots"] for slot in range(low, high + 1)}
+    loads = spanning, within, later = draw_loads(
+        rng, set().union(*(slots_in(each["slots"]) for each in lost))
     )
     failing = [cluster.nodes[each - 1] for each in victims]
-    fail = rng.choice((cluster.pause, cluster.kill))
-    nodes = cluster.nodes * CLIENTS_PER_NODE
-    with ThreadPoolExecutor(len(nodes)) as pool:
-        clients = [(node, pool.submit(load.run, node, random.Random(rng.random()))) for node in nodes]
+    healthy = [node for node in cluster.nodes if node not in failing]
+    fail, stop = rng.choice((cluster.pause, cluster.kill)), threading.Event()
+    with ThreadPoolExecutor(len(loads) * NODES) as pool:
+        spanning.start(pool, cluster.nodes, stop)
+        within.start(pool, healthy, stop)
         time.sleep(LOAD_S)
         for node in failing:
             fail(node)
         time.sleep(LOAD_IN_OUTAGE_S)
-        load.stop.set()
-        results = [each for node, client in clients if node not in failing for each in client.result()]
-        free = [key for key in load.keys if key not in tied]
-        with connect(next(node.port for node in nodes if node not in failing), timeout_s=REPLY_S) as client:
-            pipeline = client.pipeline(transaction=False)
-            for key in free:
-                pipeline.incr(key)
-            replies = pipeline.execute(raise_on_error=False)
-        results += [
-            ([key], f"afterwards, INCR {key}", reply) for key, reply in zip(free, replies, strict=True)
-        ]
+        later.start(pool, healthy, stop)
+        time.sleep(LOAD_S)
+        stop.set()
+        errors, faults = spanning.failures(healthy), within.failures(healthy) + later.failures(healthy)
         for node in failing:
             if node.paused:
                 cluster.resume(node)
@@ -116,12 +150,12 @@ def lose_group(cluster, number, rng, counts):
                 cluster.restart(node, wait=False)
     cluster.wait_ready()
     cluster.wait_until_leaders_stay()
-    independent = [(own, reply) for keys, own, reply in results if tied.isdisjoint(keys)]
-    errors = sum(isinstance(reply, Exception) for _keys, _own, reply in results)
-    counts.update(operations=len(results), independent=len(independent), errors=errors)
-    faults = [f"{own}: {reply}" for own, reply in independent if isinstance(reply, Exception)]
+    with connect(healthy[0].port, timeout_s=REPLY_S) as client:
+        wait_until(client.dbsize, timeout_s=REPLY_S, what="no key is locked", expected=(redis.RedisError,))
+        faults += [each for load in loads for each in load.wrong_counts(client, healthy)]
+    counts.update(errors=len(errors), spared=len(within.results(healthy) + later.results(healthy)))
     click.echo(
-        f"loss {number}: {fail.__name__} {victims}, {len(lost)} of {len(groups)} groups, {errors} errors"
+        f"loss {number}: {fail.__name__} {victims}, {len(lost)} of {len(groups)} groups, {len(errors)} errors"
     )
     return faults
 
@@ -144,10 +178,8 @@ def main(losses, change_rule, seed):
             faults += (own := lose_group(cluster, number, rng, counts))
             for each in own[:5]:
                 click.echo(f"  {each}")
-    click.echo(
-        f"{counts['errors']} of {counts['operations']} operations failed.  {counts['independent']} did not "
-        f"depend on a lost group, and {len(faults)} of those failed."
-    )
+    click.echo(f"{counts['errors']} operations have failed.  {counts['spared']} others had to be spared.")
+    click.echo(f"{len(faults)} faults")
     if faults or not counts["errors"]:  # Without errors, no group was lost.
         raise SystemExit(1)
 

@@ -9,11 +9,10 @@ This module doesn't know what the writes do, or what becomes of those that fail.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from redraft.accel.request_division import Needs
 from redraft.base.rare_states import reached
 from redraft.base.resp import error
 from redraft.commands.errors import NO_QUORUM
@@ -30,7 +29,6 @@ from redraft.transactions.commit.step_results import (
     Result,
     StepAnswer,
     groups_with,
-    positions_words,
     result_of,
     tally_of,
     yes_votes,
@@ -59,14 +57,8 @@ class Verdict(NamedTuple):
 class MixedCommit:
     """Ends an attempt by committing many writes.  It may have locked keys, but must not have voted."""
 
-    def __init__(
-        self,
-        commit: Commit,
-        branches: Mapping[int, Branch],
-        needs: Sequence[Needs],
-        latest_ms: Mapping[int, int] | None = None,
-    ) -> None:
-        """Each branch must have `owners`, and `needs` an item for each write.  `latest_ms` is as for `vote`.
+    def __init__(self, commit: Commit, branches: Mapping[int, Branch], writes: int) -> None:
+        """Each branch must have `owners`, which name that many writes.
 
         Raises LockedError if the attempt has given up its leases.
         """
@@ -76,8 +68,8 @@ class MixedCommit:
         self._branches = {group: [branch] for group, branch in branches.items()}
         self._owners = {group: branch.owners for group, branch in branches.items() if branch.owners}
         assert len(self._owners) == len(branches)
-        self._prepares = commit.begin_mixed_vote(self._branches, latest_ms)
-        self._open = set(range(len(needs)))
+        self._prepares = commit.begin_mixed_vote(self._branches)
+        self._open = set(range(writes))
         """The writes that have no verdict yet."""
         self._votes: dict[int, StepAnswer] = {}
         self._lost: set[int] = set()
@@ -89,21 +81,17 @@ class MixedCommit:
         """The groups that have a step in flight, but aren't awaited any longer."""
         self._news = Event[None]()
 
-    def verdicts(
-        self, done: Callable[[int], None], *, reply_ok: bool, when_late: Callable[[], None] | None = None
-    ) -> Iterator[Verdict]:
+    def verdicts(self, done: Callable[[int], None], *, reply_ok: bool) -> Iterator[Verdict]:
         """Commit the writes, and yield one verdict on each.  The caller must take all without waiting.
 
         `reply_ok` says that every request will reply OK.  `done` is called at least once, when the next batch
-        may start, with the number of writes that are about to be answered.  `when_late` is called before each
-        wait for a late group.
+        may start, with the number of writes that are about to be answered.
         """
         self._node.latches.send_commits(with_write=True)
-        has_priority, goes_first = self._commit.retries.has_priority, self._commit.goes_first
         for group in self._branches:
             self._awaited.add(group)
             step, then = self._prepares.pop(group), partial(self._take, group)
-            self._steps.send(group, step, then, has_priority, goes_first)
+            self._steps.send(group, step, then)
         self._wait()
         tally = tally_of(self._branches, self._votes)
         yield from self._aborted(tally)
@@ -118,8 +106,6 @@ class MixedCommit:
             if self._has_ended(tally):
                 break
             reached("a mixed transaction waits for a late group")
-            if when_late is not None:
-                when_late()
             wait(self._news, 0)
             if tally.unknown:
                 yield from self._aborted(tally := tally_of(self._branches, self._votes))
@@ -135,8 +121,7 @@ class MixedCommit:
         groups, step = [group for group in tally.unknown if group not in self._votes], [b"ASK", self._word]
         if not tally.unknown:
             groups = [group for group in tally.voters(self._branches) if group not in self._commits]
-            time, positions = time_words(yes_votes(self._votes)), positions_words(self._commit.positions)
-            step = [b"COMMIT", self._word, *tally.encode(), *time, *positions]
+            step = [b"COMMIT", self._word, *tally.encode(), *time_words(yes_votes(self._votes))]
         for group in groups:
             if group not in self._late:  # A group has one step in flight.
                 self._awaited.add(group)
@@ -150,7 +135,6 @@ class MixedCommit:
                 self._commits[group] = StepAnswer(result, answer.reply)
         elif result in _VOTES if group in self._lost else result not in LOST:
             self._votes[group] = StepAnswer(result, answer.reply)
-            self._commit.note_positions({group: self._votes[group]})
             if result is not Result.YES:
                 self._commit.leave([group])
         else:

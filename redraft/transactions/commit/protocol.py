@@ -329,22 +329,17 @@ class Commit:
             self._keeper.cancel()
         if other_than(votes, Result.YES):
             self._settle(votes)
-        self.note_positions(votes)
+        if self.positions is not None:
+            self.positions |= positions_in(votes)
         assert len(votes) == len(branches), "every group must have voted"
         assert not other_than(votes, Result.YES), "a lost vote is not a yes"
         self.decide(yes_votes(votes))
         return set(map(int, self._left_out))
 
-    def note_positions(self, votes: Mapping[int, StepAnswer]) -> None:
-        if self.positions is not None:
-            self.positions |= positions_in(votes)
-
-    def begin_mixed_vote(
-        self, branches: Branches, latest_ms: Mapping[int, int] | None
-    ) -> dict[int, list[bytes]]:
+    def begin_mixed_vote(self, branches: Branches) -> dict[int, list[bytes]]:
         """Return each group's PREPARE for a `MixedCommit`, which then ends the attempt."""
         self.steps.active.add(self.id)
-        steps = self._begin_vote(branches, SOME, LOCKED, latest_ms)
+        steps = self._begin_vote(branches, SOME, LOCKED, None)
         if self._keeper is not None:
             self._keeper.cancel()
         self.leave(self._claimed.union(self.leased).difference(branches))

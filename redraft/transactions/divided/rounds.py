@@ -108,7 +108,7 @@ class _Round:
             commit.must_end_first = any(each.payload.is_listening for each in sent)
         clients, reply_ok = _NumberedClients(batch), all(each.is_early for each in batch)
         began_ms, sent_requests = self._node.now_ms(), sum([each.payload.requests for each in sent])
-        verdicts = MixedCommit(commit, plan.by_group, plan.needs).verdicts(self._running, reply_ok=reply_ok)
+        verdicts = MixedCommit(commit, plan.by_group, len(counts)).verdicts(self._running, reply_ok=reply_ok)
         for writes, outcome in verdicts:
             if isinstance(outcome, Exception):
                 for part in clients.take(writes):

@@ -24,7 +24,6 @@ from redraft.accel.request_division import (
     INDIVISIBLE,
     SUM,
     Following,
-    Needs,
     Recipe,
     divide,
     divide_writes,
@@ -121,7 +120,6 @@ def plan_writes(data: bytes, slot_map: Sequence[int], counts: list[int], is_resp
     """Plan a mixed transaction, given each write's number of requests.  `plan_requests` must accept them."""
     shares, recipe, needs = divide_writes(data, RULES, slot_map, counts)
     plan = Plan({}, recipe)
-    plan.needs = needs
     for group, (slots, keys, requests, key_owners, request_owners) in shares.items():
         resp3 = tuple(compress(count(), map(is_resp3.__getitem__, request_owners)))
         owners = owners_of(key_owners, request_owners, needs)
@@ -211,10 +209,7 @@ _OWNED: Final = _OwnedRanges()
 class Plan:
     """The division of some commands into one branch per group, with a recipe for merging the replies."""
 
-    __slots__ = ("by_group", "names", "needs", "proto", "recipe", "shapes")
-
-    needs: list[Needs]
-    """The groups that decide each write.  Only `plan_writes` sets this."""
+    __slots__ = ("by_group", "names", "proto", "recipe", "shapes")
 
     def __init__(
         self,

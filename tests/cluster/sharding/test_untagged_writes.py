@@ -33,31 +33,22 @@ def without_quorum(groups, dead):
 
 
 @pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
-def test_lost_quorum_spares_the_writes_that_do_not_need_it(tmp_path, engine):
-    """They share their nodes, and so their batches, with writes that do.
-
-    Jobs that need different quorums commit in turn, so a saturated machine would refuse some as overload.
-    """
+def test_lost_quorum_spares_later_writes_that_do_not_need_it(tmp_path, engine):
+    """They share their nodes, and so their queues, with writes that do."""
     with Cluster(tmp_path, size=6, groups=6, settings={"REDRAFT_ENGINE": engine}) as cluster:
         groups = status(cluster, 0)["groups"]
         pairs = itertools.combinations(cluster.nodes, 2)
         dead = next(pair for pair in pairs if len(without_quorum(groups, pair)) == 1)
         lost = set(slots_in(without_quorum(groups, dead)[0]["slots"]))
-        with (
-            UntaggedWrites(cluster.nodes, "any", pause_s=0.5) as others,
-            UntaggedWrites(
-                cluster.nodes, "spared", lambda key: key_slot(key.encode()) not in lost, 0.5
-            ) as spared,
-        ):
+        with UntaggedWrites(cluster.nodes, "any") as others:
             others.progress(20)
             for node in dead:
                 cluster.kill(node)
-            first = len(spared.writes)
             wait_until(lambda: others.errors, timeout_s=30, what="a write that needs the group fails")
-            spared.progress(100)
-            report(
-                "spared", {"writes": Counter(each.kind for each in spared.writes[first:] if not each.error)}
-            )
+            with UntaggedWrites(
+                cluster.nodes, "spared", lambda key: key_slot(key.encode()) not in lost
+            ) as spared:
+                spared.progress(100)
             cluster.start()
             others.progress(20)
         assert not spared.errors

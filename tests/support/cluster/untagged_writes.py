@@ -32,14 +32,10 @@ class Write(NamedTuple):
 
 
 class UntaggedWrites(ExitStack):
-    """Each node has a client of each kind, with fresh keys that pass `may_use`.  The jobs share a queue.
+    """Each node has a client of each kind, with fresh keys that pass `may_use`.  The jobs share a queue."""
 
-    The other clients wait for `pause_s` after each write.
-    """
-
-    def __init__(self, nodes, prefix, may_use=bool, pause_s=0.0):
+    def __init__(self, nodes, prefix, may_use=bool):
         super().__init__()
-        self._pause_s = pause_s
         self._prefix, self._may_use, self._ending = prefix, may_use, threading.Event()
         self._queue = next(self._keys("queue"))
         self.writes: list[Write] = []
@@ -62,7 +58,6 @@ class UntaggedWrites(ExitStack):
                     error = failure
                     self._ending.wait(RETRY_S)
                 self.writes.append(Write(kind, own, node, error))
-                self._ending.wait(0 if kind.startswith("job") else self._pause_s)
 
     @property
     def errors(self):
