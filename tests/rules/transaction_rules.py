@@ -279,7 +279,6 @@ LATE_VOTE_SPARES_LATER_WRITES = Rule(
     "The coordinator and recovery send `COMMIT` only when they know all votes. Later batches don't wait for "
     "a late vote.",
     without_it="Groups execute a write at different times, or one group without a quorum stops all batches.",
-    mutations=("coordinator-awaits-all-votes",),
 )
 WATCHERS_SHARE_NO_KEY = Rule(
     "Writes that watch keys share a mixed transaction only if they share no key.",

@@ -131,6 +131,7 @@ def test_writes_of_different_groups_need_one_vote_per_group(site):
 
 
 @checks(transaction_rules.SHARED_BATCH_SPARES_OTHERS)
+@checks(transaction_rules.LATE_VOTE_SPARES_LATER_WRITES)
 @pytest.mark.parametrize(
     ("step", "answer", "locked"),
     [(b"PREPARE", b"", ([[b"b", b"{b}2"]], [[b"c"]])), (b"COMMIT", b":0\r\n", ([], []))],

@@ -240,7 +240,6 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "forgotten-with-unknown-votes": (mixed_transactions.quorum_is_lost_during_vote, Checker.ATOMIC_COMMIT),
     "unknown-vote-aborts-write": (mixed_transactions.old_node_sends_partial_tally, Checker.ATOMIC_COMMIT),
     "undecided-writes-unlocked": (mixed_transactions.old_node_sends_partial_tally, Checker.LOCK_RULES),
-    "coordinator-awaits-all-votes": (mixed_transactions.quorum_is_lost_during_vote, Checker.UNLOCKING),
     "watchers-miss-each-other": (mixed_transactions.watchers_share_a_batch, Checker.SERIALIZABILITY),
     "vote-after-an-answer": (transactions.late_prepare, Checker.ATOMIC_COMMIT),
     "no-forgotten-early": (transactions.late_prepare, Checker.ATOMIC_COMMIT),

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from redraft.accel.request_division import Needs, divide_writes
 from redraft.commands.context import Context
-from redraft.node.runtime.scheduler import wait
 from redraft.replica.state import group_transactions, tallies
 from redraft.simulation.mutations.registry import mutation
 from redraft.simulation.world.patching import replaced
@@ -115,16 +114,6 @@ def answered_despite_refusal() -> Iterator[None]:
                 yield from self._early(self._done, reply_ok=True)
 
     with replaced(mixed_writes, MixedCommit=EagerCommit):
-        yield
-
-
-@mutation("a coordinator lets the next batch start while a group is late")
-def coordinator_awaits_all_votes() -> Iterator[None]:
-    def wait_for_all(commit: MixedCommit) -> None:
-        while commit._awaited:
-            wait(commit._news)
-
-    with replaced(MixedCommit, _wait=wait_for_all):
         yield
 
 

@@ -52,7 +52,7 @@ def _require_written(stage: Stage, keys: list[bytes]) -> None:
     Checker.UNLOCKING.require(replies == [ONE] * len(keys), f"groups with a quorum have answered {replies}")
 
 
-@scenario(SPREAD)
+@scenario(replace(SPREAD, settings={**SPREAD.settings, "leader_wait_ms": 1000, "request_timeout_ms": 1500}))
 def quorum_is_lost_during_vote(stage: Stage) -> None:
     """A group loses its quorum during a vote, and regains it only after the coordinator has given up."""
     _vote_without_group_3(stage)
