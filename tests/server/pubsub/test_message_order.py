@@ -12,11 +12,9 @@ from redraft.node.runtime.scheduler import wait_until
 from redraft.node.transport.client_messages import PeerAnswer, PeerQuestion
 from redraft.node.transport.node_messages import Delegate, ForwardBatch, Ordered, Stamp
 from redraft.server.pubsub import message_order
-from redraft.transactions.commit.mixed_commit import MixedCommit
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.commit.step_results import Result, StepAnswer
 from redraft.transactions.jobs.attempt import Attempt
-from redraft.transactions.jobs.mixed_jobs import MixedJobs
 from redraft.transactions.requests.delegation import Delegation
 from tests.rules import checks, request_rules
 from tests.support.server.harness import Client, Site, request
@@ -206,10 +204,10 @@ def test_a_recalled_job_has_the_position_of_its_write_set(served, monkeypatch):
 
 @checks(request_rules.MESSAGES_IN_COMMIT_ORDER)
 @pytest.mark.parametrize("ending", ["coordinator", "recovery"])
-@pytest.mark.parametrize("others", [[], ["INCR {b}2|INCR c"]], ids=["alone", "mixed"])
+@pytest.mark.parametrize("others", [[], ["INCR {b}2|INCR c"]], ids=["alone", "shared"])
 def test_a_recalled_job_has_the_stamp_of_its_votes(monkeypatch, others, ending):
     """That is the stamp which the delegate would have sent."""
-    exact, mixed, plan = [], [], MixedJobs.plan
+    exact = []
 
     def confirm(delegation):
         exact.append(delegation.stamp)
@@ -220,10 +218,8 @@ def test_a_recalled_job_has_the_stamp_of_its_votes(monkeypatch, others, ending):
         wait_until(lambda: False)
 
     monkeypatch.setattr(Delegation, "confirm", confirm)
-    monkeypatch.setattr(MixedJobs, "plan", lambda *args: (mixed.append(True), plan(*args))[1])
     if ending == "recovery":
         monkeypatch.setattr(Commit, "finish", vanish)
-        monkeypatch.setattr(MixedCommit, "_send_steps", lambda commit, _tally: vanish(commit._commit))
     with ServedCluster(5) as served:
         stamps, writers = [], [served.client(node) for node in (2, 3)]
         for writer in writers:
@@ -238,7 +234,7 @@ def test_a_recalled_job_has_the_stamp_of_its_votes(monkeypatch, others, ending):
         served.run(20)
         assert read() == 1 + len(others)
         served.run(1500)
-        assert (len(exact), bool(mixed)) == (1 + len(others), bool(others))
+        assert len(exact) == 1 + len(others)
         assert sorted(stamps, key=repr) == sorted(exact, key=repr)
 
 
