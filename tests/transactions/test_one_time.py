@@ -6,15 +6,18 @@ from dataclasses import replace
 
 import pytest
 
+from redraft.node.runtime.questions import Question
 from redraft.simulation.scenarios.clocks import put_ahead, twin_is_removed_early
 from redraft.simulation.scenarios.stage import Stage
 from redraft.simulation.scenarios.transactions import RECOVERED_MS, step
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.server import items_of
+from redraft.storage.keyspace.keyspace import ExpiredKeyError
 from redraft.transactions.commit.protocol import Commit
-from redraft.transactions.coordinator import Coordinator
+from redraft.transactions.reads import lookups
 from redraft.transactions.requests.transaction import Transaction
 from tests.rules import checks, raft_rules
+from tests.support.server.harness import Site, request
 
 pytestmark = pytest.mark.slow
 
@@ -29,9 +32,9 @@ WAYS = {
     "mixed commit": {},
     "ordinary commit": {},
     "no prediction": {(Commit, "predict"): lambda _commit: None},
-    "single read": {(Coordinator, "_lookup_queue_of"): lambda *_: None},
+    "single read": {(lookups, "queue_of"): lambda *_: None},
     "locked read": {
-        (Coordinator, "_lookup_queue_of"): lambda *_: None,
+        (lookups, "queue_of"): lambda *_: None,
         (Transaction, "waits_for_locks"): True,
     },
 }
@@ -132,3 +135,30 @@ def test_clock_that_is_far_ahead_ends_no_key_of_another_group(line):
         assert int(call(stage, "PTTL $2")[1:]) > 1500
 
     play(script)
+
+
+def test_keys_lists_both_twins_or_neither():
+    """They expire after one group has listed its keys, and before the other does."""
+    with Site() as site:
+        client, execute = site.client(), site.node.execute
+
+        def after_removal(read):
+            try:
+                execute(read)
+            except ExpiredKeyError:
+                execute(
+                    Question(read.group, request("DEL", "bc"[read.group - 1]), lambda _: None, write=True)
+                )
+                execute(read)
+
+        site.node.execute = after_removal
+        for key in "bc":
+            client.ask("SET", key, "1", "PXAT", str(site.node.unix_ms + 100))
+        site.node.held = True
+        client.send(request("KEYS", "*"))
+        site.node.release(count=1)
+        site.node.unix_ms += 200
+        site.node.held = False
+        site.node.release()
+        site.tick()
+        client.expect(b"*0\r\n")

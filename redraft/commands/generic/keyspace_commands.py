@@ -305,6 +305,7 @@ def commits(ctx: Context, _args: list[bytes]) -> bytes:
 
 def written(ctx: Context, args: list[bytes]) -> bytes:
     """WRITTEN index (internal, never logged): return whether a key has changed after that log entry."""
+    expire_all(ctx.keyspace)  # Another group may have been read after these keys' time.
     return integer(_is_written_after(ctx, int(args[1])))
 
 
