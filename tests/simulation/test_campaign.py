@@ -86,7 +86,7 @@ def test_sweep_finds_a_recovery_that_commits_left_out_branches(monkeypatch, mixe
     (plain := Trial(1, scenario, None)).execute()
 
     def sweep():
-        for strike in plain.strikes["step TRANSACTION COMMIT/5"]:
+        for strike in plain.strikes["step TRANSACTION COMMIT/6"]:
             Trial(1, scenario, None, strike, plain.strikes).execute()
 
     monkeypatch.setattr(recovery, "left_out_by", lambda _votes: [])

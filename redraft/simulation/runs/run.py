@@ -182,10 +182,10 @@ class Summary:
 
 
 def _queue_of_tries(queue_of: Callable[..., object], steps: object, contended: object, write: Any) -> object:
-    queue = queue_of(steps, contended, write)
-    return (
-        ways.TryQueue(frozenset(write.branches), False, ()) if isinstance(queue, ways.RoundQueue) else queue
-    )
+    if not isinstance(queue := queue_of(steps, contended, write), ways.RoundQueue):
+        return queue
+    # A bundle falls apart, so that each of its clients gets a branch.
+    return None if write.clients > 1 else ways.TryQueue(frozenset(write.branches), False, ())
 
 
 class Run(ABC):
