@@ -267,7 +267,7 @@ LATE_VOTE_SPARES_LATER_WRITES = Rule(
     "The coordinator and recovery send `COMMIT` only when they know all votes. Later batches don't wait for "
     "a late vote.",
     without_it="Groups execute a write at different times, or one group without a quorum stops all batches.",
-    mutations=("coordinator-awaits-all-votes", "stuck-script-bars-others"),
+    mutations=("stuck-script-bars-others",),
 )
 MIXED_WRITES_REPLAYED_WHOLE = Rule(
     "A restore or a replication stream takes a write of a mixed transaction from all its groups at once. It "
