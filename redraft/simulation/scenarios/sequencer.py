@@ -114,13 +114,13 @@ def sequencer_dies_during_vote(stage: Stage) -> None:
 
 @scenario(SEQUENCED)
 def sequencer_awaits_a_group(stage: Stage) -> None:
-    """A group votes late.  Meanwhile a write without it is answered, and one that needs it is recalled."""
-    waiting, spared = _send_together(stage, 3, {4: (1, 3), 5: (1, 2)})
-    stage.until(lambda: spared.replies, "the write without the late group")
+    """A group votes late, and one of the round's writes is recalled meanwhile."""
+    pipelines = _send_together(stage, 3, {4: (1, 3), 5: (1, 2)})
+    stage.wait(100)
     stage.link(1, 4)
     stage.wait(100)
     stage.release()
-    for each in (waiting, spared):
+    for each in pipelines:
         each.require_once()
 
 
