@@ -216,15 +216,32 @@ def test_large_replies_do_not_cost_other_clients_theirs(site, monkeypatch):
     assert {last_reply(each, 4) for each in clients} == {b"*2\r\n:1\r\n$3000\r\n" + b"x" * 3000 + b"\r\n"}
 
 
-@pytest.mark.parametrize("read", ["GET", "GETDEL", "SET {key} new GET"])
-def test_pipelines_lose_no_value_to_the_limit_on_replies(site, monkeypatch, read):
+@pytest.mark.parametrize(
+    ("write", "form"),
+    [
+        ("SET {key} {value}", "GET {key}"),
+        ("SET {key} {value}", "GETDEL {key}"),
+        ("SET {key} {value}", "SET {key} new GET"),
+        ("JSON.SET {key} . [{value}]", "JSON.ARRPOP {key}"),
+    ],
+)
+def test_pipelines_lose_no_value_to_the_limit_on_replies(site, monkeypatch, write, form):
     monkeypatch.setattr(transaction, "TRANSACTION_REPLIES_BYTES_MAX", 5000)
-    keys, value = [f"{{b}}{at}" for at in range(6)], "x" * 3000
+    keys, value = [f"{{b}}{at}" for at in range(6)], f'"{"x" * 2998}"'
     for key in keys:
-        site.client().ask("SET", key, value)
-    form = read if " " in read else read + " {key}"
+        site.client().ask(*write.format(key=key, value=value).split())
     (client,) = send_together(site, ";".join(f"INCR a; {form.format(key=key)}" for key in keys))
     client.expect(b"".join(b":%d\r\n$3000\r\n%b\r\n" % (at + 1, value.encode()) for at in range(6)))
+
+
+def test_repeated_fields_do_not_cost_another_client_its_popped_value(site, monkeypatch):
+    monkeypatch.setattr(transaction, "TRANSACTION_REPLIES_BYTES_MAX", 100_000)
+    site.client().ask("HSET", "b", "f", "x" * 5000)
+    site.client().ask("RPUSH", "{b}list", "y" * 1000)
+    _reader, popper = send_together(
+        site, "INCR a; HMGET b" + " f" * 18 + "; HMGET b f f f", "INCR c; LPOP {b}list; GET {b}1"
+    )
+    popper.expect(b":1\r\n$1000\r\n" + b"y" * 1000 + b"\r\n$-1\r\n")
 
 
 def test_short_replies_from_a_large_collection_share_a_round(site, monkeypatch):
@@ -244,6 +261,7 @@ def test_reads_after_large_values_go_on_in_the_next_lookup(site, monkeypatch):
     for client in clients:
         client.expect(b"$1\r\n1\r\n$1\r\n2\r\n" * 4)
     assert asked(site, b"LOOKUP").count(1) == 4
+    assert "keyspace_hits:16\r" in site.client().ask("INFO", "stats").decode()
 
 
 def test_pipeline_of_reads_joins_a_round_if_its_keys_keep_changing(site, monkeypatch):

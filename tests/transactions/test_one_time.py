@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from redraft.node.runtime.questions import Question
 from redraft.simulation.scenarios.clocks import put_ahead, twin_is_removed_early
 from redraft.simulation.scenarios.stage import Stage
 from redraft.simulation.scenarios.transactions import RECOVERED_MS, step
@@ -146,9 +145,7 @@ def test_keys_lists_both_twins_or_neither():
             try:
                 execute(read)
             except ExpiredKeyError:
-                execute(
-                    Question(read.group, request("DEL", "bc"[read.group - 1]), lambda _: None, write=True)
-                )
+                read.write = True  # An entry removes the expired keys.
                 execute(read)
 
         site.node.execute = after_removal

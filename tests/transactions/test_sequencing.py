@@ -13,6 +13,7 @@ from redraft.transactions.requests import delegation
 from tests.rules import checks, delegation_rules
 from tests.support.server.served_cluster import ServedCluster
 from tests.transactions.test_delegation import (
+    DECLINED,
     LEADER,
     ORIGIN,
     SEQUENCED,
@@ -133,3 +134,13 @@ def test_origin_reads_large_replies_from_the_groups_which_then_forget_them(site,
     assert replies_of(send(site)) == REPLIES
     site.run(int(2 * KEPT_MS))
     assert not any(site.cluster.nodes[LEADER].replicas[group].transactions.votes for group in (1, 2, 3))
+
+
+def test_sequencer_declines_a_tracking_origin_unless_it_leads_all_groups(site, monkeypatch):
+    """The origin has not heard yet that the groups have different leaders."""
+    assert {site.cluster.leader(group) for group in (1, 2, 3)} != {LEADER}
+    destination = delegation.Destination(1, b"b", spans_groups=True)
+    monkeypatch.setattr(delegation, "destination_of", lambda *_arguments, **_options: destination)
+    site.client(ORIGIN, proto=3).call("CLIENT", "TRACKING", "ON")
+    with delegations(DECLINED):
+        assert replies_of(send(site)) == REPLIES

@@ -129,6 +129,7 @@ _COMMANDS = (
     _write(
         "json.arrpop", -2, key_flags="RW access delete", usage="key [FORMAT format] [path [index]]",
         summary="Removes and returns an element of JSON arrays", run=array_commands.arrpop,
+        returns_values=True,
     ),
     _write(
         "json.arrtrim", 5, key_flags="RW delete", summary="Trims JSON arrays to a range",

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import accumulate, groupby, starmap
+from itertools import accumulate, compress, groupby, starmap
 from math import inf
 from typing import Final
 
@@ -68,6 +68,11 @@ _READS: Final = frozenset(
 _RETURNING_VALUES: Final = _READS | {
     number for number in _COSTS if COMMANDS[number & (LOOSE - 1)].returns_values
 }
+_REPEATING: Final = frozenset(
+    number
+    for number in _RETURNING_VALUES
+    if (row := COMMANDS[number & (LOOSE - 1)]).arity < 0 and not row.divides_by_key
+)
 _SET: Final = COMMAND_IDS[b"set"]
 _OFFSET_WORDS: Final[Format] = 4
 
@@ -99,7 +104,8 @@ def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None
     if ctx.semantics < MEASURED_REPLIES:
         _check_reads_in_release_0_9(ctx, branch, execute)
         return
-    numbers = set(scan_args(data := b"".join(branch.requests))[0][::3])
+    commands = scan_args(data := b"".join(branch.requests))[0]
+    numbers = set(commands[::3])
     has_get_option = b"\nget\r" in data.lower() if _SET in numbers else False
     if _RETURNING_VALUES.isdisjoint(numbers) and not has_get_option:
         return
@@ -108,7 +114,9 @@ def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None
         # Each use of a key may return all of it, with whatever the requests have added or moved there.
         slot_of, uses = dict(zip(branch.keys, branch.slots, strict=True)), Counter(branch.keys)
         stored = sum(map(memory_bytes, filter(None, map(ctx.keyspace.engine.get, slot_of.values(), slot_of))))
-        if REPLY_BYTES_PER_BYTE * (stored + len(data)) * max(uses.values()) <= limit:
+        # So may each of its arguments, as those of HMGET do.
+        repeats = max(compress(commands[2::3], map(_REPEATING.__contains__, commands[::3])), default=1)
+        if REPLY_BYTES_PER_BYTE * (stored + len(data)) * max(uses.values()) * repeats <= limit:
             return
     if measure_replies(ctx, branch.requests, limit, execute) > limit:
         raise CommandError(too_much_memory(limit))

@@ -30,8 +30,8 @@ repeats it, and COMMIT may end with the positions of all votes, for `redraft.rep
 Since 0.10, a tilde before `groups` asks for the vote's steady time, and the yes then ends with `~time`.  The
 transaction's time is the latest of its yes votes.  COMMIT carries it as `~time`, and all groups execute as of
 it, so that their keys expire together.  A group whose clock is behind advances it, unless that would take
-more than CLOCK_AHEAD_MS_MAX.  The yes also has `position~time` for each branch or write whose watched keys
-expire at that time.  If the transaction's time has reached it, that branch or write is left out.
+more than CLOCK_AHEAD_MS_MAX.  The yes also has `position~time` for each branch whose watched keys expire at
+that time.  If the transaction's time has reached it, that branch is left out.
 
 A transaction that must read before it knows what to write may lock its keys first:
 
@@ -75,7 +75,7 @@ All groups reach the same outcome because of these rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from itertools import chain, compress, groupby, repeat
+from itertools import chain, compress, groupby
 from operator import attrgetter, itemgetter
 from typing import Final
 
@@ -336,12 +336,11 @@ def _vote(
 
 
 def _times(ctx: Context, vote: Vote) -> bytes:
-    """Return the words that say when the watched keys of each branch or write expire, and the time now."""
+    """Return the words that say when the watched keys of each branch expire, and the time now."""
     ends: set[tuple[int, int]] = set()
     for at, branch in compress(enumerate(vote.branches), map(_WATCHED, vote.branches)):
-        records = {key: ctx.keyspace.engine.get(key_slot(key), key) for key, _index in branch.watched}
-        users = zip(branch.owners.keys if branch.owners else repeat(at), branch.keys, strict=False)
-        ends.update((user, next_expiry_of(record)) for user, key in users if (record := records.get(key)))
+        records = [ctx.keyspace.engine.get(key_slot(key), key) for key, _index in branch.watched]
+        ends.update((at, next_expiry_of(record)) for record in records if record)
     words = [b"%d%b%d" % (at, TIMED, ms - ctx.clock_base_ms) for at, ms in sorted(ends) if ms != NEVER]
     return b" ".join([*words, TIMED + b"%d" % (ctx.now_ms - ctx.clock_base_ms)])
 

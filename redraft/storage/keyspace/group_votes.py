@@ -441,6 +441,7 @@ class GroupVotes:
             votes.append((transaction_id, _stored_fields(vote)))
             # Digests need the parts of release 0.6, which lacks the fields from `tally` on, and `owners`.
             size += len(msgspec.msgpack.encode(vote)) - 5 - len(vote.branches)
+            size -= 2 * any(each.owners for each in vote.branches)  # Release 0.9 lacks their `receipts`.
             if size > PART_BYTES:
                 yield msgspec.msgpack.encode((votes, [], self.commits))
                 votes, size = [], 0

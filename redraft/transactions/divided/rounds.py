@@ -154,6 +154,8 @@ def _ready(steps: Steps, batch: list[Transaction]) -> list[Transaction]:
             write.then(Refused(error(KEYS_KEPT_LOCKED)))
         elif write.slot_map is not steps.node.group_of_slot:
             write.start(write)
+        elif write.delegation is not None and not sequencing.may_serve(steps.node, write):
+            write.delegation.decline()
         elif group := steps.first_silent(write.branches):
             _hold_clients(steps, group, write)
         else:

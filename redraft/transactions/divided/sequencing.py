@@ -164,6 +164,12 @@ class SentWrites(BundleTransaction):
         self.delegation.decline()
 
 
+def may_serve(node: NodeApi, write: Transaction) -> bool:
+    """Return False if another leader's cache invalidations could reach the origin after its answer."""
+    is_listening = write.delegation is not None and write.delegation.payload.is_listening
+    return not is_listening or set(map(node.leader_of, write.branches)) == {node.node_id}
+
+
 def _answer(sent: Delegation, outcome: Outcome) -> None:
     if isinstance(outcome, Executed):
         sent.confirm_replies(outcome)

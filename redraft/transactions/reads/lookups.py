@@ -123,10 +123,10 @@ class Lookups:
                     own = replies if lookup.clients == 1 else list(islice(rest, client.count))
                     if all(own):
                         self._deliver(client, own, found)
-                    elif (
-                        is_cut_short and own[0] and isinstance(client, BundleTransaction)
-                    ):  # The values are large.
-                        client.answer_first(list(takewhile(len, own)))
+                    elif is_cut_short and own[0] and isinstance(client, BundleTransaction):
+                        first = list(takewhile(len, own))  # The values are large.
+                        self._count(client.plan_of_first(len(first)), found)
+                        client.answer_first(first)
                     elif is_cut_short and has_answered:
                         client.start(client)
                     elif is_cut_short:
@@ -146,13 +146,16 @@ class Lookups:
                     _retry(part, found)
 
     def _deliver(self, lookup: Transaction, replies: list[bytes], found: Mapping[int, Found]) -> None:
+        self._count(cast("Plan", lookup.plan), found)
+        lookup.then(Executed(replies))
+
+    def _count(self, plan: Plan, found: Mapping[int, Found]) -> None:
         hits = 0
         missed: list[bytes] = []
-        for group, branch in cast("Plan", lookup.plan).by_group.items():
+        for group, branch in plan.by_group.items():
             hits += len(branch.keys)
             missed += filter(found[group].missing.__contains__, branch.keys)
         self.count(hits - len(missed), missed)
-        lookup.then(Executed(replies))
 
 
 def _retry(lookup: Transaction, found: Mapping[int, Found]) -> None:

@@ -94,9 +94,16 @@ class BundleTransaction(Transaction):
         part.optimistic_tries, part.sharing = self.optimistic_tries, self.sharing
         return part
 
+    def plan_of_first(self, count: int) -> Plan:
+        """Divide the first requests, as the whole was divided."""
+        plan = plan_requests(b"".join(split_requests(self.data)[:count]), self._request.proto, self.slot_map)
+        assert plan is not None
+        return plan
+
     def answer_first(self, replies: list[bytes]) -> None:
         """Answer the start of a client's pipeline.  The rest comes again when the client has read that."""
         (request,) = self._request.split()
+        request.submitted_ms = 0.0
         request.complete_part(replies)
 
     def fall_apart(self) -> None:

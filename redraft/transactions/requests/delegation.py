@@ -2,9 +2,8 @@
 
 The client's node is the *origin*.  If several nodes have work that spans groups, the delegate is the
 *sequencer*: the leader of the lowest group that has one.  Otherwise it is the leader of all the jobs' groups.
-  The lowest of
-the jobs' own groups is their *session group*, so they never depend on the sequencer's group.  These rules
-keep the promises of a job that runs at its origin:
+The lowest of those groups is their *session group*, so they never depend on the sequencer's group.  These
+rules keep the promises of a job that runs at its origin:
 
 1. Jobs are sent once.  If the route to the delegate or to the session group changes, the origin recalls them
    through that group's log, and so gets their results or knows that they will never run
