@@ -21,7 +21,7 @@ from redraft.replica import key_watch
 from redraft.search.cluster import group_query, groups, live_index, pause, replica_indexes
 from redraft.search.index.evaluation import Evaluation
 from redraft.search.index.index import Index
-from redraft.transactions.commit.protocol import Commit
+from redraft.transactions.commit.mixed_commit import MixedCommit
 from redraft.transactions.requests.plan import ClientCommand
 from tests.support.node.engines import Mixed
 from tests.support.node.slow_stores import Site, SlowStore
@@ -185,7 +185,7 @@ def test_too_many_stale_keys_are_found_by_their_slots(site, monkeypatch):
 
 def test_query_waits_only_for_locks_on_its_prefixes(site, monkeypatch):
     released, client = [], site.client()
-    before(monkeypatch, Commit, "commit", lambda _commit: wait_until(lambda: released))
+    before(monkeypatch, MixedCommit, "_send_steps", lambda *_: wait_until(lambda: released))
     transact(site, 2, 1, ["a", "b"])
     site.run(40)
     assert search(client) == {}
@@ -354,6 +354,7 @@ def test_new_queries_get_a_moment_after_the_slice_is_used_up(monkeypatch):
 def test_groups_need_not_be_ready_at_the_same_time(site, monkeypatch):
     client, tries, original = site.client(), [], group_query.GroupQuery.select
     expected = fill(client, 10)
+    site.run(200)  # A write during the query would make it start again.
 
     def select(query):
         tries.append(group := query._read.group.group_id)

@@ -19,6 +19,7 @@ from redraft.server.scripts.calls import Call
 from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import RunningScript
 from redraft.transactions.batching.batches import QueueHistory
+from redraft.transactions.jobs.batch import JobContext
 from redraft.transactions.requests.delegation import Delegation
 from tests.rules import checks, delegation_rules
 from tests.support.backup.site import Site
@@ -583,7 +584,7 @@ def test_script_without_keys_does_not_depend_on_the_group_of_its_predecessors(si
     monkeypatch.setattr(QueueHistory, "undeclared", property(lambda _history: [b"b"]))
     with delegations(COMMITTED):
         assert client.call(*count_up, "b") == 2
-    monkeypatch.setattr(coordinator.jobs, "review", lambda: None)
+    monkeypatch.setattr(JobContext, "review", lambda _context: None)
     coordinator.jobs.groups_differ = True
     with delegations():
         assert client.call(*count_up, "c") == 1

@@ -261,7 +261,7 @@ def test_reads_after_large_values_go_on_in_the_next_lookup(site, monkeypatch):
     for client in clients:
         client.expect(b"$1\r\n1\r\n$1\r\n2\r\n" * 4)
     assert asked(site, b"LOOKUP").count(1) == 4
-    assert "keyspace_hits:16\r" in site.client().ask("INFO", "stats").decode()
+    assert site.front.stats.offsets["keyspace_hits"] == 16
 
 
 def test_pipeline_of_reads_joins_a_round_if_its_keys_keep_changing(site, monkeypatch):

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
 
@@ -21,7 +21,6 @@ from redraft.accel.scan import key_slot
 from redraft.simulation.checkers.shared_fates import SharedFates
 from redraft.simulation.faults.injector import Faults
 from redraft.simulation.faults.points import Point, Points
-from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.event_queue import MS
 from redraft.simulation.world.raft_invariants import is_quorum
 from redraft.simulation.world.violations import Checker, ViolationError
@@ -44,8 +43,16 @@ PROBES = (
 
 
 class Outage:
-    def __init__(self, faults: Faults, points: Points, rng: random.Random, fates: SharedFates) -> None:
-        self.counts = Counter[str]()
+    def __init__(
+        self,
+        faults: Faults,
+        points: Points,
+        rng: random.Random,
+        fates: SharedFates,
+        tags_of: Callable[[int], list[bytes]],
+    ) -> None:
+        """`tags_of` returns some hash tags of a group."""
+        self.counts, self._tags_of = Counter[str](), tags_of
         self._faults, self._points, self._rng, self._fates = faults, points, rng, fates
         self._cluster, self._down = faults.context.cluster, faults.machines.kept_down
 
@@ -110,7 +117,7 @@ class Outage:
         if not cluster.processes:
             return []
         process = rng.choice(cluster.processes)
-        tags = [tag for group in cluster.map.groups for tag in tags_of_group(cluster, group.group_id)]
+        tags = [tag for group in cluster.map.groups for tag in self._tags_of(group.group_id)]
         leaders = {tag: cluster.leader(process.node.topology.group_of_slot[key_slot(tag)]) for tag in tags}
         free, lost = list(filter(self._is_free, tags)), [tag for tag in tags if not leaders[tag]]
 

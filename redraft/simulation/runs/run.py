@@ -71,6 +71,7 @@ from redraft.simulation.workloads.pipelines import Pipelines
 from redraft.simulation.workloads.queues import LIST, Queues
 from redraft.simulation.workloads.races import Races
 from redraft.simulation.workloads.searches import Searches, small_slices
+from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.workloads.timed_locks import TimedLocks
 from redraft.simulation.workloads.transactions import Transactions
 from redraft.simulation.workloads.twin_keys import TwinKeys
@@ -285,7 +286,9 @@ class Run(ABC):
         self.rare_outcomes = RareOutcomes(
             shape.rare_outcomes, self.rng_of("rare outcomes"), partial(cluster.trace_event, 0)
         )
-        self.outage = Outage(self.faults, self.points, self.rng_of("outage"), fates)
+        self.outage = Outage(
+            self.faults, self.points, self.rng_of("outage"), fates, partial(tags_of_group, self.cluster)
+        )
         self._counts += [self.aimed.counts, self.rare_outcomes.counts, self.outage.counts]
         cluster.on_death += [self.clients.process_died, self.faults.restart_later]
         self.states = States(cluster)

@@ -42,7 +42,7 @@ def test_pipeline_is_one_request_when_one_group_owns_all_keys() -> None:
 @pytest.mark.parametrize("odd", [b"", request("PING")], ids=["plain", "with one for no group"])
 def test_pipeline_is_split_by_group_in_order(site: Site, odd: bytes) -> None:
     """Each group gets its commands in one request, in the order sent; without writes it is a read."""
-    keys = keys_of(site)
+    keys, site.front.orders_pipelines = keys_of(site), False
     client = site.client()
     site.node.submitted = []
     first = [request("SET", keys[1], "x"), request("GET", keys[2]), request("GET", keys[1])]

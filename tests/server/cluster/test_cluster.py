@@ -356,6 +356,8 @@ class Trio:
     def _run(self) -> None:
         while not self._stop:
             self.reactor.cycle(0.01)
+            for front in self.fronts:
+                front.node.start_batches()
 
     def close(self) -> None:
         self._stop = True

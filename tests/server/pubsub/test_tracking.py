@@ -41,8 +41,8 @@ def test_own_writes_are_invalidated_behind_their_replies_unless_noloop(served):
     plain, noloop = tracker(served, 1), tracker(served, 2, "NOLOOP")
     noloop.call("GET", "a")
     assert (noloop.call("SET", "a", 1), invalidated(noloop)) == ("OK", [])
-    plain.send(request("GET", "a") + request("INCR", "a") + request("SET", "b", "1") + request("GET", "b"))
-    assert [plain.next() for _ in range(4)] == ["1", 2, "OK", "1"]
+    plain.send(request("GET", "a") + request("INCR", "a") + request("SET", "b", "1") + request("GET", "c"))
+    assert [plain.next() for _ in range(4)] == ["1", 2, "OK", None]
     assert invalidated(plain) == [["a"]]
 
 
@@ -234,7 +234,8 @@ def test_a_broadcast_does_not_show_that_a_leader_reports_all_changes(monkeypatch
         writer, client = served.client(4), served.client(4, proto=3)
         delay(served, served.cluster.leader(1), Listen)
         client.post("CLIENT", "TRACKING", "ON")
-        call_lines(writer, "SET a 1|SET b 1|SET c 1")
+        for key in "abc":
+            writer.call("SET", key, 1)
         assert (client.next(), client.call("GET", "b"), invalidated(client)) == ("OK", "1", [])
         monkeypatch.setattr(BroadcastBudget, "take", lambda *_args: False)
         writer.call("SET", "b", 2)
@@ -258,7 +259,7 @@ def test_a_job_that_was_delegated_before_tracking_began_invalidates_before_its_r
     node = sequencer % 3 + 1
     writer, read = served.client(node), delay(served, sequencer, Delegate)
     writer.call("DEL", "b")  # A node delegates only once it has a session with the group.
-    served.fronts[node].coordinator.contended.add([b"a", b"b"])
+    served.fronts[node].coordinator.contended.note_spanning()
     writer.post("MSET", "a", 1, "b", 1)
     served.run(20)
     client = tracker(served, node)
