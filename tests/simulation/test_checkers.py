@@ -24,7 +24,7 @@ from redraft.replica.key_watch import KeyWatch
 from redraft.replica.snapshot_conversion import SnapshotBuilder
 from redraft.replica.state.change_capture import ChangeCapture
 from redraft.simulation.campaign import Failure, Search, Subject, Way, run_seed
-from redraft.simulation.checkers import changed_keys
+from redraft.simulation.checkers import changed_keys, lock_invariants
 from redraft.simulation.checkers.change_feed import ChangeFeeds
 from redraft.simulation.mutations.catalog import FOUND_BY, mutated
 from redraft.simulation.world.patching import replaced
@@ -131,7 +131,7 @@ BUGS: dict[str, tuple[Any, ...]] = {
     # ---- changed_keys ----
     "WATCH would miss that": (STATE, without(Keyspace, "mark_key")),
     "an index does not count it as stale": ("queries-under-writes", AT_ONCE, without(KeyWatch, "on_keys")),
-    "which is locked": (STATE, partial(mutated, "locked-keys-expire")),
+    "which is locked": (*mutation("locked-keys-expire"), AT_ONCE, without(lock_invariants, "_check_expiry")),
     "which has not expired": (
         STATE, instead(apply, "expire_due", lambda expire, of, now_ms, limit: expire(of, now_ms + 50, limit))
     ),

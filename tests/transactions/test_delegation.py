@@ -5,7 +5,6 @@ Node N leads group N, and the keys "b", "c" and "a" are in the groups 1, 2 and 3
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from functools import partial
 from itertools import count
 
@@ -20,32 +19,25 @@ from redraft.server.scripts.delegated_calls import ScriptCosts
 from redraft.server.scripts.host import RunningScript
 from redraft.transactions.batching.batches import QueueHistory
 from redraft.transactions.jobs.batch import JobContext
-from redraft.transactions.requests.delegation import Delegation
 from tests.rules import checks, delegation_rules
 from tests.support.backup.site import Site
 from tests.support.node.engines import Mixed
+from tests.support.server.delegations import (
+    COMMITTED,
+    DECLINED,
+    LEADER,
+    ORIGIN,
+    SEQUENCED,
+    delegations,
+    hold,
+    post_all,
+    reconnect,
+)
 from tests.support.server.harness import request
 from tests.support.server.served_cluster import ServedCluster
 
-LEADER, ORIGIN = 1, 3
-COMMITTED, DECLINED, SEQUENCED = "confirm", "decline", "confirm_replies"
 COUNT = "return redis.call('INCR', KEYS[1])"
 COUNT_BOTH = "redis.call('INCR', 'c') " + COUNT
-
-
-@contextmanager
-def delegations(*expected):
-    """Assert that leaders answer delegations in exactly these ways, each at least once."""
-    answers = []
-
-    def noting(answer):
-        return lambda *arguments: (answers.append(answer.__name__), answer(*arguments))
-
-    with pytest.MonkeyPatch.context() as patch:
-        for name in (COMMITTED, DECLINED, SEQUENCED, "ask_for_recall"):
-            patch.setattr(Delegation, name, noting(getattr(Delegation, name)))
-        yield
-    assert set(answers) == set(expected)
 
 
 @pytest.fixture
@@ -61,26 +53,9 @@ def known(client, body):
     return "EVAL", script, 1, "b"
 
 
-def post_all(client, *commands):
-    client.sock.sendall(b"".join(request(*map(str, words)) for words in commands))
-
-
 def call_all(client, *commands):
     post_all(client, *commands)
     return [client.next() for _ in commands]
-
-
-def hold(site, sender, receiver, matches):
-    """Keep matching messages off a link, and return the list that collects them."""
-    link, held = site.cluster.links[sender, receiver], []
-    send = link.send
-    link.send = lambda group, each: held.append((group, each)) if matches(each) else send(group, each)
-    return held
-
-
-def reconnect(site):
-    site.cluster.disconnect(LEADER, ORIGIN)
-    site.cluster.connect(LEADER, ORIGIN)
 
 
 # ---- scripts ----

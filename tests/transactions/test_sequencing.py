@@ -11,8 +11,7 @@ from redraft.transactions.commit.recovery import KEPT_MS
 from redraft.transactions.commit.steps import Steps
 from redraft.transactions.requests import delegation
 from tests.rules import checks, delegation_rules
-from tests.support.server.served_cluster import ServedCluster
-from tests.transactions.test_delegation import (
+from tests.support.server.delegations import (
     DECLINED,
     LEADER,
     ORIGIN,
@@ -22,6 +21,7 @@ from tests.transactions.test_delegation import (
     post_all,
     reconnect,
 )
+from tests.support.server.served_cluster import ServedCluster
 
 PIPELINE = ("INCR", "a"), ("GET", "a"), ("RPUSH", "b", "x", "y"), ("LPOP", "b"), ("MGET", "c", "a")
 REPLIES = [1, "1", 2, "x", [None, "1"]]

@@ -146,7 +146,7 @@ FOUND_BY: dict[str, tuple[Scenario, Checker]] = {
     "delay-counts-as-lag": (clocks.news_of_the_time_is_late, Checker.CLUSTER_TIME),
     "groups-commit-at-their-votes": (clocks.twins_expire_in_blocks, Checker.ONE_TIME),
     "clock-stays-behind-commit": (clocks.twin_is_removed_early, Checker.ONE_TIME),
-    "watched-key-expires-during-vote": (clocks.twins_expire_in_blocks, Checker.ONE_TIME),
+    "watched-key-expires-during-vote": (clocks.watched_twins_expire, Checker.ONE_TIME),
     "groups-read-at-their-clocks": (clocks.twins_expire_in_blocks, Checker.ONE_TIME),
     "workspace-uses-each-clock": (clocks.twins_expire_in_scripts, Checker.ONE_TIME),
     "later-view-ignored": (clocks.twin_is_removed_early, Checker.ONE_TIME),

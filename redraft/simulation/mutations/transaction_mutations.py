@@ -30,7 +30,7 @@ from redraft.storage.keyspace.group_votes import Branch, GroupVotes, Locks, Phas
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.snapshot.format import Item, ModifiedIndexes, TransactionsState
 from redraft.transactions import whole_reads
-from redraft.transactions.commit.protocol import Branches, Commit
+from redraft.transactions.commit.protocol import Branches, Commit, Replies
 from redraft.transactions.commit.recovery import Recovery
 from redraft.transactions.commit.step_results import Result, StepAnswer, groups_with
 from redraft.transactions.jobs import attempt
@@ -315,9 +315,15 @@ def locked_keys_expire() -> Iterator[None]:
         yield
 
 
+def _read_then_unlock(commit: Commit, branches: Branches) -> Replies:
+    replies = commit.lock(branches)
+    commit.unlock()
+    return replies
+
+
 @mutation("a group that was only read confirms that its locks have held")
 def read_locks_unconfirmed() -> Iterator[None]:
-    with replaced(Commit, unlock=Commit.release):
+    with replaced(Commit, read=_read_then_unlock, unlock=Commit.release):
         yield
 
 
@@ -438,7 +444,7 @@ def read_votes() -> Iterator[None]:
         commit.vote({})
         commit.commit()
 
-    with replaced(Commit, unlock=unlock):
+    with replaced(Commit, read=_read_then_unlock, unlock=unlock):
         yield
 
 

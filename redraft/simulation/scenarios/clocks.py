@@ -131,6 +131,13 @@ def _expire_twins(stage: Stage, *forms: str) -> None:
         stage.wait(60)
 
 
+@scenario(replace(THREE_GROUPS, delegates=False, scaled_down=["watched writes"]), is_swept=False)
+def watched_twins_expire(stage: Stage) -> None:
+    """Blocks that don't run on a workspace renew keys of several groups while the watched one expires."""
+    stage.twins.always_watches = True
+    _expire_twins(stage, "multi")
+
+
 @scenario(replace(THREE_GROUPS, delegates=False), is_swept=False)
 def twins_expire_in_blocks(stage: Stage) -> None:
     """Blocks, MGET and EXISTS use keys of groups with different clocks while these keys expire."""

@@ -26,6 +26,8 @@ from redraft.topology.group_changes import CreateGroup
 
 ONE_GROUP = Shape(front_ends=True, search=True, settings={"request_timeout_ms": 1500})
 TWO_GROUPS = replace(ONE_GROUP, groups=2)
+UNORDERED = replace(TWO_GROUPS, settings={**TWO_GROUPS.settings, "ordered_pipelines": False})
+"""Here an ordinary query need not show one instant, so only the rules for transactions guard it."""
 
 
 def _indexed_shelf(stage: Stage) -> Shelf:
@@ -121,7 +123,7 @@ def query_before_late_commit(stage: Stage) -> None:
     stage.wait(100)
 
 
-@scenario(TWO_GROUPS)
+@scenario(UNORDERED)
 def transaction_during_query(stage: Stage) -> None:
     """A transaction is executed when one group has answered a query, and the other one has not."""
     shelf = _indexed_shelf(stage)
@@ -133,13 +135,13 @@ def transaction_during_query(stage: Stage) -> None:
     stage.reconnect()
 
 
-@scenario(replace(TWO_GROUPS, settings={**TWO_GROUPS.settings, "ordered_pipelines": True}))
+@scenario(TWO_GROUPS)
 def writes_during_query(stage: Stage) -> None:
     """A group that has answered a query gets a write, and then the one that has not gets another."""
     _write_during_query(stage, "all")
 
 
-@scenario(TWO_GROUPS)
+@scenario(UNORDERED)
 def writes_during_queued_query(stage: Stage) -> None:
     """Two groups get a write each while a transaction runs its query."""
     _write_during_query(stage, "queued")

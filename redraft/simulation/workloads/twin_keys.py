@@ -46,6 +46,7 @@ class TwinKeys:
         self.trusts_clocks = False
         """Whether a scenario keeps the clocks near each other, although they aren't right."""
         self.forms: Sequence[str] = FORMS
+        self.always_watches = False
         self.counts = Counter[str]()
 
     def start(self, *, mean_ms: int) -> None:
@@ -68,7 +69,8 @@ class TwinKeys:
         if any(each.node.context.semantics < ONE_TIME for each in cluster.processes):
             return
         tags = (rng.sample(self._tags, len(self._tags)) * 3)[:3]
-        keys, has_fields = [b"twin%d.%d%b" % (number, *each) for each in enumerate(tags)], rng.random() < 0.3
+        keys = [b"twin%d.%d%b" % (number, *each) for each in enumerate(tags)]
+        has_fields = rng.random() < 0.3 and not self.always_watches
         on_field = b"HSET %b f v lasting v", b"HPEXPIRE %%b %d FIELDS 1 f" % LIFE_MS
         templates = on_field if has_fields else (b"SET %%b v PX %d" % LIFE_MS,)
         self._call(keys, [(each % key).split() for each in templates for key in keys], lambda _replies: None)
@@ -81,13 +83,13 @@ class TwinKeys:
         rng, template = self._rng, self._rng.choice(ON_FIELDS if has_fields else ON_KEYS)
         keys = rng.sample(twins, 3 if template.endswith((b"30", b"30 FIELDS 1 f")) else rng.choice((2, 3)))
         commands, luck = [(template % key).split() for key in keys], 1 if has_fields else rng.random()
-        if luck < 0.2:
+        if self.always_watches or 0.3 <= luck < 0.5:
+            self._renew_watched(twins)
+        elif luck < 0.2:
             self._send([[b"MGET", *keys]], lambda replies: self._compare(keys, items_of(replies[0])))
         elif luck < 0.3:
             all_or_none = b":0\r\n", b":%d\r\n" % len(keys)
             self._send([[b"EXISTS", *keys]], lambda replies: self._require(replies[0] in all_or_none, keys))
-        elif luck < 0.5:
-            self._renew_watched(twins)
         else:
             self._call(keys, commands, partial(self._compare, commands))
 
