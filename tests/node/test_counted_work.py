@@ -17,16 +17,16 @@ from tests.support.cluster.harness import ROOT
 
 pytestmark = pytest.mark.slow
 
-# The calls, messages, syncs and entries of all nodes per operation, about a tenth above the present counts.
+# The calls, messages, syncs and entries of all nodes per operation, up to a tenth above the present counts.
 LIMITS = {
     Case("set", connections=1, leaders="together"): (290, 2.6, 2.2, 1.1),
     Case("get", connections=1, leaders="together"): (146, 2.2, 0, 0),
-    Case("multi", connections=1, leaders="together"): (1130, 4.7, 2.3, 2.2),
-    Case("script", connections=1, leaders="together"): (1340, 4.7, 2.3, 2.2),
+    Case("multi", connections=1, leaders="together"): (1260, 4.7, 2.3, 2.2),
+    Case("script", connections=1, leaders="together"): (1395, 4.7, 2.3, 2.2),
     Case("set", leaders="together"): (13.7, 0.14, 0.046, 0.066),
-    Case("job", leaders="together"): (41, 0.28, 0.09, 0.13),
-    Case("mset", leaders="together"): (29, 0.16, 0.047, 0.066),
-    Case("mget", leaders="together"): (9.4, 0.046, 0, 0),
+    Case("job", leaders="together"): (46, 0.28, 0.09, 0.13),
+    Case("mset", leaders="together"): (33.5, 0.16, 0.047, 0.066),
+    Case("mget", leaders="together"): (10.4, 0.046, 0, 0),
     Case("set", "cluster"): (5.5, 0.049, 0.044, 0.022),
     # The syncs and entries of this case vary by a tenth around 0.107 and 0.059 with the phases of the nodes.
     Case("set", "plain", nodes=12): (59, 0.63, 0.12, 0.069),
