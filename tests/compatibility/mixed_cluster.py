@@ -39,12 +39,18 @@ class MixedCluster(Cluster):
     """Nodes that start with the release that is installed at `installed`."""
 
     def __init__(
-        self, directory: Path, installed: Path, engine: str = "hash", groups: int = 3, size: int = 3
+        self,
+        directory: Path,
+        installed: Path,
+        engine: str = "hash",
+        groups: int = 3,
+        size: int = 3,
+        **more: str,
     ) -> None:
         self.installed = installed
         self._chance = random.Random(SEED)
         self._filled: dict[str, bytes] = {}
-        settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed)}
+        settings = {**SETTINGS, "REDRAFT_ENGINE": engine, **release.settings(installed), **more}
         super().__init__(directory, size=size, command=partial(_command, groups), settings=settings)
 
     def start(self) -> None:

@@ -244,8 +244,7 @@ def test_pipelines_over_several_groups_keep_their_order_through_the_upgrade(
         wanted = Counter({node.number: rounds[node.number] + 10 for node in cluster.nodes})
         wait_until(lambda: rounds >= wanted or any(map(Future.done, clients)), timeout_s=90, what="progress")
 
-    settings = {"REDRAFT_ORDERED_PIPELINES": "yes"}
-    with MixedCluster(tmp_path, previous, groups=5, size=5, settings=settings) as cluster:
+    with MixedCluster(tmp_path, previous, groups=5, size=5, REDRAFT_ORDERED_PIPELINES="yes") as cluster:
         with ThreadPoolExecutor(len(cluster.nodes)) as pool:
             clients = [pool.submit(run, node) for node in cluster.nodes]
             try:
