@@ -14,6 +14,7 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from itertools import chain, count, islice
 from pathlib import Path
 
@@ -49,7 +50,7 @@ class Load:
         self._clients = {}
 
     def start(self, pool, nodes, stop):
-        self._clients = {node: pool.submit(self._run, node, stop) for node in nodes}
+        self._clients = {node.number: pool.submit(self._run, node, stop) for node in nodes}
 
     def _draw(self, rng):
         names = dict(zip("AB", rng.sample(self._keys[NODES:], 2), strict=True))
@@ -82,7 +83,7 @@ class Load:
         return [["INCR", self._keys[node.number]]]
 
     def results(self, nodes):
-        return [each for node in nodes for each in self._clients[node].result()]
+        return [each for node in nodes for each in self._clients[node.number].result()]
 
     def failures(self, nodes):
         results = self.results(nodes)
@@ -132,7 +133,8 @@ def lose_group(cluster, number, rng, counts):
     failing = [cluster.nodes[each - 1] for each in victims]
     healthy = [node for node in cluster.nodes if node not in failing]
     fail, stop = rng.choice((cluster.pause, cluster.kill)), threading.Event()
-    with ThreadPoolExecutor(len(loads) * NODES) as pool:
+    with ThreadPoolExecutor(len(loads) * NODES) as pool, ExitStack() as at_end:
+        at_end.callback(stop.set)
         spanning.start(pool, cluster.nodes, stop)
         within.start(pool, healthy, stop)
         time.sleep(LOAD_S)
