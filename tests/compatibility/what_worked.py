@@ -40,6 +40,8 @@ EXAMPLE_FLOOR_S, REQUEST_FLOOR_S, SMALL_NODE_FLOOR_S = 3.0, 0.03, 0.5
 """Less additional CPU time than this is noise, such as heartbeats during a wait or a snapshot."""
 FLAGS = {"0.1": ("--groups", "1")}
 """Release 0.1 takes requests with several keys only within one group.  All else runs with the defaults."""
+BULK_FLAGS = ("--ordered-pipelines", "no")
+"""This is the upgrade step of 0.10 for bulk loads on spread slots.  A node without a controller has those."""
 LIMIT = re.compile(r"request budget|too many members|maxmemory|A script may read and write")
 """A release may refuse a request only for one of its limits.  Any other error is a mistake in the request."""
 
@@ -108,12 +110,11 @@ def test_large_requests_are_still_served(
         node.load(SUBJECTS[name].data)
         return {title(requests, way): node.measure(requests, way)}
 
-    comparison = Comparison(REQUEST_FLOOR_S)
+    comparison, flags = Comparison(REQUEST_FLOOR_S), FLAGS.get(number, ())
+    nodes = node_of(codes[0], *flags), node_of(codes[1], *flags, *BULK_FLAGS)
     for requests in SUBJECTS[name].requests[: None if IS_WHOLE else 2]:
         for way in ways_to_send(requests[0], number):
-            comparison.add(
-                *(partial(send, node_of(code, *FLAGS.get(number, ())), requests, way) for code in codes)
-            )
+            comparison.add(*(partial(send, node, requests, way) for node in nodes))
     check(comparison)
 
 
