@@ -87,7 +87,8 @@ class _Round:
         steps, commit = self._steps, self._commit
         locks = locks_on(dict.fromkeys(keys_of(batch)), self._node.group_of_slot)
         commit.until_ms = self._node.request_clock_ms() + steps.lock_patience_ms()
-        if any(map(needs_all_locks, batch)):
+        # Without a sequencer, the rivals don't all queue in one group, so a turn there is not enough.
+        if any(map(needs_all_locks, batch)) or not sequencing.has_sequencer(self._node):
             try:
                 commit.lock(locks)
             except (AbortError, ConflictError):  # The votes will show whose keys stay locked.
