@@ -20,6 +20,7 @@ from typing import Final
 
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED
+from redraft.commands.gates import SEQUENCED_ROUNDS
 from redraft.node.requests.latches import Latch
 from redraft.node.runtime.scheduler import wait_until
 from redraft.replica.state.stored_reads import ConflictError
@@ -87,8 +88,8 @@ class _Round:
         steps, commit = self._steps, self._commit
         locks = locks_on(dict.fromkeys(keys_of(batch)), self._node.group_of_slot)
         commit.until_ms = self._node.request_clock_ms() + steps.lock_patience_ms()
-        # Without a sequencer, the rivals don't all queue in one group, so a turn there is not enough.
-        if any(map(needs_all_locks, batch)) or not sequencing.has_sequencer(self._node):
+        # Beside nodes of 0.9, the rivals don't all queue in one group, so a turn there is not enough.
+        if any(map(needs_all_locks, batch)) or self._node.semantics < SEQUENCED_ROUNDS:
             try:
                 commit.lock(locks)
             except (AbortError, ConflictError):  # The votes will show whose keys stay locked.

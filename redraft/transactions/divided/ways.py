@@ -1,8 +1,8 @@
 """Chooses how each attempt of a divided write runs, and in which queue it waits.
 
 A write first tries a round without waiting for locks.  After WRITE_TRIES conflicts its round waits for its
-turn, after twice as many for all its locks, and after three times as many it runs alone.  Where there is no
-sequencer, a contended round waits for all its locks from the start.
+turn, after twice as many for all its locks, and after three times as many it runs alone.  Until the cluster
+has switched to 0.10, a contended round waits for all its locks from the start.
 
 A blocked client can't be served between the writes of a round.  A write that could see an element for which a
 client is blocked therefore never shares a round with a write that could push it.
