@@ -52,6 +52,7 @@ class Load(NamedTuple):
     size: int = 3
     """The number of nodes.  Only the first three have replicas of group 1."""
     entry_bytes_max: int = 1 << 20
+    settings: tuple[tuple[str, object], ...] = ()
     pause_us: int = 0
     """The longest of a client's random pauses between operations."""
     hop_us: int = 500
@@ -73,6 +74,7 @@ class Costs(NamedTuple):
     rounds: float
     slowest_rounds: float
     """The mean latency of the slowest client."""
+    fastest_rounds: float
     entries: float
     messages: float
     calls: float
@@ -175,7 +177,8 @@ def _count(stage: Stage, load: Load) -> Costs:
     latencies = [each.rounds for each in clients]
     overall = mean(each for own in latencies for each in own)
     counts = entries, sent, _calls_in_server(profile)
-    return Costs(overall, max(map(mean, latencies)), *(each / operations for each in counts))
+    means = list(map(mean, latencies))
+    return Costs(overall, max(means), min(means), *(each / operations for each in counts))
 
 
 def _profiling(nodes: tuple[int, ...], profile: Profile) -> AbstractContextManager[None]:
@@ -200,7 +203,7 @@ def measure(load: Load, seed: int = 1) -> Costs:
 def on_stage(load: Load, script: Callable[[Stage, Load], Result], seed: int = 1) -> Result:
     """Run `script` on a cluster with the shape and the delays of `load`, and return its result."""
     found: list[Result] = []
-    settings = SETTINGS | {"entry_bytes_max": load.entry_bytes_max}
+    settings = SETTINGS | dict(load.settings, entry_bytes_max=load.entry_bytes_max)
     shape = Shape(nodes=load.size, groups=len(load.leaders), front_ends=True, settings=settings)
     stage = Stage(seed, Scenario("rounds", shape, lambda stage: found.append(script(stage, load))))
     # Nodes remember their shortest round, so the delays must apply from the start.

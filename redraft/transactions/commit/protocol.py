@@ -587,7 +587,10 @@ class Commit:
             is_next = waits.wait_in_queue(group, self.id, slots, keys, shares=shares)
             if waits.grants[group] != grants:
                 moved_ms = self._node.request_clock_ms()
-                self._extend_patience()
+                if not (self._is_half_over or self.steps.expects_lasting_locks):
+                    # The queue is long rather than stuck, and starting again would cost the place in it.
+                    until_ms = max(until_ms, moved_ms + LOCK_WAIT_MS_MAX)
+                    self.until_ms = max(self.until_ms, moved_ms + self.steps.lock_patience_ms())
             if is_next:
                 return True
             # A batch's place bars all its keys, so it must break up while others still have time left.
@@ -602,11 +605,6 @@ class Commit:
     @property
     def _is_half_over(self) -> bool:
         return 2 * self.retries.waited_ms >= self._node.config.capped_leader_wait_ms
-
-    def _extend_patience(self) -> None:
-        """Wait longer, because the queue is long rather than stuck."""
-        if not (self._is_half_over or self.steps.expects_lasting_locks):
-            self.until_ms = max(self.until_ms, self._node.request_clock_ms() + self.steps.lock_patience_ms())
 
     def _abort(self, groups: Iterable[int]) -> None:
         assert self._phase in (CommitPhase.LOCKING, CommitPhase.LOCKED, CommitPhase.ABORTED)

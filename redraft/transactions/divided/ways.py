@@ -1,8 +1,8 @@
 """Chooses how each attempt of a divided write runs, and in which queue it waits.
 
 A write first tries a round without waiting for locks.  After WRITE_TRIES conflicts its round waits for its
-turn, after twice as many for all its locks, and after three times as many it runs alone.  Until the cluster
-has switched to 0.10, a contended round waits for all its locks from the start.
+turn, after twice as many for all its locks, and after three times as many it runs alone.  If its node can't use
+the sequencer, it waits for its turn as soon as its keys have had a conflict.
 
 A blocked client can't be served between the writes of a round.  A write that could see an element for which a
 client is blocked therefore never shares a round with a write that could push it.
@@ -81,8 +81,18 @@ def queue_of(steps: Steps, contended: ContendedKeys, write: Transaction) -> Roun
         or (write.count > write.clients and _may_cut_in(node, plan))
     ):
         return None
-    has_rivals = contended.spans_groups and not (has_sequencer(node) or steps.expects_lasting_locks)
-    return RoundQueue(is_awaited, write.waits_for_locks or has_rivals)
+    return RoundQueue(is_awaited, write.waits_for_locks or _has_rivals(steps, contended, write))
+
+
+def _has_rivals(steps: Steps, contended: ContendedKeys, write: Transaction) -> bool:
+    """Return whether other nodes' rounds compete for a write's keys, because no sequencer joins them."""
+    if not contended.spans_groups or has_sequencer(steps.node) or steps.expects_lasting_locks:
+        return False
+    if write.conflicts:
+        contended.add(write.divided_keys)
+        return True
+    # A bundle's first attempt shows which of its clients have to wait.
+    return write.clients == 1 and bool(contended.among(write.divided_keys))
 
 
 def needs_all_locks(write: Transaction) -> bool:

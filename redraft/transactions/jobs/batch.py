@@ -211,7 +211,11 @@ class Batch(Generic[JobT]):
         shares_rounds = self._is_spanning and self._steps.lock_waits.has_other_coordinators
         to_sequencer = bool(contended) or (shares_rounds and len(jobs) <= SHARING_JOBS_MAX)
         find_destination = partial(
-            delegation.destination_of, node, keys or contended, to_sequencer=to_sequencer
+            delegation.destination_of,
+            node,
+            keys or contended,
+            to_sequencer=to_sequencer,
+            is_spanning=self._is_spanning,
         )
         if not (find_destination() and kind.favors_leader(jobs, bool(contended), self._has_conflicted)):
             return None
@@ -221,7 +225,6 @@ class Batch(Generic[JobT]):
         group, key, spans_groups = destination
         is_listening, size = node.change_feed.is_listening, 0
         payload = Payload([], key_slot(key), contended, self._has_priority, is_listening, key, spans_groups)
-        payload.strays = self._is_spanning and not spans_groups
         for job in takewhile(self._may_go, jobs):
             if (sent := kind.to_send(job)) is None or (size := size + sent.size) > DELEGATED_BYTES_MAX:
                 break
@@ -438,7 +441,7 @@ class Batch(Generic[JobT]):
                     tries.ran(node.now_ms() - began_ms, is_rerun=reads.runs > 1)
                     if self._contended:
                         self._running.keep_turn()
-                if len(run.outcomes) > 1 and self._gives_up_strays(run, reads):
+                if self._gives_up_strays(run, reads):
                     tries.forget_keys()
                     return False
                 return self._end_run(tries, attempt, workspace, run.outcomes)
@@ -460,9 +463,9 @@ class Batch(Generic[JobT]):
         return not groups_of(self._node, keys) <= {self._running.name.group}
 
     def _gives_up_strays(self, run: Run[JobT], reads: GuessingReads) -> bool:
-        """Remember and queue again the jobs that have used keys elsewhere.  Return whether there are any.
+        """Remember the jobs that have used keys elsewhere, and return whether they were queued again.
 
-        A delegate declines them, so that their origin learns of it too.
+        A delegate declines them, so that their origin learns of it too.  A lone local job may commit.
         """
         pending, context = self._pending, self._context
         if reads.views.keys() <= {self._running.name.group} or not self._are_elsewhere(reads.wanted):
@@ -472,6 +475,8 @@ class Batch(Generic[JobT]):
             self._node.scheduler.call_later(context.strays.clear, STRAYS_MS)
         names = {job.program_name for job in strays}
         context.strays |= names - {0}
+        if len(run.outcomes) == 1 and pending.jobs[0].delegation is None:
+            return False
         strays += [job for job in pending.jobs if job.program_name in names - {0}]
         pending.hand_back(delegations_of(strays))
         for own in by_sender(pending.take_out(strays)):

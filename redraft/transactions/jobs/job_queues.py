@@ -79,7 +79,7 @@ class JobQueues(Generic[JobT]):
             admit()
             return
         name = _JobQueue(Batch, True, payload.has_priority, delegation.session_group)
-        if payload.spans_groups or payload.strays:
+        if payload.spans_groups:
             name = _JobQueue(SharedBatch, True, payload.has_priority, SPANNING)
         arrived_ms = node.now_ms()  # A saturated node's request clock is slower than the origin's.
 
@@ -109,7 +109,7 @@ class JobQueues(Generic[JobT]):
     def _stray(self, jobs: Sequence[JobT]) -> bool:
         """Return whether jobs have a script that is known to use undeclared keys in other groups."""
         if (delegation := jobs[0].delegation) is not None:
-            return delegation.payload.strays
+            return delegation.payload.spans_groups
         strays = self._context.strays
         return bool(strays) and not strays.isdisjoint([job.program_name for job in jobs])
 

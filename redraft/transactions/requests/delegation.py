@@ -87,10 +87,9 @@ class Payload(Struct, array_like=True, gc=False):
     session_key: bytes = b""
     """One of the jobs' keys in the session slot."""
     spans_groups: bool = False
+    """Whether the jobs use several groups, if only through keys that they don't declare."""
     requests: int = 0
     """If the only job stands for divided writes, their number (`redraft.transactions.divided.sequencing`)."""
-    strays: bool = False
-    """Whether the jobs use more groups than those of their declared keys."""
 
 
 class KeptReplies(Struct, array_like=True, gc=False):
@@ -155,11 +154,17 @@ class Destination(NamedTuple):
     spans_groups: bool
 
 
-def destination_of(node: NodeApi, keys: Sequence[bytes], *, to_sequencer: bool) -> Destination | None:
-    """Return where jobs on these keys should go, or None if they run at this node."""
+def destination_of(
+    node: NodeApi, keys: Sequence[bytes], *, to_sequencer: bool, is_spanning: bool = False
+) -> Destination | None:
+    """Return where jobs on these keys should go, or None if they run at this node.
+
+    With `is_spanning`, the jobs use several groups even if their declared keys don't.
+    """
     key_of = dict(zip(map(node.group_of_slot.__getitem__, slots_of_keys(keys)), keys, strict=True))
     session_group = led_group = min(key_of, default=0)
-    if to_sequencer and len(key_of) > 1:
+    spans_groups = is_spanning or len(key_of) > 1
+    if to_sequencer and spans_groups:
         led_group = sequencer_group(node)
     gateway = node.gateways.get(session_group)
     if (
@@ -172,7 +177,7 @@ def destination_of(node: NodeApi, keys: Sequence[bytes], *, to_sequencer: bool) 
         return None
     if not (gateway.can_delegate() and is_possible(node)):
         return None
-    return Destination(led_group, key_of[session_group], len(key_of) > 1)
+    return Destination(led_group, key_of[session_group], spans_groups)
 
 
 class PendingDelegation:
