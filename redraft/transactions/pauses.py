@@ -41,19 +41,22 @@ def served_slots(node: NodeApi) -> Slots:
     return {group.group_id: group.slots for group in node.groups if group.slots}
 
 
-def ask_indexes(node: NodeApi, groups: Sequence[int]) -> dict[int, int]:
-    """Return the current log index of each group.  Raises AbortError, or ConflictError if one is gone."""
+def ask_indexes(node: NodeApi, groups: Sequence[int]) -> tuple[dict[int, int], list[int]]:
+    """Return each group's log index, and their times.  Raises AbortError, or ConflictError if one is gone."""
     answers = send_all(node.submit, dict.fromkeys(groups, INDEX_REQUEST)).result()
     replies = checked(answers)
     if not all(each.is_bulk for each in answers.values()):
         raise ConflictError
-    return {group: decode_answer(reply).index for group, reply in replies.items()}
+    told = list(map(decode_answer, replies.values()))
+    indexes = {group: each.index for group, each in zip(replies, told, strict=True)}
+    return indexes, [each.clock_ms - each.clock_base_ms for each in told]
 
 
 def lock_all(commit: Commit, slots: Slots, readers: Sequence[Mapping[int, Branch]]) -> list[Replies]:
     """Lock all keys, and return the replies to each reader's branches.
 
-    No key expires while it is locked, so each group first executes RANDOMKEY, which removes expired keys.
+    No key expires while it is locked, so each group first executes RANDOMKEY, which removes those that have
+    expired by the time of the last lock.
     """
     parts = {
         group: [Branch([], [], [for_slots(own, [b"RANDOMKEY"])], whole_slots=True, ranges=encode_ranges(own))]
@@ -62,7 +65,8 @@ def lock_all(commit: Commit, slots: Slots, readers: Sequence[Mapping[int, Branch
     for branches in readers:
         for group, branch in branches.items():
             parts[group].append(branch)
-    replies = {group: iter(own[1:]) for group, own in commit.lock(parts).items()}
+    locked = commit.lock_at_one_time(parts, only_expires=not readers)
+    replies = {group: iter(own[1:]) for group, own in locked.items()}
     return [
         {group: list(islice(replies[group], len(branch.requests))) for group, branch in branches.items()}
         for branches in readers
@@ -102,7 +106,7 @@ class Pauses:
         with suppress(AbortError, ConflictError):
             lock_all(commit, slots, ())
             asked_ms = node.now_ms()
-            indexes = ask_indexes(node, list(slots))
+            indexes = ask_indexes(node, list(slots))[0]
         arrival_ms = node.now_ms() + (node.now_ms() - asked_ms)
         for reader in readers:
             reader.begun.set(indexes)

@@ -5,7 +5,8 @@ These are DBSIZE, KEYS and RANDOMKEY outside MULTI, and the transactions that co
 An optimistic attempt notes a log index for each group, reads, and then asks each group whether a key was
 written after that index.  The group answers once none of its keys is locked, so a prepared transaction
 counts too.  If no group has changed, all reads show the same state.  One group may have changed if it was
-read only once, because the others then stood still at the instant of that read.
+read only once, because the others then stood still at the instant of that read.  A key counts as changed
+if it has expired by any other group's clock, except for DBSIZE and RANDOMKEY, which show no two keys.
 
 Otherwise all keys are locked.  DBSIZE and RANDOMKEY are answered by the LOCK step itself.  KEYS needs the
 lock only until it has begun in every group (`redraft.transactions.pauses`), and a transaction keeps it while
@@ -20,8 +21,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -43,7 +45,7 @@ from redraft.transactions.commit.lock_waits import LOCK_WAIT_MS_MAX
 from redraft.transactions.commit.protocol import Commit, Replies
 from redraft.transactions.coordinator import Coordinator
 from redraft.transactions.pauses import PAUSE_MS, Pauses, Slots, ask_indexes, lock_all, served_slots
-from redraft.transactions.reads.single_reads import checked
+from redraft.transactions.reads.single_reads import checked, read_time
 from redraft.transactions.requests.outcomes import (
     AbortError,
     Executed,
@@ -68,6 +70,18 @@ Queries = Callable[[bool], None]
 """Runs a transaction's queries, given whether all keys are locked for them.  May raise ConflictError."""
 
 
+class _Rule(NamedTuple):
+    """When the replies of an optimistic attempt show one instant."""
+
+    changed_groups_max: int
+    has_one_time: bool
+
+
+_COUNT: Final = _Rule(1, has_one_time=False)
+_LISTING: Final = _Rule(1, has_one_time=True)
+_QUERIES: Final = _Rule(0, has_one_time=True)
+
+
 class _Querier(Struct):
     """One attempt of a transaction to run its queries while all keys are locked."""
 
@@ -86,19 +100,21 @@ class WholeReads:
         self._pauses = Pauses(coordinator)
         self._short_reads = coordinator.new_batches(self._read_locked)
         self._queriers = coordinator.new_batches(self._lock_for_queries)
-        self._contended_until_ms: dict[int, float] = {}
-        """Maps the number of changed groups that reads tolerate to the time until which they lock at once."""
+        self._contended_until_ms: dict[_Rule, float] = {}
+        """Maps each kind of read to the time until which it locks at once."""
 
     # ---- DBSIZE, KEYS and RANDOMKEY ----
 
     def read_keyspace(self, words: list[bytes], client: Client | None = None) -> Outcome:
         """Execute a command on all keys."""
+        is_listing = words[0].lower() == b"keys"
+        rule = _LISTING if is_listing else _COUNT
 
         def read(slots: Slots) -> Outcome:
             return _merged(words, self._send(dict.fromkeys(slots, words), slots, client))
 
         def attempt(retries: Retries) -> Outcome:
-            if words[0].lower() == b"keys":
+            if is_listing:
                 outcome = self._read_in_pause(words, client, retries)
             else:
                 self._short_reads.add(encode_request(words), [ended := Event[Outcome | None]()])
@@ -106,13 +122,13 @@ class WholeReads:
             if outcome is not None:
                 return outcome
             self._contended_until_ms.clear()
-            return self._read_confirmed(read, changed_groups_max=1)
+            return self._read_confirmed(read, rule)
 
         if self._node.semantics < WHOLE_READS:
             return self._try_between_commits(read) or self._execute(
                 [ClientCommand(encode_request(words), 2)], ()
             )
-        return self._try_without_locks(read, changed_groups_max=1) or self._repeat(attempt)
+        return self._try_without_locks(read, rule) or self._repeat(attempt)
 
     def _try_between_commits(self, read: Read) -> Outcome | None:
         """Return the outcome of `read`, or None if transactions over several groups keep committing.
@@ -194,7 +210,7 @@ class WholeReads:
                     return outcome
             return self._query_locked(commands, watched, queries, retries)
 
-        outcome = None if locks_at_once else self._try_without_locks(read, changed_groups_max=0)
+        outcome = None if locks_at_once else self._try_without_locks(read, _QUERIES)
         return outcome or self._repeat(attempt)
 
     def _query_locked(
@@ -261,40 +277,50 @@ class WholeReads:
         self._coordinator.execute(commands, ended.set, watched)
         return ended.result()
 
-    def _try_without_locks(self, read: Read, *, changed_groups_max: int) -> Outcome | None:
+    def _try_without_locks(self, read: Read, rule: _Rule) -> Outcome | None:
         """Return the outcome of `read`, or None if too many groups keep changing while it runs."""
         node = self._node
-        if node.now_ms() < self._contended_until_ms.get(changed_groups_max, -inf):
+        if node.now_ms() < self._contended_until_ms.get(rule, -inf):
             return None
         for _ in range(WRITE_TRIES):
             began_ms = node.now_ms()
             try:
-                return self._read_confirmed(read, changed_groups_max=changed_groups_max)
+                return self._read_confirmed(read, rule)
             except ConflictError:
                 if node.now_ms() > began_ms + REPEATED_MS_MAX:
                     break
             except AbortError as failure:
                 return outcome_of_error(failure.reply)
-        self._contended_until_ms[changed_groups_max] = node.now_ms() + PERIOD_MS
+        self._contended_until_ms[rule] = node.now_ms() + PERIOD_MS
         return None
 
-    def _read_confirmed(self, read: Read, *, changed_groups_max: int) -> Outcome:
+    def _read_confirmed(self, read: Read, rule: _Rule) -> Outcome:
         """Make one optimistic attempt.  Raises ConflictError or AbortError."""
         node = self._node
         slot_map, slots = node.group_of_slot, served_slots(node)
         known = {group: node.applied_index(group) for group in slots}
-        known |= ask_indexes(node, [group for group, index in known.items() if not index])
+        asked, told_ms = ask_indexes(node, [group for group, index in known.items() if not index])
+        changes = partial(self._changes, slots, known | asked)
+        has_time = rule.has_one_time and len(slots) > 1
+        time = read_time(node, slots, told_ms, is_shown=False) if has_time else b""
+        if time and rule.changed_groups_max:  # The group that changes may be behind the others.
+            changes(time)
         outcome = read(slots)
         if isinstance(outcome, Executed):
-            _confirm(self._count_changed(slots, known) <= changed_groups_max)
+            changed_ms = changes(time)
+            if time and len(changed_ms) == rule.changed_groups_max == 1:  # It may also be ahead.
+                changed_ms = changes(b"%d" % max(int(time), *changed_ms))
+            _confirm(len(changed_ms) <= rule.changed_groups_max)
             _confirm(node.group_of_slot is slot_map)  # Other groups may have answered otherwise.
         return outcome
 
-    def _count_changed(self, slots: Slots, known: Mapping[int, int]) -> int:
+    def _changes(self, slots: Slots, known: Mapping[int, int], time: bytes) -> list[int]:
+        """Return the time of each group that has changed, once the keys that expire by `time` are gone."""
         if self._node.semantics < WHOLE_READS:
-            return sum(index > known[group] for group, index in ask_indexes(self._node, list(slots)).items())
-        answers = self._send({group: [WRITTEN, b"%d" % index] for group, index in known.items()}, slots)
-        return sum(reply != ZERO for reply in checked(answers.result()).values())
+            indexes = ask_indexes(self._node, list(slots))[0]
+            return [0 for group, index in indexes.items() if index > known[group]]
+        answers = self._send({group: [WRITTEN, b"%d" % index, time] for group, index in known.items()}, slots)
+        return [int(reply[1:]) for reply in checked(answers.result()).values() if reply != ZERO]
 
     def _repeat(self, attempt: Callable[[Retries], Outcome]) -> Outcome:
         """Return the outcome of the first attempt without a conflict, or an error once time is up."""

@@ -6,12 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from redraft.search.cluster import groups
 from redraft.simulation.scenarios.clocks import put_ahead, twin_is_removed_early
 from redraft.simulation.scenarios.stage import Stage
 from redraft.simulation.scenarios.transactions import RECOVERED_MS, step
 from redraft.simulation.workloads.single_commands import tags_of_group
 from redraft.simulation.world.server import items_of
 from redraft.storage.keyspace.keyspace import ExpiredKeyError
+from redraft.transactions import whole_reads
 from redraft.transactions.commit.protocol import Commit
 from redraft.transactions.reads import lookups
 from redraft.transactions.requests.transaction import Transaction
@@ -86,6 +88,32 @@ def test_keys_that_expire_together_vanish_together(way, creation, line, reply, m
     for (owner, name), value in WAYS.get(way, {}).items():
         monkeypatch.setattr(owner, name, value)
     play(script, mixes_writes=way != "ordinary commit")
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize(
+    ("line", "reply"),
+    [
+        ("KEYS twin*", b"*0\r\n"),
+        ("FT.SEARCH i * LIMIT 0 0", b"*1\r\n:0\r\n"),
+        ("MULTI; FT.SEARCH i * LIMIT 0 0; EXEC", b"*1\r\n*1\r\n:0\r\n"),
+    ],
+)
+def test_listing_or_query_finds_no_twin_of_an_expired_key(line, reply, is_removed, is_locked, monkeypatch):
+    def script(stage):
+        assert call(stage, "FT.CREATE i PREFIX 1 twin SCHEMA f TAG") == b"+OK\r\n"
+        call(stage, "FT.SEARCH i *")
+        expire_first(stage, "MULTI; HSET $1 f v; HSET $2 f v; PEXPIRE $1 200; PEXPIRE $2 200; EXEC")
+        if is_removed:
+            assert call(stage, "EXISTS $1") == ZERO
+        assert call(stage, line) == reply
+        assert call(stage, "EXISTS $2") == ZERO
+
+    if is_locked:
+        monkeypatch.setattr(whole_reads, "WRITE_TRIES", 0)
+        monkeypatch.setattr(groups, "OPTIMISTIC_TRIES", 0)
+    play(script, search=True)
 
 
 @pytest.mark.parametrize("way", ["", "single read", "locked read"])

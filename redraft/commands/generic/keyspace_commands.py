@@ -54,6 +54,7 @@ from redraft.commands.generic.database_commands import (
 from redraft.commands.generic.key_listing import list_keys, nth_key
 from redraft.commands.random_window import random_window
 from redraft.commands.reply import NIL, NULL_ARRAY, REFUSED, array, bulk, bulk_array, integer
+from redraft.commands.transaction import at_time
 from redraft.storage.engine.interface import POSITION_END, UNLIMITED, KeyPage, ScanStart, Skips, scan_position
 from redraft.storage.keyspace.expiry import expire_all, unexpired
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -304,9 +305,15 @@ def commits(ctx: Context, _args: list[bytes]) -> bytes:
 
 
 def written(ctx: Context, args: list[bytes]) -> bytes:
-    """WRITTEN index (internal, never logged): return whether a key has changed after that log entry."""
-    expire_all(ctx.keyspace)  # Another group may have been read after these keys' time.
-    return integer(_is_written_after(ctx, int(args[1])))
+    """WRITTEN index time (internal, never logged): return 0 if no key has changed after that log entry.
+
+    Otherwise return the steady time.  The keys that expire by `time` count as changed, because another group
+    may have been read after that.
+    """
+    with at_time(ctx, args[2]):
+        ctx.keyspace.now_ms = ctx.now_ms
+        expire_all(ctx.keyspace)
+    return integer(ctx.now_ms - ctx.clock_base_ms if _is_written_after(ctx, int(args[1])) else 0)
 
 
 def _is_written_after(ctx: Context, index: int) -> bool:

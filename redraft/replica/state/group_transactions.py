@@ -47,8 +47,11 @@ UNLOCK ends a read-only transaction.  WRITES and UNLOCK are sent since release 0
 transaction may vote in mode LOCKED too, and then keeps only the keys of its writes.  Since 0.10, a read can
 wait for the times of all its groups:
 
-    REDRAFT TRANSACTION LOCK id ~ branches        -> YES ~time; nothing is executed
+    REDRAFT TRANSACTION LOCK id ~ branches        -> YES 0~time ~time; nothing is executed
     REDRAFT TRANSACTION UNLOCK id ~time branches  -> a bulk string with the replies as of that time, or NO
+    REDRAFT TRANSACTION RENEW id ~time branches   -> the same, but the lease goes on
+
+No key of the group expires before the first time in the reply to LOCK.
 
 To prevent starvation, transactions queue for locked keys:
 
@@ -84,7 +87,7 @@ from msgspec.structs import replace
 
 from redraft.accel.scan import key_slot
 from redraft.accel.words import split_request
-from redraft.base.apply_format import KEPT_FREE_MS, REQUEST_STEPS_MAX
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX, KEPT_FREE_MS, REQUEST_STEPS_MAX
 from redraft.base.denial import Denial
 from redraft.base.long_reply import Reply
 from redraft.base.rare_states import reached
@@ -108,6 +111,7 @@ from redraft.commands.transaction import Execute
 from redraft.replica.state import receipts, tallies
 from redraft.replica.state.shared_locks import SharedLocks
 from redraft.storage.engine.value_record import NEVER, next_expiry_of
+from redraft.storage.keyspace.expiry import first_expiry_ms
 from redraft.storage.keyspace.group_votes import (
     POSITIONS,
     TIMED,
@@ -184,7 +188,8 @@ def branches_of_step(transactions: GroupVotes, words: Sequence[bytes]) -> Sequen
     """Return the branches that a step checks or executes, as far as they are known now."""
     if words[2] == b"COMMIT" and (vote := transactions.votes.get(TransactionId.decode(words[3]))) is not None:
         return vote.branches
-    return _decode_branches(words[-1]) if words[2] in {b"PREPARE", b"LOCK", b"UNLOCK"} and words[4:] else ()
+    has_branches = words[2] in {b"PREPARE", b"LOCK", b"RENEW", b"UNLOCK"} and words[4:]
+    return _decode_branches(words[-1]) if has_branches else ()
 
 
 def decode_replies(reply: bytes) -> list[bytes]:
@@ -266,21 +271,13 @@ def execute_step(
         slots, keys = list(decode_slots(words[4])), words[5:] or None
         transactions.claim(transaction_id, slots, keys, ctx.now_ms)
         return YES if _may_lock(ctx, transaction_id, slots, keys) else OK
-    if step == b"RENEW":
+    if step == b"RENEW" and not words[4:]:
         vote = transactions.votes.get(transaction_id)
         if vote is not None and vote.phase is Phase.LOCKED:
             transactions.set(transaction_id, replace(vote, clock_ms=ctx.now_ms))
         return OK
-    if step == b"UNLOCK":
-        vote = transactions.votes.get(transaction_id)
-        if vote is None or vote.phase is not Phase.LOCKED:
-            reached("a read has lost its lock lease")
-            return NO
-        _end(ctx, transaction_id)
-        if not words[4:]:
-            return YES
-        runs = runs_of(_decode_branches(words[5]))
-        return _execute_branches(ctx, runs, _as_of(ctx, vote, int(words[4][1:]) + ctx.clock_base_ms), execute)
+    if step in {b"UNLOCK", b"RENEW"}:
+        return _use_lease(ctx, transaction_id, words, execute)
     if step == b"ASK":
         return _ask(ctx, transaction_id)
     if step == b"RESULT":
@@ -454,10 +451,28 @@ def _lock(
         return objection
     lease = Vote(Phase.LOCKED, stored_slots(slots), keys, clock_ms=ctx.now_ms)
     if execute is None:
-        reply = simple(b"YES " + _times(ctx, lease))
+        expiry_ms = first_expiry_ms(ctx.keyspace, ctx.now_ms + CLOCK_AHEAD_MS_MAX) - ctx.clock_base_ms
+        reply = simple(b"YES 0%b%d %b" % (TIMED, expiry_ms, _times(ctx, lease)))
     else:
         reply = _execute_branches(ctx, runs_of(branches), lease, execute)
     _keep_locked(ctx, transaction_id, lease)
+    return reply
+
+
+def _use_lease(ctx: Context, transaction_id: TransactionId, words: list[bytes], execute: Execute) -> bytes:
+    """Execute UNLOCK, or a RENEW that has reads."""
+    lease = ctx.keyspace.transactions.votes.get(transaction_id)
+    if lease is None or lease.phase is not Phase.LOCKED:
+        reached("a read has lost its lock lease")
+        return NO
+    _end(ctx, transaction_id)
+    if not words[4:]:
+        return YES
+    branches, as_of = _decode_branches(words[5]), _as_of(ctx, lease, int(words[4][1:]) + ctx.clock_base_ms)
+    reply = _execute_branches(ctx, runs_of(branches), as_of, execute)
+    if words[2] == b"RENEW":
+        reply = _check(ctx, branches) or reply
+        _keep_locked(ctx, transaction_id, replace(lease, clock_ms=ctx.now_ms))
     return reply
 
 

@@ -28,7 +28,7 @@ class Deadlines:
         self.shards: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
         self._bounds: dict[int, int] = {}
         """A lower bound on the expiry times in each shard, apart from those of hidden documents."""
-        self._earliest_ms = NEVER
+        self.earliest_ms = NEVER
         self._unserved = SlotSet()
         self.memory_bytes = 0
 
@@ -41,14 +41,14 @@ class Deadlines:
             self.shards[shard][key] = deadline_ms
             self.memory_bytes += DEADLINE_BYTES
             self._bounds[shard] = min(deadline_ms, self._bounds.get(shard, NEVER))
-            self._earliest_ms = min(deadline_ms, self._earliest_ms)
+            self.earliest_ms = min(deadline_ms, self.earliest_ms)
 
     def may_be_due(self, clock_ms: int) -> bool:
         """Return whether a document or field may have expired by `clock_ms`.
 
         False positives last until `due` recomputes the bounds.
         """
-        return self._earliest_ms <= clock_ms
+        return self.earliest_ms <= clock_ms
 
     def due(self, clock_ms: int, limit: int, pause: Callable[[], None]) -> list[bytes]:
         """Return up to `limit` keys that have expired by `clock_ms` or contain an expired field."""
@@ -63,14 +63,14 @@ class Deadlines:
                 keys += [key for key, at_ms in times.items() if at_ms <= clock_ms]
                 self._bounds[shard] = min(times.values(), default=NEVER)
                 pause()
-        self._earliest_ms = min(self._bounds.values())
+        self.earliest_ms = min(self._bounds.values())
         return keys[:limit]
 
     def hide(self, unserved: SlotSet) -> None:
         """Ignore the keys of exactly these slots, which the group can't expire."""
         self._unserved = unserved
         if self._bounds:
-            self._bounds, self._earliest_ms = dict.fromkeys(self._bounds, 0), 0
+            self._bounds, self.earliest_ms = dict.fromkeys(self._bounds, 0), 0
 
     def split_off(self, slots: SlotSet, pause: Callable[[], None]) -> Deadlines:
         """Move the keys of some slots to a new map."""

@@ -38,6 +38,7 @@ from redraft.search.index.evaluation import Evaluation
 from redraft.search.model.limits import SELECTIONS_MAX, SLOW_SELECTIONS_MAX
 from redraft.search.model.schema import Definition
 from redraft.search.model.selection import Figures, Found, Hit
+from redraft.storage.engine.value_record import NEVER
 
 WAIT_MS: Final = 250.0
 """How long a query waits for the index to become readable.  Must be below a forwarded read's timeout."""
@@ -92,11 +93,11 @@ class GroupQuery:
         self._loaded_bytes = self._hits_bytes = 0
         self._delays_apply_until_ms = 0.0
         self._slices = self._passes = 0
-        self._has_differed = False
+        self._has_differed, self._times_ms = False, (0, NEVER)
 
     def run(self) -> GroupReply:
         reply = self.select() if self._request.selection else self.figures()
-        reply.has_changed = self._has_differed
+        reply.has_changed, (reply.time_ms, reply.expiry_ms) = self._has_differed, self._times_ms
         return reply
 
     def figures(self) -> GroupReply:
@@ -205,6 +206,8 @@ class GroupQuery:
                 wait(self._read.expiry.applied if obstacle == SLOT_LOCKED else live.available, 0)
             live.wanted.notify()
         self._has_differed = live.watch.may_differ_from(self._request.known_index)
+        base_ms = self._applier.clock_base_ms
+        self._times_ms = self._applier.clock_ms - base_ms, min(live.deadlines.earliest_ms - base_ms, NEVER)
         return obstacle
 
     def _obstacle(self) -> bytes | None:

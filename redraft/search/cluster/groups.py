@@ -5,10 +5,9 @@ reports a conflict if it has committed a transaction on the indexed keys since t
 answer includes was therefore prepared in all its groups before the round, and the other groups have waited
 for its locks and include it too.
 
-While the node keeps order across groups, as it does with gathered slots, the answers must also show one
-instant.  They do if no group's documents have changed since its index.  They also do if only one group's
-have, and a second round finds that the others' still have not.  With spread slots, most queries on changing
-documents would fail this test and need a pause.
+While the node keeps order across groups, the answers must also show one instant.  They do if no group's
+documents have changed since its index.  They also do if only one group's have, and a second round finds that
+the others' still have not.  In both cases, no document may have expired by another group's clock.
 
 After `OPTIMISTIC_TRIES` conflicts, all keys are briefly locked so that the query can't starve.  If several
 groups have documents, a scored text query takes a second round with their combined statistics.
@@ -19,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Raw, msgpack
@@ -203,8 +203,14 @@ class Groups:
         self, asked: dict[int, GroupRequest], replies: dict[int, GroupReply], until_ms: float
     ) -> bool:
         """Return whether a round's answers show the same instant, or needn't."""
+        if not self._node.orders_pipelines:
+            return True
+        # Locks have stopped expiry at one time, and a standby's clocks could not catch up.
+        has_stopped = self._node.role.is_standby or any(each.is_locked for each in asked.values())
+        if not has_stopped and _differ_in_time(list(replies.values())):
+            return False
         others = [group for group, reply in replies.items() if not reply.has_changed]
-        if len(others) == len(replies) or not self._node.orders_pipelines:
+        if len(others) == len(replies):
             return True
         if len(others) < len(replies) - 1:
             return False
@@ -256,3 +262,9 @@ class Groups:
         )
         question.works_until_ms = until_ms
         node.submit(question)
+
+
+def _differ_in_time(replies: list[GroupReply]) -> bool:
+    """Return whether a group may show a document whose expiry time another group has reached."""
+    latest, *others = sorted(replies, key=attrgetter("time_ms"), reverse=True)
+    return any(each.expiry_ms <= latest.time_ms or latest.expiry_ms <= each.time_ms for each in others)

@@ -11,6 +11,7 @@ import json
 from msgspec import Raw, Struct, convert, msgpack, to_builtins
 
 from redraft.search.model.selection import Figures, Found, Selection
+from redraft.storage.engine.value_record import NEVER
 
 
 class GroupRequest(Struct, array_like=True, gc=False):
@@ -43,6 +44,10 @@ class GroupReply(Struct, array_like=True, gc=False):
     """The estimated memory that the hits occupy once decoded."""
     has_changed: bool = False
     """Whether a document may have changed between the request's `known_index` and the query's instant."""
+    time_ms: int = 0
+    """The steady time of that instant.  No document that expires later has been removed."""
+    expiry_ms: int = NEVER
+    """No document of that instant expires before this steady time."""
 
 
 def encode_selection(selection: Selection) -> bytes:

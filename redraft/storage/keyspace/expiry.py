@@ -98,6 +98,12 @@ def expire_due(keyspace: Keyspace, cutoff_ms: int, limit: int) -> int:
     return work
 
 
+def first_expiry_ms(keyspace: Keyspace, until_ms: int) -> int:
+    """Return when the first key or field of an unlocked slot expires, or `until_ms` if that is earlier."""
+    first = keyspace.expiry_queue.first(until_ms)
+    return until_ms if first is None else min(first[0], until_ms)
+
+
 def removes_in_c(keyspace: Keyspace) -> bool:
     """Return whether C may remove expired keys, because nothing observes their removal."""
     return keyspace.engine.native_table is not None and not (

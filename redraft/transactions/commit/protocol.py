@@ -111,6 +111,10 @@ def locks_on(keys: Collection[bytes] | None, slot_map: Sequence[int]) -> Branche
     return dict(branches)
 
 
+def _replies_in(answers: Mapping[int, StepAnswer]) -> Replies:
+    return {group: decode_replies(answer.reply) for group, answer in answers.items()}
+
+
 class CommitPhase(Enum):
     """How far an attempt has come, as its coordinator sees it."""
 
@@ -190,7 +194,7 @@ class Commit:
 
     def lock(self, branches: Branches) -> Replies:
         """Lock the keys of read-only branches, waiting if necessary, and return the branches' replies."""
-        return {group: decode_replies(answer.reply) for group, answer in self._lock(branches).items()}
+        return _replies_in(self._lock(branches))
 
     def read(self, branches: Branches) -> Replies:
         """Execute read-only branches under locks, as of the time at which the last group has locked."""
@@ -198,9 +202,28 @@ class Commit:
             replies = self.lock(branches)
             self.unlock()
             return replies
-        step = [b"UNLOCK", self._word, *time_words(yes_votes(self._lock(branches, TIMED)))]
-        steps = {group: [*step, encode_branches(own)] for group, own in branches.items()}
-        return {group: decode_replies(answer.reply) for group, answer in self._unlock(steps).items()}
+        steps = self._reading_steps(b"UNLOCK", yes_votes(self._lock(branches, TIMED)))
+        return _replies_in(self._unlock(steps))
+
+    def lock_at_one_time(self, branches: Branches, *, only_expires: bool) -> Replies:
+        """Do as `read`, but keep the locks.
+
+        With `only_expires`, the branches just remove expired keys, and are skipped if there are none.
+        """
+        if self._node.semantics < ONE_TIME:
+            return self.lock(branches)
+        grants = yes_votes(self._lock(branches, TIMED))
+        if only_expires and not left_out_by(grants):
+            return {}
+        answers = decode_steps(self.steps.send_all(self._reading_steps(b"RENEW", grants)).result())
+        if refused := other_than(answers, Result.REPLIES):
+            self.release()
+            self._raise(refused)
+        return _replies_in(answers)
+
+    def _reading_steps(self, name: bytes, grants: list[bytes]) -> dict[int, list[bytes]]:
+        step = [name, self._word, *time_words(grants)]
+        return {group: [*step, encode_branches(own)] for group, own in self._branches.items()}
 
     def _lock(self, branches: Branches, *options: bytes) -> dict[int, StepAnswer]:
         self._begin(branches, in_order=True)
@@ -492,7 +515,7 @@ class Commit:
             raise AbortError(
                 NOT_FORWARDED if groups_with(answers, Result.NOT_FORWARDED) else error(NO_QUORUM)
             )
-        return {group: decode_replies(answer.reply) for group, answer in answers.items()}
+        return _replies_in(answers)
 
     def _wait_for_groups(self, *, pauses: bool) -> None:
         """Optionally pause before resending a step.  After the request timeout, raise AbortError instead.

@@ -1,8 +1,8 @@
 """Chooses how each attempt of a divided write runs, and in which queue it waits.
 
 A write first tries a round without waiting for locks.  After WRITE_TRIES conflicts its round waits for its
-turn, after twice as many for all its locks, and after three times as many it runs alone.  If its node can't use
-the sequencer, it waits for its turn as soon as its keys have had a conflict.
+turn, after twice as many for all its locks, and after three times as many it runs alone.  If its node can't
+use the sequencer, it waits for its turn as soon as its keys have had a conflict.
 
 A blocked client can't be served between the writes of a round.  A write that could see an element for which a
 client is blocked therefore never shares a round with a write that could push it.
