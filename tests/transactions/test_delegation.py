@@ -408,6 +408,9 @@ def test_snapshot_keeps_an_undecided_receipt(tmp_path, engine):
             return list(cluster.nodes[3].replicas[1].applier.sessions._by_origin[4].replies.values())
 
         call = known(client, COUNT_BOTH)
+        with delegations(DECLINED):  # This shows the origin that the script uses another group.
+            assert client.call(*call) == 1
+        site.run(300)
         held = hold(site, LEADER, 2, lambda each: isinstance(each, ForwardBatch) and b"PREPARE" in each.batch)
         with delegations(COMMITTED):
             client.post(*call)
@@ -420,10 +423,10 @@ def test_snapshot_keeps_an_undecided_receipt(tmp_path, engine):
             assert cluster.nodes[3].replicas[1].applier.applied_index == replica.applier.applied_index
             assert UNDECIDED in stored_replies()
             cluster.links[LEADER, 2].queue.extend(held)
-            assert client.next() == 1
+            assert client.next() == 2
         site.run(300)
         assert UNDECIDED not in stored_replies()
-        assert client.call("MGET", "b", "c") == ["1", "1"]
+        assert client.call("MGET", "b", "c") == ["2", "2"]
 
 
 @checks(delegation_rules.RECALL_BEFORE_RERUN)
