@@ -192,6 +192,13 @@ def scan_buffer_args(data: bytes | bytearray) -> tuple[list[int], Sequence[int]]
         return scan_args(held)
 
 
+def scan_commands(data: bytes) -> list[int]:
+    """Return the first result of `scan_args`, which takes a fraction of the time."""
+    state = _State
+    count = _scan_args(state.table, data, len(data), state.commands, _ARGS, state.args, _ARGS, state.found)
+    return _unpack(state.commands, 3 * count) if count >= 0 else scan_args(data)[0]
+
+
 def scan_args(data: bytes) -> tuple[list[int], Sequence[int]]:
     """Parse requests into flat sequences: (id, slot, argc) per command, and (start, end) per argument.
 

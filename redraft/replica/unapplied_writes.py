@@ -15,7 +15,7 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import Final
 
-from redraft.accel.scan import scan_args
+from redraft.accel.scan import scan_commands
 from redraft.accel.words import slots_of_keys
 from redraft.base.databases import name_of
 from redraft.base.limits import KIB
@@ -105,7 +105,7 @@ class _Writes:
         if entry.kind == EntryKind.BATCHES:
             batches = decode_batches(entry.data, decode_header(entry.data).batch_count)
             self._requests = b"".join([batch.commands for batch in batches])
-        slots = set(scan_args(self._requests)[0][1::3])
+        slots = set(scan_commands(self._requests)[1::3])
         self.slots: set[int] | None = slots
         """The slots of the keys, or None if the entry may change anything."""
         if min(slots, default=-1) < 0:
@@ -167,7 +167,7 @@ class UnappliedWrites:
         """
         if self._slots is None:
             return False
-        keyspace, commands = replica.applier.keyspace, scan_args(reads)[0]
+        keyspace, commands = replica.applier.keyspace, scan_commands(reads)
         withholds = bool(keyspace.transactions.locked) or keyspace.reserved is not None
         if not withholds and _ON_NAMED_KEYS.issuperset(commands[0::3]):
             slots = commands[1::3]

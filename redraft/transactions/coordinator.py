@@ -51,7 +51,7 @@ from redraft.transactions.requests.outcomes import (
     lacks_room,
     outcome_of_error,
 )
-from redraft.transactions.requests.plan import LIGHT_READS, ClientCommand, WatchedKey
+from redraft.transactions.requests.plan import SHARED_READS, ClientCommand, WatchedKey
 from redraft.transactions.requests.transaction import (
     READ_TRIES,
     WRITE_TRIES,
@@ -198,8 +198,8 @@ class Coordinator:
             read.plan = read.make_plan()
         plan = read.plan
         read.branches = plan.by_group if plan else {}
-        is_light = plan is not None and plan.proto and plan.names <= LIGHT_READS and 0 not in plan.by_group
-        is_shared = is_light and read.sharing is not Sharing.ALONE
+        is_plain = plan is not None and plan.proto and plan.names <= SHARED_READS and 0 not in plan.by_group
+        is_shared = is_plain and read.sharing is not Sharing.ALONE
         if is_shared and self._joins_round(read):
             self._rounds.add(ways.RoundQueue(False, False), [read], read.clients, read.size)
         elif is_shared and read.conflicts < lookups.LOOKUP_TRIES and (queue := lookups.queue_of(read)):

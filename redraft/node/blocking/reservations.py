@@ -40,7 +40,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from redraft.accel.scan import key_slot, scan_args
+from redraft.accel.scan import key_slot, scan_commands
 from redraft.base.databases import name_of
 from redraft.commands.blocking.reserved_keys import RESERVED_BYTES_MAX, RESERVED_KEYS_MAX, RESERVED_MS_MAX
 from redraft.commands.blocking.wait_conditions import BlockingCommand
@@ -114,7 +114,7 @@ class Reservations:
 
     def holding(self, requests: bytes) -> list[HoldId]:
         """Return the active holds on keys that must end before these encoded requests may start."""
-        commands = scan_args(requests)[0]
+        commands = scan_commands(requests)
         numbers, slots = set(commands[::3]), set(commands[1::3])
         has_other_slots = min(slots, default=0) < 0
         return [

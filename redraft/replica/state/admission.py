@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.accel.scan import LOOSE, key_slot, scan_args
+from redraft.accel.scan import LOOSE, key_slot, scan_args, scan_commands
 from redraft.base.apply_format import (
     BYTES_PER_STEP,
     ELEMENT_BYTES_PER_STEP,
@@ -81,7 +81,7 @@ _Repeated = tuple[Command, list[bytes], int]
 
 def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
     """Raise CommandError if a transaction exceeds the budget.  Each piece may hold several requests."""
-    numbers = [number for data in joined_runs(requests) for number in scan_args(data)[0][::3]]
+    numbers = [number for data in joined_runs(requests) for number in scan_commands(data)[::3]]
     if not _PER_WORD.keys().isdisjoint(numbers) and _has_many_words(ctx, requests):
         fits = False
     elif _is_light(numbers):
@@ -104,10 +104,9 @@ def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None
     if ctx.semantics < MEASURED_REPLIES:
         _check_reads_in_release_0_9(ctx, branch, execute)
         return
-    commands = scan_args(data := b"".join(branch.requests))[0]
+    commands = scan_commands(data := b"".join(branch.requests))
     numbers = set(commands[::3])
-    has_get_option = b"\nget\r" in data.lower() if _SET in numbers else False
-    if _RETURNING_VALUES.isdisjoint(numbers) and not has_get_option:
+    if _RETURNING_VALUES.isdisjoint(numbers) and not (_SET in numbers and b"\nget\r" in data.lower()):
         return
     limit = min(replies_bytes_max(ctx) // 2, SHARED_REPLIES_BYTES_MAX)
     if _NOT_LIGHT.isdisjoint(numbers):
@@ -123,7 +122,7 @@ def check_shared_replies(ctx: Context, branch: Branch, execute: Execute) -> None
 
 
 def _check_reads_in_release_0_9(ctx: Context, branch: Branch, execute: Execute) -> None:
-    commands = scan_args(data := b"".join(branch.requests))[0]
+    commands = scan_commands(data := b"".join(branch.requests))
     if _READS.isdisjoint(commands[::3]):
         return
     stored = sum(map(memory_bytes, filter(None, map(ctx.keyspace.engine.get, branch.slots, branch.keys))))
@@ -137,7 +136,7 @@ def _check_reads_in_release_0_9(ctx: Context, branch: Branch, execute: Execute) 
 
 def _has_many_words(ctx: Context, requests: Sequence[bytes]) -> bool:
     """Return whether arguments alone take half of the budget, which the other checks would overlook."""
-    commands = [each for data in joined_runs(requests) for each in scan_args(data)[0]]
+    commands = [each for data in joined_runs(requests) for each in scan_commands(data)]
     size = sum(
         _PER_WORD.get(number, 0) * count for number, count in zip(commands[::3], commands[2::3], strict=True)
     )

@@ -19,7 +19,7 @@ from functools import cache, partial
 from itertools import islice
 from typing import Final
 
-from redraft.accel.scan import LOOSE, configure, scan_args
+from redraft.accel.scan import LOOSE, configure, scan_commands
 from redraft.base.apply_format import FREE_GROWTH_BYTES, SMALL_REPLY_BYTES
 from redraft.base.databases import split_database
 from redraft.base.denial import Denial, has_any_prefix
@@ -125,7 +125,7 @@ def _runs_after(runs: Sequence[tuple[int, int]], done: int) -> Sequence[tuple[in
 
 def _execute_checked(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -> list[Reply]:
     guarded = ctx.keyspace.guarded
-    if (guarded is not None and not guarded.isdisjoint(scan_args(data)[0][1::3])) or (
+    if (guarded is not None and not guarded.isdisjoint(scan_commands(data)[1::3])) or (
         ctx.write and (group_transactions.MARK in data or pop_runs.REQUEST in data)
     ):
         return execute_guarded(ctx, data, runs, execute_served, _execute_step)
@@ -138,7 +138,7 @@ def execute_served(ctx: Context, data: bytes, runs: Sequence[tuple[int, int]]) -
     if (table := native_table(ctx)) is not None:
         return execute_native(ctx, table, data, runs, _resume_transaction, _execute, checks_slots=False)[0]
     protocols = [proto for count, proto in runs for _ in range(count)]
-    assert 3 * len(protocols) == len(scan_args(data)[0]), "the runs do not match the data"
+    assert 3 * len(protocols) == len(scan_commands(data)), "the runs do not match the data"
     replies: list[Reply] = []
     left = ctx.reply_bytes_left
     for request, proto in zip(requests_of(data), protocols, strict=True):
@@ -384,7 +384,7 @@ def _execute_without_room(ctx: Context, request: ScannedRequest, proto: int) -> 
 
 
 def _is_denied(denial: Denial, requests: bytes) -> bool:
-    numbers = scan_args(requests)[0][::3]
+    numbers = scan_commands(requests)[::3]
     may_grow = any(number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers)
     if not may_grow or isinstance(denial, bool | str):
         return may_grow and bool(denial)

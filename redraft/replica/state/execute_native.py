@@ -8,7 +8,7 @@ from collections.abc import Callable, Container, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from redraft.accel.scan import scan_args
+from redraft.accel.scan import scan_commands
 from redraft.accel.table import Table
 from redraft.base.apply_format import (
     FLAT_BYTES_MAX,
@@ -188,7 +188,7 @@ def execute_native(
         if checks_slots and words[0] == b"REDRAFT":
             return None
         if not commands:
-            commands = scan_args(data)[0]
+            commands = scan_commands(data)
         ctx.proto, ctx.slot = proto, commands[3 * position + 1]
         if checks_slots and (ctx.slot < 0 or ctx.slot in (ctx.keyspace.guarded or ())):
             return None

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from redraft.accel.multiplexer import JOINED, SCRIPTS
-from redraft.accel.scan import KIND_WRITE, LOOSE, scan_args
+from redraft.accel.scan import KIND_WRITE, LOOSE, scan_commands
 from redraft.accel.words import split_request
 from redraft.base.long_reply import Reply
 from redraft.commands.command import CommandKind
@@ -19,7 +19,7 @@ from redraft.replica.state.request_slots import slots_of_request
 from redraft.server.execution.script_calls import CALLS
 from redraft.server.sessions.multi import EXEC, ScannedCommand
 from redraft.transactions.requests.folded_transactions import split_requests
-from redraft.transactions.requests.plan import MIXABLE
+from redraft.transactions.requests.plan import MIXABLE, SHARED_READS
 
 MESSAGES: Final = ids_of(lambda row: bool(row.channels) and row.may_replicate)
 """The commands that publish a message."""
@@ -40,6 +40,8 @@ BATCHED: Final = BATCHED_IN_BLOCKS | ids_of(lambda row: any(each.key_specs for e
 """The commands that may share a workspace with their neighbors in a pipeline."""
 DIVIDED: Final = ids_of(lambda row: row.name in MIXABLE)
 """The commands that may share a divided transaction with their neighbors in a pipeline."""
+LOOKED_UP: Final = ids_of(lambda row: row.name in SHARED_READS)
+"""The commands that the groups can execute together in a pipeline without writes."""
 _NUMBER, _REQUEST = attrgetter("number"), attrgetter("request")
 _BY_KEY: Final = ids_of(lambda row: row.divides_by_key)
 _WRITES: Final = ids_of(lambda row: row.kind is CommandKind.WRITE)
@@ -125,10 +127,10 @@ def operations_in(data: bytes, slot_map: Sequence[int]) -> list[Operation]:
     """Describe the commands and folded blocks of a request over several groups."""
     operations = []
     for request in split_requests(data):
-        (number, slot, _argc), words = scan_args(request)[0], split_request(request)
+        (number, slot, _argc), words = scan_commands(request), split_request(request)
         group, *others = set(map(slot_map.__getitem__, slots_of_request(number, slot, words)))
         is_block = number & (LOOSE - 1) == EXEC
-        numbers = [each & (LOOSE - 1) for each in (scan_args(words[-1])[0][::3] if is_block else (number,))]
+        numbers = [each & (LOOSE - 1) for each in (scan_commands(words[-1])[::3] if is_block else (number,))]
         block = split_requests(words[-1]) if is_block else ()
         group = group if group and not others else JOINED
         operations.append(Operation(group, request, not _WRITES.isdisjoint(numbers), numbers, block))

@@ -66,6 +66,7 @@ from redraft.server.execution.audited_commands import AUDITED, with_audit
 from redraft.server.execution.connection_holds import hold_commands
 from redraft.server.execution.operations import (
     DIVIDED,
+    LOOKED_UP,
     MESSAGES,
     SPUBLISH,
     STATELESS,
@@ -142,7 +143,10 @@ def execute(connection: Session, data: bytes | bytearray, offset: int) -> None:
         or is_suspect
         or connection.needs_planner
         or len(requests) >= LONG_REQUEST_BYTES
-        or (is_joined and not DIVIDED.issuperset(scanner.commands()[1::COMMAND_FIELDS]))
+        or (
+            is_joined
+            and not (DIVIDED if writes else LOOKED_UP).issuperset(scanner.commands()[1::COMMAND_FIELDS])
+        )
         or (writes and scanner is not connection.port.scanner)
     )
     if needs_planning:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from redraft.accel.scan import LOOSE, scan_args
+from redraft.accel.scan import LOOSE, scan_commands
 from redraft.accel.words import split_request
 from redraft.base.databases import name_of
 from redraft.base.rare_states import reached
@@ -59,7 +59,7 @@ class PopBundle(Request):
     def _progress(self, replies: list[bytes]) -> Progress:
         ends = (
             reply == REFUSED or (number & (LOOSE - 1) in pop_runs.POPS and reply in NULL_REPLIES)
-            for number, reply in zip(scan_args(self._bundle.data)[0][::3], replies, strict=True)
+            for number, reply in zip(scan_commands(self._bundle.data)[::3], replies, strict=True)
         )
         progress, first, has_ended = [], 0, False
         for count in self._bundle.counts:
@@ -75,7 +75,7 @@ def hand_back(connection: Session, replies: list[bytes], requests: list[bytes], 
     reached("a pop returns from the fast path")
     if connection.database:
         requests = list(map(_without_database, requests))
-    is_pop = scan_args(requests[0])[0][0] & (LOOSE - 1) in pop_runs.POPS
+    is_pop = scan_commands(requests[0])[0] & (LOOSE - 1) in pop_runs.POPS
     later, offset = connection.reader.unscanned or (b"", 0)
     connection.reader.put_back(b"".join(requests) + later[offset:], 0)
     connection.has_missed = is_pop and was_tried

@@ -27,7 +27,7 @@ from operator import attrgetter
 from typing import Final
 
 from redraft.accel.multiplexer import JOINED, SCRIPTS
-from redraft.accel.scan import KIND_READ, KIND_WRITE, LOOSE, NO_KEY, SEVERAL, scan_args
+from redraft.accel.scan import KIND_READ, KIND_WRITE, LOOSE, NO_KEY, SEVERAL, scan_commands
 from redraft.accel.words import split_request
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
 from redraft.base.databases import IMPORT_KEY
@@ -178,7 +178,7 @@ def continue_transaction(connection: Session, requests: list[bytes]) -> None:
     # An empty slot map makes EXEC look up the groups.
     connection.transaction = queue = CommandQueue((), database)
     for sent in requests[1:]:
-        number, slot, argc = scan_args(sent)[0]
+        number, slot, argc = scan_commands(sent)
         number &= LOOSE - 1
         row = COMMANDS[number]
         group = 0 if row.kind is CommandKind.LOCAL else NO_KEY

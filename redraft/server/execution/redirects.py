@@ -27,7 +27,7 @@ from typing import Final
 
 from msgspec import json
 
-from redraft.accel.scan import key_slot, scan_args
+from redraft.accel.scan import key_slot, scan_commands
 from redraft.accel.words import split_request
 from redraft.base.apply_format import KEPT_FREE_MS
 from redraft.base.limits import REDIRECT_RETRY_MS, REDIRECT_RETRY_MS_MAX, REPLIES_BYTES_MAX
@@ -77,7 +77,7 @@ class _Command:
 
     def parse(self) -> tuple[int, list[bytes], Collection[int]]:
         """Return the command's index in the command table, its words and its slots."""
-        number, slot, _argc = scan_args(self.data)[0]
+        number, slot, _argc = scan_commands(self.data)
         words = split_request(self.data)
         return number, words, slots_of_request(number, slot, words)
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.accel.scan import key_slot, scan_args
+from redraft.accel.scan import key_slot, scan_commands
 from redraft.base.resp import encode_request
 from redraft.commands.acl.permissions import User
 from redraft.commands.table.all_commands import COMMAND_IDS
@@ -104,7 +104,7 @@ def with_executed(requests: bytes, queue: CommandQueue | None, watched: WatchedK
 
     A scan of the result finds every key that the requests will touch.
     """
-    if (queue or watched) is None or EXEC not in scan_args(requests)[0][::3]:
+    if (queue or watched) is None or EXEC not in scan_commands(requests)[::3]:
         return requests
     watch = encode_request([b"WATCH", *watched.keys]) if watched is not None else b""
     queued = queue.commands if queue is not None else ()

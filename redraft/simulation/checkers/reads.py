@@ -19,7 +19,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from redraft.accel.scan import scan_args
+from redraft.accel.scan import scan_commands
 from redraft.base.limits import GIB
 from redraft.base.long_reply import whole
 from redraft.commands.command import CommandKind
@@ -240,7 +240,7 @@ class Reads:
         before = {
             reads: _replies(applier, reads, view.clock_ms)
             for reads in self._recent[gateway.group_id]
-            if _REPEATABLE.issuperset(scan_args(reads)[0][::3])
+            if _REPEATABLE.issuperset(scan_commands(reads)[::3])
             and view.unapplied.are_settled(replica, reads, view.clock_ms)
         }
         version = applier.semantics
@@ -273,7 +273,7 @@ class Reads:
 
 def _replies(applier: Applier, reads: bytes, clock_ms: int) -> list[bytes] | None:
     """Run reads without taking virtual time.  Return None if they must wait for an expired key's removal."""
-    marks = [(len(scan_args(reads)[0]) // 3, 2)]
+    marks = [(len(scan_commands(reads)) // 3, 2)]
     try:
         return list(map(whole, Applier.read(applier, reads, marks, clock_ms, reply_bytes_max=GIB)))
     except ExpiredKeyError:

@@ -54,12 +54,14 @@ SHORT_WRITES: Final = frozenset(
     if row.kind is CommandKind.WRITE and (row.divides_by_key or not row.may_be_slow) and not row.no_multi
 )
 """The names of the write commands that are cheap enough to share a transaction with other clients."""
-LIGHT_READS: Final = frozenset(
+SHARED_READS: Final = frozenset(
     row.name
     for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
-    if row.kind is CommandKind.READ and (row.divides_by_key or row.cost.is_light) and not row.no_multi
+    if row.kind is CommandKind.READ and not row.no_multi
 )
-"""The names of the read commands that are cheap enough to share a batched lookup with other clients."""
+"""The names of the read commands that may share a lookup with other clients."""
+LIGHT_READS: Final = SHARED_READS & {row.name for row in COMMANDS if row.divides_by_key or row.cost.is_light}
+"""Those of them that may share a write's transaction, because the groups can admit them at little cost."""
 MIXABLE: Final = frozenset(
     row.name
     for row in map(COMMANDS_BY_NAME.__getitem__, RULES)
