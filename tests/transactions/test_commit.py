@@ -15,6 +15,7 @@ from redraft.commands.errors import KEYS_KEPT_LOCKED, NO_QUORUM, REPLIES_TOO_LAR
 from redraft.commands.reply import OK, REFUSED, bulk
 from redraft.node.chores import RECOVERY_MS
 from redraft.node.runtime.questions import Answer, Round
+from redraft.node.transport.node_messages import Unlocked
 from redraft.replica.request import Request
 from redraft.replica.state.group_transactions import CHANGED, NO, YES
 from redraft.replica.state.stored_reads import ConflictError
@@ -174,6 +175,23 @@ def test_claim_is_renewed_and_dropped(run: Run) -> None:
     run.node.clock_ms += LOCK_WAIT_MS_MAX
     run.answer("CLAIM", 2, OK)
     assert run.steps() == [("ABORT", 1), ("ABORT", 2), ("PREPARE", 1)]
+
+
+@pytest.mark.parametrize(("places", "keeps_locks"), [((3, 2, 1, 0), True), ((3, 3, 3, 3), False)])
+def test_lower_groups_stay_locked_only_while_the_own_queue_advances(run: Run, places, keeps_locks) -> None:
+    """The queues for other keys of the group always do."""
+    del run.node.replicas[2]
+    run.answer("PREPARE", 1, YES)
+    run.answer("PREPARE", 2, REFUSED)
+    run.answer("ABORT", 1, OK)
+    run.answer("PREPARE", 1, YES)
+    run.answer("PREPARE", 2, REFUSED)
+    for grants, place in enumerate(places, start=1):
+        if ("ABORT", 1) not in run.steps():
+            run.coordinator.on_unlocked(2, Unlocked([], grants, {run.tries: place}))
+            run.node.clock_ms += RENEW_MS
+            run.answer("CLAIM", 2, OK)
+    assert (("ABORT", 1) not in run.steps()) == keeps_locks
 
 
 def test_slots_that_have_migrated_are_looked_for_at_once(run: Run) -> None:

@@ -123,14 +123,14 @@ def test_outcome_is_unknown_once_the_groups_have_forgotten_the_replies(site, mon
         return results_of(steps, transaction, groups, until)
 
     monkeypatch.setattr(Steps, "results_of", after_forget)
-    monkeypatch.setattr(delegation, "PEER_REPLIES_BYTES_MAX", 10)
+    monkeypatch.setattr(delegation, "FORWARDED_REPLY_BYTES_MAX", 10)
     monkeypatch.setattr("redraft.transactions.commit.protocol.is_worth_predicting", lambda _branches: False)
     assert {str(each).split()[0] for each in replies_of(send(site))} == {"TIMEOUT"}
     assert_ran_once(site)
 
 
 def test_origin_reads_large_replies_from_the_groups_which_then_forget_them(site, monkeypatch):
-    monkeypatch.setattr(delegation, "PEER_REPLIES_BYTES_MAX", 10)
+    monkeypatch.setattr(delegation, "FORWARDED_REPLY_BYTES_MAX", 10)
     assert replies_of(send(site)) == REPLIES
     site.run(int(2 * KEPT_MS))
     assert not any(site.cluster.nodes[LEADER].replicas[group].transactions.votes for group in (1, 2, 3))

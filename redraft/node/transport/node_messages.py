@@ -60,6 +60,8 @@ class Unlocked(msgspec.Struct, array_like=True, gc=False):
     """The numbers of that node's queued transactions that may now lock their keys."""
     grants: int
     """A count that grows whenever the lock queue advances."""
+    places: dict[int, int | None] = {}
+    """For how many others each of that node's queued transactions must wait.  Release 0.9 doesn't tell."""
 
 
 class Delegate(msgspec.Struct, array_like=True, gc=False):

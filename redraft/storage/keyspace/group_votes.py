@@ -397,20 +397,31 @@ class GroupVotes:
         now_ms: int,
     ) -> bool:
         """Return whether a transaction must wait for an earlier one in the queue that wants the same keys."""
-        if not self.claims:
-            return False
+        return bool(self.claims) and any(self._rivals(transaction_id, slots, keys, now_ms))
+
+    def place_of(self, transaction_id: TransactionId, now_ms: int) -> int | None:
+        """Return for how many earlier transactions a queued one must wait, or None if it isn't queued."""
+        claim = self.claims.get(transaction_id)
+        return None if claim is None else sum(self._rivals(transaction_id, claim.slots, claim.keys, now_ms))
+
+    def _rivals(
+        self,
+        transaction_id: TransactionId,
+        slots: Collection[int],
+        keys: Collection[bytes] | None,
+        now_ms: int,
+    ) -> Iterator[bool]:
+        """Yield for each transaction ahead in the queue whether it wants one of the same keys."""
         wanted_slots, wanted_keys = set(slots), set(keys or ())
         for each, claim in self.claims.items():
             if each == transaction_id:
-                return False
+                return
             if claim.until_ms <= now_ms:
                 continue
             if claim.keys is None or keys is None:
-                if not wanted_slots.isdisjoint(claim.slots):
-                    return True
-            elif not wanted_keys.isdisjoint(claim.keys):
-                return True
-        return False
+                yield not wanted_slots.isdisjoint(claim.slots)
+            else:
+                yield not wanted_keys.isdisjoint(claim.keys)
 
     # ---- the whole state ----
 

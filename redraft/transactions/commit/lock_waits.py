@@ -31,7 +31,7 @@ from redraft.storage.keyspace.group_votes import NOBODY, TransactionId
 from redraft.topology.slots import encode_ranges, ranges_of
 
 LOCK_WAIT_MS_MAX: Final = 400.0
-"""How long a transaction with locks in some groups waits for the rest before it releases them all."""
+"""How long a transaction with locks in some groups waits in a queue that stands still for it."""
 RENEW_MS: Final = 300.0
 """The interval at which a transaction renews its lock leases, or its place in a lock queue."""
 ASK_MS: Final = 40.0
@@ -78,6 +78,8 @@ class LockWaits:
         """For each group, a number that changes whenever its lock queue advances."""
         self._granted: dict[int, list[int]] = {}
         """The numbers of this node's transactions that may lock, while a group's report wakes them."""
+        self._places: dict[int, dict[int, int | None]] = {}
+        """The `places` in each group's last report."""
         self._other_vote_ms = -inf
         """When a local replica last applied a vote for another node's transaction."""
         self.voted: Event[None] = Event()
@@ -195,6 +197,12 @@ class LockWaits:
                 return True
         return is_granted
 
+    def place_of(self, group: int, transaction_id: TransactionId) -> int | None:
+        """Return for how many others a queued transaction must wait, or None if that is unknown."""
+        if (replica := self._node.replicas.get(group)) is None:
+            return self._places.get(group, {}).get(transaction_id.number)
+        return replica.transactions.place_of(transaction_id, replica.applier.clock_ms)
+
     def _kept_free_ms(self, group: int) -> float:
         """Return the most time until a group's first KEEPFREE ends, or infinity if none is known."""
         if (replica := self._node.replicas.get(group)) is None:
@@ -242,12 +250,15 @@ class LockWaits:
                 if name.origin == peer and not votes.locks(claim.slots, claim.keys)
                 if direct_reads.is_next_to_lock(replica, name)
             ]
+            own = (name for name in votes.claims if name.origin == peer)
+            places = {name.number: votes.place_of(name, replica.applier.clock_ms) for name in own}
             replica.await_unlock.discard(peer)
-            node.send(peer, replica.group.group_id, Unlocked(granted, votes.grants))
+            node.send(peer, replica.group.group_id, Unlocked(granted, votes.grants, places))
 
     def on_unlocked(self, group: int, message: Unlocked) -> None:
         self.notices[group] += 1
         self._granted[group], self.grants[group] = message.next_in_queue, message.grants
+        self._places[group] = message.places
         self._released[group].notify()
         del self._granted[group]
 

@@ -58,10 +58,7 @@ class MixedCommit:
     """Ends an attempt by committing many writes.  It may have locked keys, but must not have voted."""
 
     def __init__(self, commit: Commit, branches: Mapping[int, Branch], writes: int) -> None:
-        """Each branch must have `owners`, which name that many writes.
-
-        Raises LockedError if the attempt has given up its leases.
-        """
+        """Each branch must have `owners`, which name that many writes."""
         self._commit, self._steps, self._latch = commit, commit.steps, commit.latch
         self._node, self._word = commit.steps.node, commit.id.encode()
         self._until_ms = self._node.request_clock_ms() + self._node.config.capped_request_timeout_ms

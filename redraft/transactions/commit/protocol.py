@@ -595,6 +595,7 @@ class Commit:
         """Wait in a group's lock queue.  Return True to try locking again, or False to give up."""
         waits, branches = self.steps.lock_waits, self._branches[group]
         (slots, keys), moved_ms = locks_of(branches), self._node.request_clock_ms()
+        last_place = math.inf
         while (
             self._node.request_clock_ms() < min(until_ms, self.until_ms)
             and not self.retries.is_late
@@ -608,8 +609,9 @@ class Commit:
             self._claimed.add(group)
             grants = waits.grants[group]
             is_next = waits.wait_in_queue(group, self.id, slots, keys, shares=shares)
-            if waits.grants[group] != grants:
-                moved_ms = self._node.request_clock_ms()
+            place = waits.place_of(group, self.id)
+            if waits.grants[group] != grants and (place is None or place < last_place):
+                moved_ms, last_place = self._node.request_clock_ms(), math.inf if place is None else place
                 if not (self._is_half_over or self.steps.expects_lasting_locks):
                     # The queue is long rather than stuck, and starting again would cost the place in it.
                     until_ms = max(until_ms, moved_ms + LOCK_WAIT_MS_MAX)

@@ -78,8 +78,6 @@ class _Round:
             batch = self._queue_up(batch)
         if batch:
             self._write(batch)
-        elif self._commit.leased:
-            self._commit.release()
         else:
             self._commit.give_up_turn()
 
@@ -115,14 +113,15 @@ class _Round:
             if isinstance(outcome, Exception):
                 for part in clients.take(writes):
                     self._fail(part, outcome)
-                continue
-            is_answered = chain.from_iterable(map(repeat, map(writes.__contains__, count()), counts))
-            replies = compress(plan.merge({group: iter(own) for group, own in outcome.items()}), is_answered)
-            for part in clients.take(writes):
-                part.then(Executed(list(islice(replies, sum(part.counts)))))
-            if sent:
-                commit.keeps_replies = any(each.needs_kept_replies for each in sent)
-                self._running.returning.answered(sent_requests, 0, self._node.now_ms() - began_ms)
+            else:
+                is_answered = chain.from_iterable(map(repeat, map(writes.__contains__, count()), counts))
+                merged = plan.merge({group: iter(own) for group, own in outcome.items()})
+                replies = compress(merged, is_answered)
+                for part in clients.take(writes):
+                    part.then(Executed(list(islice(replies, sum(part.counts)))))
+                if sent:
+                    self._running.returning.answered(sent_requests, 0, self._node.now_ms() - began_ms)
+            commit.keeps_replies = any([each.needs_kept_replies for each in sent])  # noqa: C419 - faster
 
     def _fail(self, write: Transaction, failure: LockedError | AbortError) -> None:
         if isinstance(failure, LockedError):

@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct, msgpack
 
 from redraft.accel.words import slots_of_keys
-from redraft.base.limits import PEER_REPLIES_BYTES_MAX
+from redraft.base.limits import FORWARDED_REPLY_BYTES_MAX
 from redraft.base.rare_states import reached
 from redraft.commands.blocking.reserved_keys import encode_priority
 from redraft.commands.reply import OK, bulk
@@ -314,8 +314,9 @@ class Delegation:
     def confirm_replies(self, outcome: Executed) -> None:
         """Send the origin the replies to its divided writes, unless they are too large for one message."""
         encoded = msgpack.encode(Results([outcome]))
-        self._reply([bulk(encoded) if len(encoded) < PEER_REPLIES_BYTES_MAX // 2 else self.receipt.reply])
-        self.needs_kept_replies = len(encoded) >= PEER_REPLIES_BYTES_MAX // 2 or not self._is_linked
+        fits = len(encoded) < FORWARDED_REPLY_BYTES_MAX // 2
+        self._reply([bulk(encoded) if fits else self.receipt.reply])
+        self.needs_kept_replies = not (fits and self._is_linked)
 
     @property
     def _is_linked(self) -> bool:

@@ -235,7 +235,7 @@ GOLDEN: list[tuple[int, Message, str]] = [
     (65535, PeerQuestion(1, AwaitPublications()), "4:4 59 00 65535:2 9201 9107"),
     (9, ExpireUrgently(), "1:4 69 00 9:2 90"),
     (9, WaitingBatch(b"k"), "4:4 7a 00 9:2 91 c4 01 6b"),
-    (9, Unlocked([5], 2), "4:4 7b 00 9:2 92 91 05 02"),
+    (9, Unlocked([5], 2, {5: 0}), "7:4 7b 00 9:2 93 91 05 02 81 05 00"),
     (9, Delegate(1, 3, 2, b"k"), "7:4 79 00 9:2 94 01 03 02 c4 01 6b"),
     (65535, VitalsRequest(), "1:4 5e 00 65535:2 90"),
     (65535, VitalsReply(b"k"), "4:4 5f 00 65535:2 91 c4 01 6b"),

@@ -65,7 +65,7 @@ def _forget_voters(_rng: random.Random, _review: Method, context: JobContext) ->
 
 
 def _exceed_message(_rng: random.Random, confirm: Method, sent: Delegation, outcome: object) -> None:
-    with replaced(delegation, PEER_REPLIES_BYTES_MAX=0):
+    with replaced(delegation, FORWARDED_REPLY_BYTES_MAX=0):
         confirm(sent, outcome)
 
 
