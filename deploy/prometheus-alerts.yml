@@ -48,6 +48,21 @@ groups:
           summary: "Group {{ $labels.group }} is set aside on {{ $value }} nodes: entry {{ $labels.entry }} ({{ $labels.cmd }}) crashes them."
           runbook_url: docs/operating/runbooks.md#group-set-aside
 
+      - alert: RedraftReplicaDiffered
+        expr: increase(redraft_replicas_differed_total[1d]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} differed from the others, and was rebuilt."
+          runbook_url: docs/operating/runbooks.md#replicas-differ
+
+      - alert: RedraftComparisonOverdue
+        expr: redraft_comparison_age_seconds > 2 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has not been compared for {{ $value | humanizeDuration }}."
+          runbook_url: docs/operating/runbooks.md#replicas-differ
+
       - alert: RedraftNodeNotReady
         expr: redraft_ready == 0
         for: 2m

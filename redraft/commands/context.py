@@ -82,6 +82,7 @@ class Context:
         "proto",
         "reply_bytes_left",
         "requested_slots",
+        "room_bytes",
         "seed",
         "semantics",
         "slot",
@@ -122,6 +123,7 @@ class Context:
         reply_bytes_max: int = REPLY_BYTES_UNLIMITED,
         memory_bytes_max: int = UNLIMITED,
         buffers_writes: bool = True,
+        room_bytes: int = UNLIMITED,
     ) -> None:
         """Prepare the context for one log entry or one batch of reads.
 
@@ -135,13 +137,14 @@ class Context:
           the limit are not executed.
         - `memory_bytes_max` is the memory budget of each request.
         - `buffers_writes` means that deleting a member needs memory, as on an overlay or a disk engine.
+        - `room_bytes` is the disk space that the entry's commands may take (`redraft.replica.state.growth`).
         """
         self.now_ms = now_ms
         self.write = write
         self.seed = seed
         self.positions = 0
         """The number of positions that the entry's requests have asked for."""
-        self.deny_oom = deny_oom
+        self.deny_oom, self.room_bytes = deny_oom, room_bytes
         self.semantics = version
         self.clock_offset_ms = clock_offset_ms
         self.long_replies = -1

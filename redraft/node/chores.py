@@ -48,6 +48,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (SECOND_MS, node.snapshots.make_way_for_repairs),
         (SELDOM_MS, node.snapshots.writing_due.start),
         (SECOND_MS, node.weigher.weighing.start),
+        (SECOND_MS, node.comparisons.review),
         # Memory.  Checkpoints start last, or they would starve the storage jobs above under heavy writes.
         (10 * SECOND_MS, node.memory.read_system),
         (heap_feedback.CHECK_MS, node.memory.check_heap),

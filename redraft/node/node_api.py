@@ -79,7 +79,7 @@ class NodeApi:
         self.reload_all = partial(reload_all, node.hosted, node.snapshots)
         self.backups = node.snapshots.backups
         self.controller = node.controller
-        self.crash_loops = node.crash_loops
+        self.crash_loops, self.comparisons = node.crash_loops, node.comparisons
         self.semantics_upgrade = node.semantics_upgrade
         self.replicas = node.replicas
         self.awake_replicas = node.context.awake.replicas

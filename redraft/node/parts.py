@@ -62,6 +62,7 @@ from redraft.node.runtime.disk_room import DiskRoom, room_of
 from redraft.node.runtime.health import Health
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.stalls import Stalls
+from redraft.node.snapshots.comparisons import Comparisons
 from redraft.node.snapshots.index_files import IndexFiles
 from redraft.node.snapshots.log_archiver import LogArchiver
 from redraft.node.snapshots.snapshot_scheduler import SnapshotScheduler
@@ -368,6 +369,9 @@ class NodeParts:
         )
         self.operations = Operations(context, self.snapshots, self.migrations, self.splits, self.controller)
         self.questions = PeerQuestions(context, links, heartbeat)
+        self.comparisons = Comparisons(
+            context, self.hosted, self.snapshots.digests, self.questions, self.requests.submit
+        )
 
     def settings_changed(self) -> None:
         """Propagate changed settings immediately, so that they apply to the next command."""

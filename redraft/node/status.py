@@ -87,6 +87,7 @@ def status_in_parts(node: NodeParts, *, own: bool = False) -> tuple[dict[str, An
             }
             for group, node_id, each in node.crash_loops.listing()
         ],
+        "compared_s": round(node.comparisons.age_ms / 1000) if node.comparisons.are_all_confirmed else None,
         "operations": msgspec.to_builtins(node.operations.current()),
         "next_move": node.topology.current.next_migration_id,
     }, (_group_status(node, group, moving, risks) for group in groups)

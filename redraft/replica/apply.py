@@ -19,11 +19,12 @@ from collections.abc import Callable, Collection, Iterable
 from hashlib import blake2b
 from itertools import accumulate
 from math import inf
+from typing import Final
 
 import msgspec
 
 from redraft.accel.scan import scan_args
-from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX, ENTRY_REPLIES_BYTES_MAX, TIMELINES_MAX
+from redraft.base.apply_format import CLOCK_AHEAD_MS_MAX, ENTRY_REPLIES_BYTES_MAX, TIMELINES_MAX, Local
 from redraft.base.denial import denies_all
 from redraft.base.limits import APPLY_SLICE_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
@@ -76,6 +77,8 @@ _BATCHES = EntryKind.BATCHES
 
 Select = Callable[[list[Entry]], Iterable[Entry]]
 """Yields the leading entries of a slice that may be applied.  It resumes after each has been applied."""
+ROOM_LAG_MS: Final[Local] = 2000
+"""How long the voters may take to measure and report what an entry has added to their disks."""
 
 
 class BatchResult(msgspec.Struct, frozen=True, gc=False):
@@ -112,6 +115,7 @@ class Applier:
         "rebased_index",
         "semantics",
         "sessions",
+        "taken_room",
         "usage",
         "wants_digest",
         "writes",
@@ -145,6 +149,8 @@ class Applier:
 
         The code that removes the cause resets this flag.
         """
+        self.taken_room = 0, 0
+        """The room that large writes have just taken, and the time by which the disks will show that."""
         self.wants_digest = False
         """Whether the last applied entry requested a state digest.  Starting the digest resets the flag."""
         self.guard = UNGUARDED
@@ -423,6 +429,7 @@ class Applier:
             deny_oom=header.deny_oom,
             memory_bytes_max=header.memory_bytes_max,
             buffers_writes=header.on_disk,
+            room_bytes=header.room_bytes,
             version=self.semantics,
             clock_offset_ms=self.clock_offset_ms,
         )
@@ -442,6 +449,9 @@ class Applier:
                 session.replies[batch.sequence] = replies
             results.append(BatchResult(batch.origin, batch.incarnation, batch.sequence, replies))
         self.clock_ms = context.now_ms
+        if taken := header.room_bytes - context.room_bytes:
+            earlier, until_ms = self.taken_room
+            self.taken_room = taken + earlier * (self.clock_ms < until_ms), self.clock_ms + ROOM_LAG_MS
         if is_stamp:
             stamps, index = self.keyspace.stamps, self.keyspace.index
             self.keyspace.stamps = range(stamps.start if stamps.stop == index else index, index + 1)

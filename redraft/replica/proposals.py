@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from redraft.accel.scan import LOOSE, scan_buffer_args
+from redraft.base.limits import REQUEST_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.rare_states import reached
 from redraft.base.resp import error
@@ -30,9 +30,9 @@ from redraft.commands.errors import (
     ROLE_CHANGED,
     UNWRITABLE,
 )
-from redraft.commands.table.all_commands import COMMANDS
 from redraft.replica.request import Refuse, Request, count_connections, deliver_any, not_executed
 from redraft.replica.request_batch import encode_batch, mark
+from redraft.replica.state import growth
 
 CLUSTERDOWN: Final = error(NO_LEADER)
 STILL_LOADING: Final = error(LEADER_LOADING)
@@ -51,12 +51,6 @@ KEPT_BATCHES_MAX: Final = 4
 def no_room(shortage: str) -> bytes:
     """Return the reply of a leader that can't write.  `shortage` is the cause, or "" for a full disk."""
     return error(UNWRITABLE % shortage.encode()) if shortage else MISCONF
-
-
-def _add_data(commands: bytes) -> list[bool]:
-    """Return for each command whether it may add data."""
-    numbers = scan_buffer_args(commands)[0][::3]
-    return [number >= 0 and COMMANDS[number & (LOOSE - 1)].denied_on_oom for number in numbers]
 
 
 class InflightBatch(msgspec.Struct):
@@ -268,23 +262,33 @@ class Proposals:
             for request in filter(self.withdraw, refused):
                 request.fail(FENCED)
 
-    def deny_growth(self, *, even_if_mixed: bool) -> None:
-        """Fail the pending commands of each connection that only adds data, since the disks have no room.
+    def deny_growth(self, room: int, *, even_if_mixed: bool) -> None:
+        """Fail the pending commands of each connection if they all add more data than the disks have `room`.
 
         An entry would deny them too, but clients that retry would then fill the reserve with their values.
         `even_if_mixed` fails a connection's other commands too, because they can't be logged apart.
         """
+        if room >= growth.SPACE_PER_BYTE * REQUEST_BYTES_MAX:
+            return
         denied: list[Request] = []
         suffices = any if even_if_mixed else all
+
+        def exceeds(requests: bytes) -> bool:
+            is_small = growth.SPACE_PER_BYTE * len(requests) <= room and b"UPLOAD" not in requests[:32]
+            return not is_small and suffices(size > room for size in growth.of_requests(requests))
+
         for request in self.take_pending():
-            is_denied = [suffices(_add_data(each)) for each in request.data_by_connection()]
+            is_denied = list(map(exceeds, request.data_by_connection()))
             kept, apart = request.split_by(is_denied, True) if any(is_denied) else ([request], [])
             for each in kept:
                 self.submit(each)
             denied += apart
+        kept_count = len(self.pending)
         for request in denied:
             reached("a write is denied before it is logged")
             request.fail(error(DISKS_WITHOUT_ROOM))
+        if len(self.pending) > kept_count:  # A transaction has begun its next attempt.
+            self.deny_growth(room, even_if_mixed=even_if_mixed)
 
     def time_out(
         self, now_ms: float, leader_wait_ms: float, answer_wait_ms: float, unserved: bytes = CLUSTERDOWN

@@ -53,6 +53,7 @@ from redraft.replica.state.splits import Action, SplitStep, is_over, outgoing_of
 from redraft.replica.wait_queue import WaitQueue
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.engine.store_reader import NotCachedError
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.expiry import is_expired
 from redraft.storage.keyspace.group_votes import GroupVotes
 from redraft.storage.keyspace.outbox import Outbox
@@ -457,7 +458,13 @@ class Replica:
         return batches
 
     def propose(
-        self, clock_ms: int, deny_oom: Denial, bytes_max: int, settings: EntrySettings, request_memory: int
+        self,
+        clock_ms: int,
+        deny_oom: Denial,
+        bytes_max: int,
+        settings: EntrySettings,
+        request_memory: int,
+        room: int,
     ) -> None:
         """Propose one entry with the queued batches that fit into `bytes_max`, and at least one batch."""
         batches = self.batches
@@ -481,8 +488,11 @@ class Replica:
         # The copies of a large entry take memory that its requests then can't use.
         request_memory = max(request_memory - ENTRY_COPIES * (size - size % MIB), REQUEST_MEMORY_BYTES_MIN)
         seed, on_disk = self._random_seed(), self.applier.keyspace.engine.on_disk
+        taken_room, until_ms = self.applier.taken_room
+        if clock_ms < until_ms and 0 < room < UNLIMITED:
+            room = max(room - taken_room, 1)
         payload = encode_payload(
-            clock_ms, seed, deny_oom, taken, version, settings, reserved, request_memory, on_disk
+            clock_ms, seed, deny_oom, taken, version, settings, reserved, request_memory, on_disk, room
         )
         self.raft.propose(_BATCHES, payload)
 

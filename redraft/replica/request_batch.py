@@ -4,6 +4,7 @@
                with FLAG_RESERVED then: msgpack of [`WaitCondition`, ...], its length u32
                with FLAG_SETTINGS then: msgpack of `EntrySettings`, its length u32
                with DENY_PREFIXES then: msgpack of `Denial`, its length u32
+               with HAS_ROOM then: the room on the disks u64
     expire   = version u8, flags u8, 0 u16, clock_ms u64, keys u64: the most to remove, or 0 for 1000
     evicted  = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of [index, [key, ...]]
     split    = version u8, flags u8, 0 u16, clock_ms u64, seed u64, msgpack of `SplitStep`
@@ -46,6 +47,7 @@ from redraft.commands import semantics
 from redraft.commands.blocking.wait_conditions import WaitCondition
 from redraft.commands.gates import (
     INDEX_MEMORY_DENIAL,
+    RECORDED_ROOM,
     REQUEST_BUDGET,
     SLICED_REMOVALS,
     SPLITS_AND_LARGE_CLUSTERS,
@@ -78,7 +80,10 @@ DENY_PREFIXES: Final[Format] = 1 << 14
 
 Since release 0.9, it also stands for disks without room.
 """
-PAYLOAD_BATCHES_MAX: Final[Format] = DENY_PREFIXES - 1
+HAS_ROOM: Final[Format] = 1 << 13
+"""Since release 0.10, the bit of an entry that limits what its commands may add to the disks."""
+ROOM: Final = struct.Struct("<Q")
+PAYLOAD_BATCHES_MAX: Final[Format] = HAS_ROOM - 1
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")
@@ -111,6 +116,7 @@ class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     settings: EntrySettings = DEFAULT_SETTINGS
     reserved: Sequence[WaitCondition] = ()
     on_disk: bool = False
+    room_bytes: int = UNLIMITED
 
 
 def encode_batch(
@@ -169,6 +175,7 @@ def encode_payload(
     reserved: Sequence[WaitCondition] = (),
     memory_bytes_max: int = 0,
     on_disk: bool = False,
+    room_bytes: int = UNLIMITED,
 ) -> bytes:
     """Encode an entry's payload.  `memory_bytes_max` is rounded down to a level, and 0 means no limit."""
     has_settings = settings is not DEFAULT_SETTINGS and settings != DEFAULT_SETTINGS
@@ -178,6 +185,8 @@ def encode_payload(
     count = len(batches) | ON_DISK * (on_disk and version >= SLICED_REMOVALS)
     if has_prefixes := not isinstance(deny_oom, bool) and version >= INDEX_MEMORY_DENIAL:
         count |= DENY_PREFIXES
+    if has_room := room_bytes < UNLIMITED and version >= RECORDED_ROOM:
+        count |= HAS_ROOM
     pieces = [PAYLOAD_HEADER.pack(version, flags, count, clock_ms, seed)]
     for batch in batches:
         pieces.append(LENGTH.pack(len(batch)))
@@ -191,6 +200,8 @@ def encode_payload(
     if has_prefixes:
         encoded = msgspec.msgpack.encode(deny_oom)
         pieces += (encoded, LENGTH.pack(len(encoded)))
+    if has_room:
+        pieces.append(ROOM.pack(room_bytes))
     return b"".join(pieces)
 
 
@@ -209,11 +220,14 @@ def decode_header(payload: bytes) -> PayloadHeader:
             "other nodes run."
         )
     memory = MEMORY_LEVELS[level - 1] if (level := flags >> _MEMORY_SHIFT) else UNLIMITED
-    settings, end = DEFAULT_SETTINGS, len(payload)
+    settings, end, room = DEFAULT_SETTINGS, len(payload), UNLIMITED
+    if batch_count & HAS_ROOM and version >= RECORDED_ROOM:
+        end, batch_count = end - ROOM.size, batch_count - HAS_ROOM
+        (room,) = ROOM.unpack_from(payload, end)
     deny_oom: Denial = flags & FLAG_DENY_OOM != 0
     if batch_count & DENY_PREFIXES and version >= INDEX_MEMORY_DENIAL:
-        end, batch_count = _trailer_at(payload, end), batch_count - DENY_PREFIXES
-        deny_oom = _decode_denial(payload[end : -LENGTH.size])
+        start, batch_count = _trailer_at(payload, end), batch_count - DENY_PREFIXES
+        deny_oom, end = _decode_denial(payload[start : end - LENGTH.size]), start
     if flags & FLAG_SETTINGS:
         start = _trailer_at(payload, end)
         settings, end = _decode_settings(payload[start : end - LENGTH.size]), start
@@ -222,7 +236,9 @@ def decode_header(payload: bytes) -> PayloadHeader:
         reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
     on_disk = batch_count >= ON_DISK and version >= SLICED_REMOVALS
     batch_count -= ON_DISK * on_disk
-    return PayloadHeader(version, deny_oom, batch_count, clock_ms, seed, memory, settings, reserved, on_disk)
+    return PayloadHeader(
+        version, deny_oom, batch_count, clock_ms, seed, memory, settings, reserved, on_disk, room
+    )
 
 
 def _trailer_at(payload: bytes, end: int) -> int:
@@ -232,6 +248,8 @@ def _trailer_at(payload: bytes, end: int) -> int:
 
 def decode_batches(payload: bytes, count: int) -> list[RequestBatch]:
     end = len(payload)
+    if payload[3] << 8 & HAS_ROOM and payload[0] >= RECORDED_ROOM:
+        end -= ROOM.size
     if payload[3] << 8 & DENY_PREFIXES and payload[0] >= INDEX_MEMORY_DENIAL:
         end = _trailer_at(payload, end)
     if payload[1] & FLAG_SETTINGS:

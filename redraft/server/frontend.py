@@ -37,6 +37,7 @@ from redraft.node.transport.client_messages import (
     ChangedSettings,
     ClientCommand,
     Confirm,
+    DigestOf,
     Invalidate,
     Leaving,
     Metrics,
@@ -378,7 +379,7 @@ class FrontEnd(Services):
                     self.search.cursors.read(index_id, cursor_id, count) if vars(self).get("_search") else b""
                 )
             # These have handlers in `answer_later`, except for metrics on a node without an HTTP port.
-            case Metrics() | Readiness() | AwaitPublications() | ClientCommand():
+            case Metrics() | Readiness() | AwaitPublications() | ClientCommand() | DigestOf():
                 return None
             case Invalidate(number, invalidations):
                 target = self.connections.get(number)

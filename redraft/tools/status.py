@@ -167,6 +167,8 @@ class Report(msgspec.Struct):
     upgrade: str = ""
     """While the cluster has not switched to the node's release, what operators should know and can do."""
     set_aside: list[SetAsideRow] = []
+    compared_s: int | None = None
+    """The time within which a majority has confirmed each of the node's replicas, if it has."""
     refusals: list[RefusalRow] = []
     topology: GroupRow | None = None
     postponed: list[str] = []

@@ -16,6 +16,8 @@ CAUSES = {
     "QuorumLost": ["redraft_groups_without_leader 1x40"],
     "GroupAtRisk": ['redraft_group_at_risk group="0",loss="zone" 1x40'],
     "GroupSetAside": ["redraft_group_set_aside 1x40"],
+    "ReplicaDiffered": ["redraft_replicas_differed_total 0x35 1x5"],
+    "ComparisonOverdue": ["redraft_comparison_age_seconds 200000x40"],
     "NodeNotReady": ["redraft_ready 0x40"],
     "ProcessDown": ["redraft_process_up 0x40"],
     "PeerUnreachable": ['redraft_peer_up peer="2" 0x40'],

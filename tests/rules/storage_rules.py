@@ -91,6 +91,15 @@ RESERVE_OUTLASTS_FULL_DISKS = Rule(
     without_it="All disks fill up together. No key can be deleted, and no node can start.",
     mutations=("reserve-not-held", "short-disks-deny-nothing"),
 )
+WRITES_FIT_THE_ROOM = Rule(
+    "A write that stores more than 1 MiB needs twice as much room, whether it brings that data or copies it. "
+    "A node refuses what it can judge before the log, also inside a transaction, an upload or `PREPARE`.",
+    without_it="One `RENAME` or a retried `SET` uses up the reserve, and no key can be deleted.",
+)
+MAJORITY_OUTVOTES_DAMAGE = Rule(
+    "A replica gives up its state only if a quorum of the voters has one other digest as of the same entry.",
+    without_it="A disk that has missed a write serves old values, or the only right copy is deleted.",
+)
 COPY_LEAVES_ROOM = Rule(
     "A migration or a new replica is given up as soon as its remaining keys don't fit into the room of a "
     "node that receives them.",

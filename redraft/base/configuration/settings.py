@@ -947,6 +947,16 @@ class Settings(SecuritySettings):
         "Take a snapshot of a group that has changed once its last snapshot is this many seconds old.",
         low=1,
     )
+    compare_interval_ms: int = setting(
+        72_000_000,
+        MILLISECONDS,
+        LOG,
+        """How often each replica is [compared](../operating/cluster.md#compare-replicas) with the others. The
+        default is 20 hours, and 0 disables it.""",
+        low=1000,
+        zero_is_off=True,
+        live=True,
+    )
     snapshot_bytes_per_s: int = setting(
         0,
         SIZE,

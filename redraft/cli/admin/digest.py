@@ -69,8 +69,8 @@ def digest(address: Address, timeout_s: float) -> None:
     stdout_console().print(table)
     if not equal:
         raise DigestError(
-            "Replicas of a group differ, and it is unknown which one is right: keep the data directories, and"
-            " rebuild the node that differs from the others (`redraft rebuild`)."
+            "Replicas of a group differ. One that differs from a majority is now rebuilt, once the cluster "
+            "has switched to this release. Otherwise, keep the data directories, and see `redraft rebuild`."
         )
     click.echo("All replicas of each group are equal.")
 

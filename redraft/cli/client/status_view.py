@@ -45,6 +45,11 @@ def print_report(report: Report, source: Address, console: Console, *, in_full: 
     _print_risks(report, console)
     if report.why_together and is_whole(report):
         console.print(Text(), Text(runnable(report.why_together)), sep="\n")
+    if report.compared_s is not None:
+        age = format_duration(report.compared_s)
+        console.print(
+            Text(), Text(f"The replicas of node {report.node} matched a majority {age} ago."), sep="\n"
+        )
     if report.set_aside:
         console.print(Text(), set_aside_table(report), sep="\n")
     if any(lock.waits_for for group in report.groups for lock in group.locks):

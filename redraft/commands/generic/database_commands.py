@@ -151,7 +151,10 @@ def check_size(ctx: Context, words: list[bytes]) -> None:
     if ctx.is_decided:
         return
     ctx.keyspace.budget.visit(visits_of(ctx, words))
-    if any(size > REWRITTEN_BYTES_MAX for size in accumulate(_sizes(ctx, words))):
+    keyspace = ctx.keyspace
+    if keyspace.data_bytes + keyspace.key_count * KEY_OVERHEAD_BYTES <= REWRITTEN_BYTES_MAX:
+        return
+    if any(size > REWRITTEN_BYTES_MAX for size in accumulate(rewritten_sizes(ctx, words))):
         raise CommandError(
             b"ERR %b would rewrite more than %d bytes in one group: use SCAN with UNLINK or MOVE. "
             b"Not executed" % (words[0].upper(), REWRITTEN_BYTES_MAX)
@@ -172,10 +175,9 @@ def visits_of(ctx: Context, words: list[bytes]) -> int:
     return sum(size_of(slot) + count * VISITS_PER_WRITE for slot, count in slots)
 
 
-def _sizes(ctx: Context, words: list[bytes]) -> Iterator[int]:
+def rewritten_sizes(ctx: Context, words: list[bytes]) -> Iterator[int]:
+    """Yield the bytes that a FLUSHDB or SWAPDB writes, in parts."""
     keyspace, name = ctx.keyspace, words[0].lower()
-    if keyspace.data_bytes + keyspace.key_count * KEY_OVERHEAD_BYTES <= REWRITTEN_BYTES_MAX:
-        return
     if name == b"flushdb":
         for slot, count in slots_with_keys(ctx, split_database(words)[0]):
             yield count * KEY_OVERHEAD_BYTES if count < keyspace.engine.slot_size(slot) else 0

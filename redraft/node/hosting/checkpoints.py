@@ -22,6 +22,7 @@ from redraft.base.rare_states import reached
 from redraft.node.hosting.jobs import SingleTask, run_job
 from redraft.node.hosting.memtables import Memtables
 from redraft.node.runtime.awake import ALWAYS, NEVER
+from redraft.node.runtime.disk_account import Lent
 from redraft.node.runtime.scheduler import Action, Event, sleep, wait_until
 from redraft.storage.engine.disk_engine import DiskEngine
 from redraft.storage.keyspace.budget import UNLIMITED
@@ -230,7 +231,7 @@ class Checkpoints:
     def _prepare_write(self, replica: Replica, engine: DiskEngine, *, has_failed: bool) -> bool:
         """Borrow from the reserve if need be, and return whether the engine is still in use."""
         self.room.yield_to_compactions()
-        self.room.lend(UNLIMITED if has_failed else 0, to_compactions=False)
+        self.room.lend(Lent.CHECKPOINT, failures=2 * has_failed)  # It is unknown how much was lacking.
         return self.is_current(replica, engine)
 
     # ---- deleted data ----
@@ -255,7 +256,7 @@ class Checkpoints:
             (replica, engine) for replica, engine in self._awake_engines() if engine.has_garbage
         ]:
             for replica, engine in littered:
-                self.room.lend()
+                self.room.lend(Lent.ENGINE)
                 wait_until(self.may_begin)
                 if self.is_current(replica, engine):
                     engine.recover()

@@ -268,6 +268,19 @@ class HostedReplicas:
             self._work.stepped(blank)
         return True
 
+    def replace_damaged(self, replica: Replica, why: str) -> None:
+        """Replace a running replica with a blank one, and keep its files.  Its group needs other voters."""
+        group = replica.group.group_id
+        self._remove(replica)
+        self._loader.storage.set_aside(group)
+        try:
+            self.add(blank := self._loader.replace_damaged(self.group(group), CorruptionError(why)))
+        except DirectoryError as failure:  # The leader's next message will retry creating the replica.
+            self._log_failure(str(failure))
+        else:
+            blank.raft.log_was_written()
+            self._work.stepped(blank)
+
     def install(self, replica: Replica, applier: Applier, configuration: Configuration, term: int) -> bool:
         """Replace a replica's state with a durable snapshot.  Returns False if the snapshot is obsolete.
 

@@ -47,6 +47,8 @@ log = logging.getLogger("redraft.node")
 CHECKED_BYTES_MAX: Final = 64 * MIB
 """The total size of the B+ trees' leaves that a process checks as it opens them.  This delays its start."""
 
+SET_ASIDE: Final = "damaged"
+"""The name under which a group's directory keeps a store that has differed from the other replicas."""
 REMOVED_SUFFIX: Final = ".renamed"
 """The suffix of a directory that is being removed."""
 
@@ -144,6 +146,9 @@ class ReplicaStorage:
 
     def release(self, group: int) -> None:
         """Close a group's state, so that it can be opened again.  It must no longer be in use."""
+
+    def set_aside(self, group: int) -> None:
+        """Stop using a group's store, and keep it in place of any that was set aside before."""
 
     def drop(self, group: int) -> None:
         """Remove a group's state.  It must no longer be in use.  Raises DirectoryError if that fails."""
@@ -369,6 +374,9 @@ class DiskStorage(ReplicaStorage):
         if group in self._current:
             self._current.pop(group)[1].close()
 
+    def set_aside(self, group: int) -> None:
+        self._close(self._current.pop(group, None), keeps=True)
+
     def drop(self, group: int) -> None:
         """Schedule the removal of all of a group's stores in the worker."""
         self._close(self._current.pop(group, None))
@@ -437,18 +445,22 @@ class DiskStorage(ReplicaStorage):
             store.close()
             raise
 
-    def _close(self, known: tuple[Path, DiskEngine] | None) -> None:
+    def _close(self, known: tuple[Path, DiskEngine] | None, *, keeps: bool = False) -> None:
         if known is not None:
             path, engine = known
             engine.close_read_view()
             self._busy[path] = engine
-            self._remove(path)
+            self._remove(path, keeps=keeps)
 
-    def _remove(self, path: Path) -> None:
+    def _remove(self, path: Path, *, keeps: bool = False) -> None:
         def remove() -> None:
             if (opened := self._busy.get(path)) is not None:
                 self._busy[path] = None
                 opened.close()
+            if keeps and path.name in self._files.children(path.parent):
+                remove_directory(kept := path.with_name(SET_ASIDE), self._files)
+                self._files.move_tree(path, kept)
+                self._files.sync_directory(path.parent)
             remove_directory(path, self._files)
             _remove_leftovers(path.parent, self._files)
 

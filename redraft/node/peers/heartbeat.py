@@ -26,6 +26,7 @@ from redraft.node.peers.group_leaders import GroupLeaders
 from redraft.node.peers.peer_links import Links
 from redraft.node.peers.ping_schedule import PingSchedule
 from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.disk_room import room_of
 from redraft.node.runtime.health import Health
 from redraft.node.transport.node_messages import NO_GROUP, Missed
 from redraft.raft.configuration import Configuration
@@ -42,6 +43,7 @@ from redraft.raft.messages import (
     LeaderClaims,
 )
 from redraft.replica.replica import Replica
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.topology.cluster_map import Group
 from redraft.topology.state import TOPOLOGY_GROUP
 
@@ -299,19 +301,23 @@ class Heartbeat:
                 flags |= peers[node].flags  # A disconnected peer has no flags.
         if flags & OVER_MEMORY or self._health.over_memory:
             return True
-        return NO_DISK_ROOM if flags & DISK_SHORT and self._lacks_disks(group) else False
+        return NO_DISK_ROOM if flags & DISK_SHORT and not self.room_of(group) else False
 
-    def _lacks_disks(self, group: Group) -> bool:
+    def room_of(self, group: Group) -> int:
+        """Return the room that a quorum of a group has, or else the least of the voters that answer."""
         if group.group_id == TOPOLOGY_GROUP:  # It has no keys, and its commands are not RESP.
-            return False
+            return UNLIMITED
         # While a replica moves, the topology already has the new voters, but the old ones still commit.
         replica = self._leaders.replicas.get(group.group_id)
         voters = Configuration(group.voters)
         if replica is not None and replica.raft.configuration.voters:
             voters = replica.raft.configuration
         answering = [each for each in (*voters.voters, *voters.outgoing) if self.contact(each).answers]
-        with_room = {each for each in answering if not self.flags_of(each) & (DISK_SHORT | DISK_FULL)}
-        return not voters.is_quorum(with_room) and any(self.flags_of(each) & DISK_SHORT for each in answering)
+        rooms = {each: room_of(self.flags_of(each)) for each in answering}
+        writing = {each: room for each, room in rooms.items() if not self.flags_of(each) & DISK_FULL}
+        return voters.quorum_value(lambda each: writing.get(each, 0)) or min(
+            rooms.values(), default=UNLIMITED
+        )
 
     def is_any_short(self) -> bool:
         """Return whether the disk of this node or of a peer has no room for more data."""

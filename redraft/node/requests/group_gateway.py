@@ -19,6 +19,7 @@ from redraft.node.peers.clock_sync import ClockSync
 from redraft.node.requests.batch_delay import BatchWindow
 from redraft.node.requests.expiry import Expiry
 from redraft.node.requests.holds import QueueHolds
+from redraft.node.requests.large_writes import PART_BYTES
 from redraft.node.requests.latches import Latches
 from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
@@ -142,7 +143,9 @@ class GroupGateway(GroupQueues):
             self.proposals.fence()
         if self.proposals.pending and self._services.heartbeat.denial(self.group) == NO_DISK_ROOM:
             flags = map(self._services.heartbeat.flags_of, self.group.voters)
-            self.proposals.deny_growth(even_if_mixed=any(each & RESERVE_INCOMPLETE for each in flags))
+            self.proposals.deny_growth(0, even_if_mixed=any(each & RESERVE_INCOMPLETE for each in flags))
+        elif self.proposals.pending_bytes >= PART_BYTES:
+            self.proposals.deny_growth(self._services.heartbeat.room_of(self.group), even_if_mixed=True)
         route = self.find_route()
         if route != self.route:
             self._change_route(route)

@@ -19,6 +19,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.long_reply import Reply, whole
 from redraft.base.rare_states import reached
 from redraft.commands.reply import REFUSED
@@ -34,9 +35,15 @@ from redraft.replica.replica import Replica
 from redraft.replica.request import Request
 from redraft.replica.request_batch import batch_identity, uses_reserve
 from redraft.replica.state.receipts import UNDECIDED
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.topology.cluster_map import Group
 
 _DONE: Final = ForwardStatus.DONE
+ROOM_MS: Final = 100.0
+"""The interval at which a leader looks up the room that it records in its entries."""
+AMPLE_COPIES: Final = 64
+AMPLE_BYTES: Final = 4 << 30
+"""Entries record no room if it exceeds that many copies of the group's data by this much."""
 
 
 class WritePath:
@@ -55,6 +62,7 @@ class WritePath:
         self.proposals = gateway.proposals
         self.delay = BatchDelay(window, partial(node.work.touch, gateway))
         self.round = RoundTime()
+        self._room, self._room_due_ms = UNLIMITED, 0.0
         self.sent_ms = 0.0
         """When the last entry was proposed, or the last batch was forwarded."""
         self.thrifty = Thrifty(node.context, node.work.timers, _has_all_entries, self._send_to_spare_replicas)
@@ -81,19 +89,29 @@ class WritePath:
                 proposals.refuse_attempt(batch, health.write_refusal)
         if replica.batches:
             heartbeat = self._node.heartbeat
-            deny_oom = heartbeat.denial(replica.group)
+            deny_oom, now_ms = heartbeat.denial(replica.group), context.now_ms()
+            if deny_oom == NO_DISK_ROOM:
+                self._room, self._room_due_ms = int(not health.room.is_overdrawn), 0.0
+            elif now_ms >= self._room_due_ms:
+                self._room, self._room_due_ms = self._room_to_record(replica), now_ms + ROOM_MS
             replica.propose(
                 heartbeat.group_clock_ms(replica),
                 deny_oom or health.full_prefixes.get(replica.group.group_id, False),
                 config.entry_bytes_max,
                 config.entry_settings,
                 health.write_memory,
+                self._room,
             )
             own_disk_keeps_up = raft.own_match_index >= raft.commit_index
             raft.defer(self.thrifty.spare(raft) if own_disk_keeps_up else ())
-            self.sent_ms = context.now_ms()
-            replica.proposed.append((raft.log.last_index, self.sent_ms))
+            self.sent_ms = now_ms
+            replica.proposed.append((raft.log.last_index, now_ms))
         return True
+
+    def _room_to_record(self, replica: Replica) -> int:
+        """Return the group's room, or UNLIMITED if no entry is likely to take as much."""
+        room = max(self._node.heartbeat.room_of(replica.group), 1)
+        return room if room < AMPLE_COPIES * replica.data_bytes + AMPLE_BYTES else UNLIMITED
 
     def forward(self, route: Route) -> None:
         """Send one batch of pending writes to the leader on another node."""

@@ -1,18 +1,14 @@
-"""Accounts for the room on a node's disk, and keeps a reserve with which the node can free space.
+"""Measures the room on a node's disk, and keeps a reserve with which the node can free space.
 
-Deleting keys takes space before it frees any: for the log, and then for a snapshot, a checkpoint or a
-compaction.  A restart takes some too.  The *room* is the space that is left beyond these needs.  A node that
-has none is *short*, and a group denies the writes that add data unless a quorum of its voters has room.
+A node that has no room (`disk_account`) is *short*, and a group denies the writes that add data unless a
+quorum of its voters has room.
 
 A file holds the reserve, because a mere threshold is no defense against another program.  The file shrinks
 only while the node's own work needs the space, and a start releases all of it (`data_directory`).
-
-The limits of the logs and the memtables fall with the room, so that these don't take the space of the keys.
 """
 
 from __future__ import annotations
 
-import heapq
 import logging
 import math
 from bisect import bisect_right
@@ -26,7 +22,18 @@ from redraft.base.files import NO_SPACE
 from redraft.base.rare_states import reached
 from redraft.base.wiring import unwired
 from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.disk_account import (
+    MARGIN_SHARE,
+    MEMTABLES_BYTES_MIN,
+    STORE_WORKING_BYTES,
+    Account,
+    Engines,
+    Lent,
+    Measures,
+    plan,
+)
 from redraft.node.runtime.node_log import NodeLog
+from redraft.node.runtime.reserve_file import ReserveFile
 from redraft.node.runtime.scheduler import Event, wait_until
 from redraft.raft.messages import DISK_SHORT, RESERVE_INCOMPLETE, ROOM_BITS, ROOM_SHIFT
 from redraft.replica.replica import Replica
@@ -34,44 +41,17 @@ from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.storage.snapshot.worker import Lane, ignore
 
-LOG_SEGMENTS: Final = 4
-"""The space that the log needs, in segments.  The reserve holds what its files lack of that, but at least one
-segment and at most two."""
-LOG_SHARE: Final = 3
-"""The entries may fill 1/LOG_SHARE of the room and the log's files, which hold as much garbage again."""
-MARGIN_SHARE: Final = 8
-"""A node is short with less room than 1/MARGIN_SHARE of a log segment, and until it has twice as much."""
-STORES_PER_SEGMENT: Final = 16
-"""A start needs its first two log segments, and the space of another to open this many stores."""
-METADATA_SHARE: Final = 4
-"""Even with empty memtables, the checkpoints may write 1/METADATA_SHARE of what a start needs."""
-MEMTABLES_SHARE: Final = 64
-"""The memtables may take 1/MEMTABLES_SHARE of the space, since a row can cost 40 times its size on disk."""
-MEMTABLES_BYTES_MIN: Final = 2 << 20
 SHRUNK_SHARE: Final = 64
 """A short node replaces a snapshot if the next one would be smaller by 1/SHRUNK_SHARE."""
-REGROWTH_SEGMENTS: Final = 3
-"""A shrunk snapshot may grow again by this many log segments before it is replaced, even on a short node."""
 KEY_BYTES: Final = 8
 """The bytes that a snapshot takes for each key, beside its name and value."""
-PLENTY_FACTOR: Final = 8
 PLENTY_MS: Final = 1000.0
-"""The interval between measurements while PLENTY_FACTOR times the reserve is free."""
-SLACK_SHARE: Final = 16
-"""With plenty of room, the file is resized only if it is off by 1/SLACK_SHARE."""
-GROWTH_BYTES_MAX: Final = 256 << 20
-"""The most by which the file grows in one job, since some file systems have to write those blocks."""
+"""The interval between measurements while there is plenty of space."""
 LEVELS_PER_DOUBLING: Final = 256
 """Heartbeats carry the room's logarithm in such steps, counted from 1.  0 means that it is unknown."""
 COPY_MARGIN_SHARE: Final = 32
 COPY_MARGIN_BYTES: Final = 8 << 20
 """A copy must leave this much room and 1/COPY_MARGIN_SHARE of its size, because measurements lag."""
-STORE_WORKING_BYTES: Final = 256 << 20
-"""About the most that a store adds to the reserve, however large it is."""
-KEPT_BYTES_MAX: Final = 2 * STORE_WORKING_BYTES
-"""The most working space that is added up over stores.  Their memtables share one limit."""
-COMPACTIONS_MAX: Final = 2
-"""The number of stores that a process compacts at the same time (`rocksdb_compaction`)."""
 YIELD_MS: Final = 4000.0
 """The longest wait of a checkpoint for compactions, which may be failing."""
 
@@ -102,7 +82,7 @@ class DiskRoom:
         self._log = node_log
         self._replicas = replicas
         self._store = store
-        self._path = path
+        self._file = path and ReserveFile(store.files, path)
         self.is_writing = self.is_denying = self.of_siblings = self.changed = unwired
         self.bytes: int | None = None
         """The room, which is negative if the reserve is incomplete."""
@@ -116,15 +96,14 @@ class DiskRoom:
         self.all_file_bytes = 0
         """The size of the keys in all stores, or in the next snapshots."""
         self.snapshot_failures = 0
-        """How many snapshots in a row found no space.  That may be long ago, so checkpoints ignore it."""
+        """How many snapshots in a row found no space."""
         self.unstored_until_ms: dict[int, float] = {}
         """Maps each voter that had no space for a snapshot to the time until which the node is short."""
         self.memtable_bytes_max = self._log_bytes_max = UNLIMITED
-        self._engine_bytes = self._shared_bytes = self._compaction_bytes = 0
+        self._account: Account | None = None
         self._weights: dict[int, tuple[int, int]] = {}
         """Maps each group to the index of its snapshot and to the `weight` of the keys in it."""
-        self._is_lending = self._is_resizing = self._has_misjudged = False
-        self._lends_to_compactions = False
+        self._lent, self._is_resizing = Lent.NOTHING, False
         self._due_ms = 0.0
 
     @property
@@ -181,7 +160,8 @@ class DiskRoom:
         The margin doesn't grow with the size, which is exact.  A repair must fit wherever the peers' keys do.
         """
         working = min(size, STORE_WORKING_BYTES) if on_disk else size
-        return room_for_copy(min(size, COPY_MARGIN_BYTES), remaining) + max(working - self._shared_bytes, 0)
+        shared = self._account.measures.engines.shared_bytes if self._account else 0
+        return room_for_copy(min(size, COPY_MARGIN_BYTES), remaining) + max(working - shared, 0)
 
     def largest_replica(self) -> int | None:
         """Return the size of the largest snapshot for which there is `room_for_replica`, if that is known."""
@@ -196,10 +176,9 @@ class DiskRoom:
         """Update the room, and have the reserve file resized if necessary."""
         if self._is_resizing or self._context.now_ms() < self._due_ms:
             return
-        self._is_lending = self._is_lending and self.is_writing()
-        self._has_misjudged &= self._is_lending
-        self._lends_to_compactions &= self._is_lending
-        if (size := self._account()) is not None:
+        if self._lent > Lent.NOTHING and not self.is_writing():
+            self._lent = Lent.NOTHING
+        if (size := self._update()) is not None:
             self._resize(size, ignore)
 
     def yield_to_compactions(self) -> None:
@@ -209,30 +188,26 @@ class DiskRoom:
         """
         wait_until(lambda: not self._context.pacer.hurries_compactions, YIELD_MS)
 
-    def lend(self, size: int = 0, *, to_compactions: bool = True) -> None:
-        """Release the engine's part of the reserve for the calling task, unless as much or `size` is free.
+    def lend(self, wanted: Lent, size: int = 0, failures: int = 0) -> None:
+        """Release a part of the reserve for the calling task, unless as much or `size` is free.
 
-        Without `to_compactions`, the file keeps their share, because another program may take what is free.
-        UNLIMITED means that a write has failed.  If it had its part already, it gets the compactions' share
-        too, and after that all but a start's.  A snapshot that is retried gets as much if it lacks `size`.
-        After two failures it does so in any case, because a quota hides the lack.
-        The file grows again once the node has stopped writing.
+        After a failure for lack of space, a task that has its part already gets the next step.  After two, it
+        does so even if there seems to be space, as under a quota.  The file grows again once the node has
+        stopped writing.
         """
         # The file may be about to take the free space, or to release it for another task.
         wait_until(lambda: not self._is_resizing)
-        failures = self.snapshot_failures if size else 0
-        size = UNLIMITED if failures > 1 else size
-        to_compactions |= not self._compaction_bytes or (self._is_lending and size == UNLIMITED)
-        has_it = self._lends_to_compactions if to_compactions else self._is_lending
-        if self._path is None or (has_it and size != UNLIMITED and not failures):
+        if self._file is None or (account := self._account) is None:
+            return
+        if not account.measures.engines.compaction_bytes:
+            wanted = max(wanted, Lent.ENGINE)
+        if self._lent >= wanted and not failures:
             return
         with suppress(OSError):
-            part = self._engine_bytes - self._compaction_bytes * (not to_compactions)
-            if self._store.files.free_bytes(self._path.parent) >= (size or part):
+            if failures < 2 and self._file.free_bytes() >= (size or account.part(wanted)):
                 return
-        self._has_misjudged |= has_it
-        self._is_lending, self._lends_to_compactions = True, to_compactions
-        if (smaller := self._account()) is not None:
+        self._lent = max(wanted, Lent(min(self._lent + 1, Lent.ALL)))
+        if (smaller := self._update()) is not None:
             reached("a node writes into its reserve")
             resized: Event[OSError | None] = Event()
             self._resize(smaller, resized.set)
@@ -243,67 +218,57 @@ class DiskRoom:
             self._is_resizing = False
             then(error)
 
-        assert self._path is not None
+        assert self._file is not None
         self._is_resizing = True
-        self._store.worker.submit(
-            partial(self._store.files.allocate, self._path, size), done, lane=Lane.METADATA
+        self._store.worker.submit(partial(self._file.resize, size), done, lane=Lane.METADATA)
+
+    def _measures(self, file: ReserveFile) -> Measures:
+        options, log_files, replicas = self._log.options, self._log.disk_bytes, self._replicas.values()
+        segment = options.next_segment_bytes(log_files)
+        snapshots = [
+            (self._snapshot_bytes(each), self.file_bytes(each)) for each in replicas if not each.disk
+        ]
+        disks = [each.disk for each in replicas if each.disk]
+        stores = [(each.store.usage(each.unstored_bytes), each.unstored_bytes) for each in disks]
+        return Measures(
+            file.held_bytes(),
+            file.free_bytes(),
+            log_files,
+            segment,
+            options.first_segment_bytes,
+            len(replicas),
+            Engines(snapshots, stores, segment),
+            self.written_bytes,
         )
 
-    def _account(self) -> int | None:
-        """Compute the room.  Return the size that the reserve file should get, or None to leave it alone."""
-        if self._path is None:
+    def _update(self) -> int | None:
+        """Set the room and the limits.  Return the size that the file should get, or None to leave it."""
+        if self._file is None:
             return None
         try:
-            held = self._store.files.allocated_bytes(self._path)
-            free = self._store.files.free_bytes(self._path.parent)
+            measures = self._measures(self._file)
         except OSError:  # If the disk is failing, the log will report it.
             return None
-        options, log_files = self._log.options, self._log.disk_bytes
-        segment = options.next_segment_bytes(log_files)
-        start = options.first_segment_bytes * (2 + len(self._replicas) // STORES_PER_SEGMENT)
-        for_log = min(max(LOG_SEGMENTS * segment - log_files, segment), 2 * segment)
-        engines = _Engines(self, self._replicas, self._snapshot_bytes, REGROWTH_SEGMENTS * segment)
-        has_plenty = free > PLENTY_FACTOR * (start + for_log + engines.needed_bytes)
-        for_engine = max(engines.needed_bytes - self.written_bytes * (not has_plenty), 0)
-        for_engine += start // METADATA_SHARE * engines.has_stores
-        space, need = held + free, start + for_log + for_engine
-        self._engine_bytes, self._shared_bytes = for_engine, engines.shared_bytes
-        self._compaction_bytes = min(engines.compaction_bytes, for_engine)
+        account = self._account = Account.of(measures)
+        context, engines, segment = self._context, measures.engines, measures.segment
+        self._set_room(account.room, segment // MARGIN_SHARE)
+        self.is_overdrawn = account.room < -segment
+        context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
         self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
-
-        room = space - need + engines.credit(need)
-        self._set_room(room, segment // MARGIN_SHARE)
-        self.is_overdrawn = room < -segment
-        self._context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
-        self._log_bytes_max = max((room + log_files) // LOG_SHARE, segment // 4)
-        # If all stores fit twice more, no checkpoint or compaction is too large.
-        beyond = (space - 2 * engines.live_bytes) // 4
-        self.memtable_bytes_max = max(space // MEMTABLES_SHARE, beyond, MEMTABLES_BYTES_MIN)
-        self._due_ms = self._context.now_ms() + PLENTY_MS * has_plenty
-
-        lends_all = self._lends_to_compactions or (engines.are_compacting and self.is_short)
-        lends = self._is_lending or lends_all
-        lent = for_engine if lends_all else (for_engine - self._compaction_bytes) * lends
-        frees_segment = self._log.shortage_errno() in NO_SPACE or self._has_misjudged
-        # The log stops before the engine loses the means to compact it, unless only deletions can help.
-        # A single failure doesn't show that, because the next attempt gets more of the reserve.
-        engine_fails = self.snapshot_failures > 1 or self._context.checkpoints_fail
-        is_stuck = engine_fails or log_files < (LOG_SEGMENTS - 1) * segment
-        spared = 0 if is_stuck and self.is_denying() else for_engine
-        # How much of its part a store has used is unknown, so a log that lacks its own may take it.
-        shields = lends and (not engines.has_stores or log_files > (LOG_SEGMENTS - 1) * segment)
+        self._log_bytes_max, self.memtable_bytes_max = account.log_bytes_max, account.memtable_bytes_max
+        self._due_ms = context.now_ms() + PLENTY_MS * account.has_plenty
+        # A single failure doesn't show that the engine is stuck, because the next attempt gets more.
+        is_stuck = self.snapshot_failures > 1 or context.checkpoints_fail or measures.log_surplus < 0
+        file_bytes, shielded_bytes = plan(
+            account,
+            max(self._lent, Lent.ENGINE) if engines.are_compacting and self.is_short else self._lent,
+            log_is_full=self._log.shortage_errno() in NO_SPACE,
+            needs_deletions=is_stuck and self.is_denying(),
+        )
         # A log that finds other free space is on a volume of its own.
-        shields = shields and abs((self._log.free_bytes() or 0) - free) < segment
-        self._log.leave_free(min(spared, lent) + segment * self._has_misjudged if shields else 0)
-        kept = start + for_log * (not frees_segment) + max(spared - lent, 0)
-        # A user's quota makes writes fail although there seems to be space.
-        usable = held if free > need and (self._is_lending or frees_segment) else space
-        size = max(usable - lent - segment * frees_segment, min(held, kept))
-        if self._has_misjudged:
-            size = min(size, start)
-        size = min(size, need)
-        slack = need // SLACK_SHARE if has_plenty else segment // MARGIN_SHARE // 4
-        return min(size, held + GROWTH_BYTES_MAX) if abs(size - held) > slack else None
+        shares_volume = shielded_bytes and abs((self._log.free_bytes() or 0) - measures.free) < segment
+        self._log.leave_free(shielded_bytes if shares_volume else 0)
+        return file_bytes
 
     def _set_room(self, room: int, margin: int) -> None:
         was_short, directory = self.is_short, self._context.config.dir
@@ -322,55 +287,6 @@ class DiskRoom:
         else:
             log.info("the disk of %s has room for more data again", directory)
         self.changed()
-
-
-class _Engines:
-    """The sizes of all replicas' states.  One group at a time writes a snapshot or a checkpoint."""
-
-    def __init__(
-        self,
-        room: DiskRoom,
-        replicas: Mapping[int, Replica],
-        snapshot_bytes: Callable[[Replica], int],
-        regrowth_bytes: int,
-    ) -> None:
-        self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
-        self.has_stores = self.are_compacting = False
-        growth = working = kept = 0
-        compactions = [0] * COMPACTIONS_MAX
-        for replica in replicas.values():
-            if (engine := replica.disk) is None:
-                old, new = snapshot_bytes(replica), room.file_bytes(replica)
-                growth, working = growth + max(new - old, 0), max(working, min(old, new + regrowth_bytes))
-                self.snapshot_bytes += new
-                continue
-            usage = engine.store.usage(engine.unstored_bytes)
-            growth, working = growth + 2 * engine.unstored_bytes, max(working, usage.working_bytes)
-            if usage.keeps_working_bytes:
-                kept += usage.working_bytes
-            else:
-                compactions.append(usage.working_bytes)
-            self.has_stores = True
-            self.live_bytes += usage.live_bytes
-            self._reusable_bytes += usage.reusable_bytes
-            self._gap_bytes += usage.gap_bytes
-            self.are_compacting |= usage.is_compacting
-        compactions = heapq.nlargest(COMPACTIONS_MAX, compactions)
-        self.compaction_bytes = sum(compactions)
-        """The part of `needed_bytes` that no checkpoint needs."""
-        self.shared_bytes = compactions[-1] if self.compaction_bytes else working
-        """The working space that a further replica would share with these."""
-        self.needed_bytes = growth + max(working, self.compaction_bytes, min(kept, KEPT_BYTES_MAX))
-        """The working space of all replicas, and the space for what is only in the log so far."""
-
-    def credit(self, reserve_bytes: int) -> int:
-        """Return the room within the stores, which new keys fill without taking space.
-
-        New keys may belong elsewhere than the deleted ones did.  So gaps count only as their share of the
-        stores, applied to the reserve, and all of this counts as at most half of the reserve.
-        """
-        share = reserve_bytes * self._gap_bytes // max(self.live_bytes + self._gap_bytes, 1)
-        return min(self._reusable_bytes + min(share, self._gap_bytes), reserve_bytes // 2)
 
 
 def room_of(flags: int) -> int:

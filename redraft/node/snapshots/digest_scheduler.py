@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from redraft.base.limits import TICK_MS
+from redraft.base.wiring import unwired
 from redraft.node.hosting.checkpoints import Checkpoints
 from redraft.node.hosting.jobs import SingleTask
 from redraft.node.runtime.context import NodeContext
@@ -24,6 +25,7 @@ from redraft.replica.replica import Replica
 STEP_KEYS: Final = 200
 """The number of keys to hash between checks of the time slice."""
 SLICE_MS: Final = TICK_MS / 2
+UNHURRIED_SLICE_MS: Final = TICK_MS / 20
 TICK_STEPS_MAX: Final = 100
 BUSY: Final = "busy"
 
@@ -39,6 +41,9 @@ class Digests:
         self._hashing = SingleTask(context.scheduler, self._hash_all)
         self._builders: dict[int, DigestBuilder] = {}
         self._latest: dict[int, tuple[int, str]] = {}
+        self.unhurried: dict[int, int] = {}
+        """Maps each group to the log index of the last digest that no operator has requested."""
+        self.on_finished: Callable[[int], object] = unwired
 
     @property
     def idle(self) -> bool:
@@ -48,6 +53,10 @@ class Digests:
     def latest(self, group: int) -> tuple[int, str]:
         """Return the log index and value of a group's latest digest.  The value is "" until it is ready."""
         return self._latest.get(group, (0, ""))
+
+    def remember(self, group: int, index: int, value: str) -> None:
+        """Go on reporting the digest of a state that has been replaced."""
+        self._latest[group] = index, value
 
     def reads(self, group: int) -> bool:
         """Return whether a group's state is being read for a digest."""
@@ -82,7 +91,8 @@ class Digests:
             self._hash_slice()
 
     def _hash_slice(self) -> None:
-        until_ms = self._now_ms() + SLICE_MS
+        is_unhurried = all(self.unhurried.get(group) == each.index for group, each in self._builders.items())
+        until_ms = self._now_ms() + (UNHURRIED_SLICE_MS if is_unhurried else SLICE_MS)
         for _ in range(TICK_STEPS_MAX):
             group = next((group for group, each in self._builders.items() if each.is_open), None)
             if group is None or self._budget.available <= 0:
@@ -92,6 +102,7 @@ class Digests:
             if builder.finished:
                 del self._builders[group]
                 self._latest[group] = builder.index, builder.hexdigest
+                self.on_finished(group)
             if self._now_ms() >= until_ms:
                 return
 

@@ -33,6 +33,7 @@ from redraft.node.peers.peer_links import Links
 from redraft.node.requests.pending_work import PendingWork
 from redraft.node.runtime.awake import ALWAYS, NEVER
 from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.disk_account import Lent
 from redraft.node.runtime.disk_room import DiskRoom, weight
 from redraft.node.runtime.scheduler import defer, sleep, wait_until
 from redraft.node.snapshots.backup_pins import BackupPins
@@ -317,7 +318,7 @@ class SnapshotScheduler:
             room.written_bytes = 0 if writer.error else writer.size - writer.unwritten_bytes
             if self._budget.available > 0 and writer.unwritten_bytes <= UNWRITTEN_BYTES_MAX:
                 blocks = b"".join(builder.step(STEP_KEYS, STEP_BYTES))
-                room.lend(2 * (writer.unwritten_bytes + len(blocks)))
+                room.lend(Lent.ENGINE, 2 * (writer.unwritten_bytes + len(blocks)), room.snapshot_failures)
                 writer.write(blocks)
                 self._budget.spend(len(blocks))
         try:

@@ -30,6 +30,7 @@ from redraft.base.system_memory import reachable_data_bytes
 from redraft.node.startup.data_directory import BOOT_ID, DataDirectory, explaining_errors
 from redraft.node.startup.directory_layout import CRASH_MARKER
 from redraft.replica.crash_marker import DIED, KILLS_BEFORE_LIMITS, MARKER_BYTES, CrashMarker, Incident
+from redraft.storage.wal.file_system import overwrite_in_place, write_all
 
 ENTRY_CPU_S_MAX: Final = 90.0
 """The CPU time after which a suspect log entry is treated as an endless loop.
@@ -49,9 +50,13 @@ class CrashMarkerFile(CrashMarker):
         boot_id = read_or_empty(BOOT_ID).encode()
         with explaining_errors(self._directory.path):
             self._file = os.open(directory.path / CRASH_MARKER, os.O_RDWR | os.O_CREAT, 0o600)
-            os.posix_fallocate(self._file, 0, MARKER_BYTES)
+            saved = os.pread(self._file, MARKER_BYTES + TRACE_BYTES_MAX, 0)
+            # With copy-on-write, a store into the mapping needs a new block.  On a full disk, that is SIGBUS.
+            os.ftruncate(self._file, 0)
+            overwrite_in_place(self._file)
+            write_all(os.pwrite, self._file, saved.ljust(MARKER_BYTES, b"\0"), 0)
             super().__init__(memoryview(mmap.mmap(self._file, MARKER_BYTES)), directory.identity.incidents)
-            tail = os.pread(self._file, TRACE_BYTES_MAX, MARKER_BYTES)
+            tail = saved[MARKER_BYTES:]
             if first_start or not tail.startswith(boot_id):
                 self.reset(0 if first_start else time.time() * 1000)
             elif trace := tail.removeprefix(boot_id).decode(errors="replace"):

@@ -33,6 +33,7 @@ from redraft.base.errors import CorruptionError, DirectoryError
 from redraft.base.files import NO_SPACE, fsync_path, lock_descriptor, take_lock
 from redraft.base.local_login import FLAGS, LOCAL_LOGIN
 from redraft.commands import semantics
+from redraft.node.runtime.reserve_file import ReserveFile
 from redraft.node.startup.directory_layout import (
     CLOCK,
     DUPLICATE,
@@ -175,7 +176,7 @@ class DataDirectory:
             for name in (LOG, SNAPSHOTS, ENGINE):
                 with contextlib.suppress(OSError):  # It may be missing, or a volume of another owner.
                     (path / name).chmod((path / name).stat().st_mode & ~0o077)
-            _release(path, sys.maxsize)  # The start may need all of it.  The node takes it back.
+            _reserve_in(path).release(sys.maxsize)  # The start may need all of it.  The node takes it back.
             if former_folder(path, directory.identity).exists():
                 directory.retire()
             directory._begin_incarnation()
@@ -462,17 +463,17 @@ def _replace(path: Path, name: str, content: bytes) -> None:
 
     Raises OSError.
     """
-    fresh = path / (name + ".new")
+    fresh, reserve, size = path / (name + ".new"), _reserve_in(path), max(RESERVE_BYTES, 2 * len(content))
     try:
         _write(fresh, content)
     except OSError as error:
-        if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not (path / RESERVE).exists():
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not reserve.held_bytes():
             raise
-        _release(path, max(RESERVE_BYTES, 2 * len(content)))
+        reserve.release(size)
         _write(fresh, content)
     fresh.replace(path / name)
     fsync_path(path)
-    _reserve(path, max(RESERVE_BYTES, 2 * len(content)))
+    reserve.hold_at_least(size)
 
 
 def _write(path: Path, content: bytes) -> None:
@@ -488,31 +489,8 @@ def _write(path: Path, content: bytes) -> None:
         raise
 
 
-def _release(path: Path, size: int) -> None:
-    """Free `size` bytes of the reserve file.  Removing it, if that is all it has, also frees an inode."""
-    with contextlib.suppress(FileNotFoundError):
-        if (left := (path / RESERVE).stat().st_size - size) > 0:
-            OsFileSystem().truncate(path / RESERVE, left)
-        else:
-            (path / RESERVE).unlink()
-
-
-def _reserve(path: Path, size: int) -> None:
-    """Preallocate the reserve file if possible, so that metadata can be updated on a full disk."""
-    reserve = path / RESERVE
-    try:
-        present = reserve.stat().st_size
-    except FileNotFoundError:
-        present = 0
-    if 2 * present > size:
-        return
-    try:
-        # Don't open with O_APPEND: glibc rejects it when it has to emulate fallocate by writing blocks.
-        with reserve.open("r+b" if present else "w+b") as file:
-            os.posix_fallocate(file.fileno(), 0, size)
-    except OSError:
-        if not present:
-            reserve.unlink(missing_ok=True)
+def _reserve_in(path: Path) -> ReserveFile:
+    return ReserveFile(OsFileSystem(), path / RESERVE)
 
 
 @contextlib.contextmanager

@@ -155,6 +155,15 @@ class ReadCursor(msgspec.Struct, array_like=True, tag=5):
     count: int | None
 
 
+class DigestOf(msgspec.Struct, array_like=True, tag=19):
+    """Asks for the digest of the receiver's replica as of an entry (`redraft.node.snapshots.comparisons`)."""
+
+    group: int
+    index: int
+    is_unhurried: bool = False
+    """Whether no operator waits for the digest, so that it should leave most of the time to clients."""
+
+
 Subject: TypeAlias = (
     Subscribed
     | ClientCommand
@@ -174,6 +183,7 @@ Subject: TypeAlias = (
     | Monitoring
     | Monitored
     | ReadCursor
+    | DigestOf
 )
 Result: TypeAlias = int | bytes | None
 """The answer to a peer's question.  It is None if the answering node's link had no room for it."""

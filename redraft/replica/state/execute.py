@@ -55,7 +55,14 @@ from redraft.commands.table.all_commands import (
     COMMANDS_BY_NAME,
     scan_table,
 )
-from redraft.replica.state import admission, change_streams, group_reads, group_transactions, write_sets
+from redraft.replica.state import (
+    admission,
+    change_streams,
+    group_reads,
+    group_transactions,
+    growth,
+    write_sets,
+)
 from redraft.replica.state.execute_native import execute_native, native_table
 from redraft.replica.state.internal_commands import INTERNAL
 from redraft.replica.state.request_slots import keys_of_requests
@@ -201,6 +208,8 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
         if ctx.deny_oom and command.is_denied(ctx.deny_oom, words):
             return error(denied(ctx.deny_oom))
+        if ctx.room_bytes < UNLIMITED and not ctx.is_admitted:
+            growth.take_room(ctx, [(command, words)])
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
         budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
         if ctx.semantics < REVISED_COSTS:
@@ -318,6 +327,8 @@ def _as_transaction(
 def _admit(ctx: Context, requests: Sequence[bytes], shared: Branch | None = None) -> None:
     if ctx.write and ctx.semantics >= REQUEST_BUDGET:
         admission.admit(ctx, requests, execute_served)
+        if ctx.room_bytes < UNLIMITED:
+            growth.admit(ctx, requests)
         if shared is not None:
             admission.check_shared_replies(ctx, shared, execute_served)
 

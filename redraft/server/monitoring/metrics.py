@@ -222,6 +222,16 @@ def _groups(node: Node) -> Iterator[Family]:
         "New leaders that this node's replicas have seen.",
         node.leaders.new_leaders,
     )
+    yield single(
+        "redraft_comparison_age_seconds",
+        "The longest time for which no majority has confirmed one of this node's replicas.",
+        node.comparisons.age_ms / 1000,
+    )
+    yield single(
+        "redraft_replicas_differed_total",
+        "Replicas that were rebuilt because they differed from a majority.",
+        node.comparisons.replaced_count,
+    )
     name = "redraft_group_set_aside"
     samples = [
         Sample(name, {"group": str(group), "entry": str(report.index), "cmd": report.command}, 1)

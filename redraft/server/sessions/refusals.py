@@ -25,6 +25,10 @@ _STATES: Final[dict[str, tuple[str, Callable[[Services], object]]]] = {
         "a copy of its data has failed in the last minute, because keys or members are missing: see its log",
         lambda front: front.node.health.has_miscounts,
     ),
+    "replicas_differ": (
+        "a replica differs from the others, and no majority says which is right: see its log",
+        lambda front: front.node.comparisons.undecided,
+    ),
     "maxmemory": ("it is over maxmemory", lambda front: front.node.health.over_memory),
     "indexes_full": (
         "its search indexes are full, so writes of documents fail",

@@ -506,8 +506,12 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def unstored_bytes(self) -> int:
-        """The size of the memtable and of the unfinished checkpoint."""
-        return self.dirty_bytes + (self._batch.size if self._batch is not None else 0)
+        """The size of the memtable, of the lazy copies and of the unfinished checkpoint."""
+        return self._next_batch_bytes + (self._batch.size if self._batch is not None else 0)
+
+    @property
+    def _next_batch_bytes(self) -> int:
+        return self.dirty_bytes + sum([copy.size for copy in self._copies.values()])
 
     @property
     def checkpoint_due(self) -> bool:
@@ -539,7 +543,7 @@ class DiskEngine(LayeredStore, Engine):
             metadata[RECLAIM_KEY] = b""
         self._batch = CheckpointBatch(
             index=self.last_applied,
-            size=self.dirty_bytes + sum(copy.size for copy in self._copies.values()),
+            size=self._next_batch_bytes,
             memtable=self._memtable,
             cache=self.table,
             state=EngineState(state.first_version, dict(state.slot_versions)),

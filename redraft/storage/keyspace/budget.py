@@ -50,8 +50,17 @@ class RequestBudget:
     """The work and memory that the current request may still use.  Exceeding either raises CommandError."""
 
     __slots__ = (
-        "_buffers_writes", "_bytes_max", "batch_end", "bytes_left", "copies_rest", "counts_bytes", "is_final",
-        "is_waived", "member_steps", "refusal", "steps_left",
+        "_bytes_max",
+        "batch_end",
+        "buffers_writes",
+        "bytes_left",
+        "copies_rest",
+        "counts_bytes",
+        "is_final",
+        "is_waived",
+        "member_steps",
+        "refusal",
+        "steps_left",
     )  # fmt: skip
 
     allows_slices: ClassVar[bool] = True
@@ -60,7 +69,7 @@ class RequestBudget:
     def __init__(
         self, steps: int = UNLIMITED, bytes_max: int = UNLIMITED, buffers_writes: bool = True
     ) -> None:
-        self._buffers_writes = buffers_writes
+        self.buffers_writes = buffers_writes
         self.copies_rest = False
         """Whether a long trim may copy the few members that stay, instead of deleting all others."""
         self.steps_left = steps
@@ -106,7 +115,7 @@ class RequestBudget:
 
         A buffer holds them in about half the memory that they take when loaded.
         """
-        return not self._buffers_writes or size <= 2 * self.bytes_left
+        return not self.buffers_writes or size <= 2 * self.bytes_left
 
     def buffer(self, size: int) -> None:
         """Raise CommandError unless `can_buffer` holds, or the transaction has been admitted."""

@@ -27,6 +27,7 @@ EXHAUSTED: Final = frozenset(
 FS_IOC_GETFLAGS: Final = 0x8000_6601 | struct.calcsize("l") << 16
 FS_IOC_SETFLAGS: Final = 0x4000_6602 | struct.calcsize("l") << 16
 FS_NOCOW_FL: Final = 0x0080_0000
+FILL_BYTES: Final = 1 << 20
 
 
 class Writer(Protocol):
@@ -136,7 +137,7 @@ class OsFileSystem:
         os.close(fd)
 
     def reserve(self, fd: int, size: int) -> None:
-        _overwrite_in_place(fd)
+        overwrite_in_place(fd)
         os.posix_fallocate(fd, 0, size)
 
     def size(self, fd: int) -> int:
@@ -189,7 +190,10 @@ class OsFileSystem:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
         try:
             if size > (present := self.size(fd)):
+                blocks = os.fstat(fd).st_blocks
                 os.posix_fallocate(fd, present, size - present)
+                if 2 * 512 * (os.fstat(fd).st_blocks - blocks) < size - present - FILL_BYTES // 16:
+                    _fill(fd, present, size)
             elif size < present:
                 os.ftruncate(fd, size)
                 os.fsync(fd)  # Some file systems reuse the blocks only after that.
@@ -201,7 +205,7 @@ class OsFileSystem:
             state = path.stat()
         except FileNotFoundError:
             return 0
-        return min(state.st_size, state.st_blocks * 512)  # ZFS, for one, can't set space aside.
+        return min(state.st_size, state.st_blocks * 512)
 
     def free_bytes(self, directory: Path) -> int:
         state = os.statvfs(directory)
@@ -226,7 +230,22 @@ def write_all(
         view, offset = view[wrote:], offset + wrote
 
 
-def _overwrite_in_place(fd: int) -> None:
+def _fill(fd: int, start: int, end: int) -> None:
+    """Take the space that `posix_fallocate` has only checked, as on ZFS, with data that can't be compressed.
+
+    If the space runs out, the file keeps only what it holds.
+    """
+    at = start
+    try:
+        for at in range(start, end, FILL_BYTES):
+            write_all(os.pwrite, fd, os.urandom(min(FILL_BYTES, end - at)), at)
+    except OSError:
+        os.ftruncate(fd, at)
+        raise
+    os.fsync(fd)
+
+
+def overwrite_in_place(fd: int) -> None:
     """Switch copy-on-write off for an empty file, like `chattr +C`.
 
     Otherwise btrfs needs new space for each write, however much was allocated for the file.

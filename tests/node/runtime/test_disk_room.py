@@ -14,7 +14,8 @@ from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.resp import error
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.semantics import FLOOR
-from redraft.node.runtime.disk_room import PLENTY_MS, STORE_WORKING_BYTES, YIELD_MS, DiskRoom
+from redraft.node.runtime.disk_account import STORE_WORKING_BYTES, Lent
+from redraft.node.runtime.disk_room import PLENTY_MS, YIELD_MS, DiskRoom
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.replica.request_batch import decode_header, encode_payload
 from redraft.simulation.runs.run import Shape
@@ -325,15 +326,12 @@ def test_large_reserve_is_held_on_an_ample_disk_and_released_if_writes_fail_ther
         room.measure()
     assert disk.held > snapshot_bytes * 15 // 16
     assert room.all_file_bytes == snapshot_bytes
-    room.snapshot_failures = 1
-    node.context.scheduler.spawn(room.lend, 1)  # The disk may have been full only for a moment.
+    node.context.scheduler.spawn(
+        room.lend, Lent.ENGINE, 1, 1
+    )  # The disk may have been full only for a moment.
     cluster.run(100)
     assert disk.held > snapshot_bytes * 15 // 16
-    room.snapshot_failures = 2
-    node.context.scheduler.spawn(room.lend)  # A snapshot's failure says nothing about a later checkpoint.
-    cluster.run(100)
-    assert disk.held > snapshot_bytes * 15 // 16
-    node.context.scheduler.spawn(room.lend, 1)
+    node.context.scheduler.spawn(room.lend, Lent.ENGINE, 1, 2)
     cluster.run(100)
     assert disk.held < snapshot_bytes // 16
     assert not room.is_short
@@ -356,8 +354,8 @@ def test_log_with_its_own_part_gets_none_of_what_a_checkpoint_has_borrowed(
         room = DiskRoom(node.context, log, {1: node.replicas[1]}, store, Path("reserve"))
         room.is_writing, room.is_denying, room.of_siblings, room.changed = lambda: True, bool, int, int
         room.measure()
-        for size in (0, UNLIMITED)[: 1 + has_failed]:
-            node.context.scheduler.spawn(room.lend, size)
+        for failures in (0, 2)[: 1 + has_failed]:
+            node.context.scheduler.spawn(room.lend, Lent.CHECKPOINT, 0, failures)
             cluster.run(100)
             room.measure()
     if segments == 2:
@@ -375,8 +373,8 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
     store = SimpleNamespace(files=disk, worker=SimpleNamespace(submit=lambda *job, **_: jobs.append(job)))
 
     def write() -> None:
-        for size in 0, UNLIMITED:
-            room.lend(size)
+        for failures in 0, 2:
+            room.lend(Lent.CHECKPOINT, failures=failures)
             found.append((disk.free_bytes(), len(jobs)))
 
     with closing(Mixed(path=tmp_path, size=1, engines=("btree",))) as cluster:
@@ -421,7 +419,7 @@ def test_snapshot_that_has_found_no_space_gets_the_part_of_the_log_too(failures:
     disk.space = disk.held = disk.held - (2 << 20)
     room.snapshot_failures = failures
     for _ in range(3):
-        cluster.nodes[1].context.scheduler.spawn(room.lend, size)
+        cluster.nodes[1].context.scheduler.spawn(room.lend, Lent.ENGINE, size, failures)
         cluster.run(100)
     assert (disk.free_bytes() >= size) == bool(failures)
 
@@ -546,7 +544,7 @@ def test_program_that_fills_the_disk_during_a_checkpoint_leaves_the_space_for_co
     spawn = cluster.nodes[1].context.scheduler.spawn
     for _ in range(20):
         disk.space = disk.held
-        spawn(lambda: room.lend(to_compactions=False))
+        spawn(room.lend, Lent.CHECKPOINT)
         cluster.run(100)
         room.measure()
     assert compaction_bytes < disk.held < compaction_bytes + (13 << 20)
@@ -554,7 +552,7 @@ def test_program_that_fills_the_disk_during_a_checkpoint_leaves_the_space_for_co
     room.measure()
     room.is_writing = lambda: True
     for has_failed_twice in False, True:
-        spawn(lambda: room.lend(UNLIMITED, to_compactions=False))
+        spawn(room.lend, Lent.CHECKPOINT, 0, 2)
         cluster.run(100)
         assert (disk.free_bytes() >= compaction_bytes) == has_failed_twice
     assert disk.held > 8 << 20, "the log keeps its part"

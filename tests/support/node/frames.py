@@ -10,6 +10,7 @@ from redraft.node.transport.client_messages import (
     CatchUp,
     ClientCommand,
     Confirm,
+    DigestOf,
     Invalidate,
     Leaving,
     Monitored,
@@ -173,6 +174,7 @@ GOLDEN: list[tuple[int, Message, str]] = [
     ),
     (65535, PeerQuestion(7, ClientCommand([b"c"])), "8:4 59 00 65535:2 92 07 92 02 91 c4 01 63"),
     (65535, PeerQuestion(7, Monitoring()), "4:4 59 00 65535:2 92 07 91 0e"),
+    (65535, PeerQuestion(7, DigestOf(1, 2)), "7:4 59 00 65535:2 92 07 94 13 01 02 c2"),
     (65535, PeerQuestion(7, Monitored(b"c")), "7:4 59 00 65535:2 92 07 92 0f c4 01 63"),
     (
         65535,

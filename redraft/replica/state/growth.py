@@ -1,0 +1,134 @@
+"""Says what a request can add to a disk.  The estimates are coarse and generous.
+
+A write is of one of three kinds:
+
+    removes    It only deletes.  It is never refused for lack of room.
+    adds       `maxmemory` would deny it.  A group without room denies it too (`redraft.base.denial`).
+    rewrites   Any other, such as EXPIRE and RENAME.  It is refused once the reserve is overdrawn.
+
+A write that stores far more than its request, as COPY does, must also fit the room that the leader has
+recorded in its entry.  A node asks `of_requests` before the log, so that clients which retry can't fill the
+reserve.  It knows no stored sizes then, and the group therefore asks again, in `take_room`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from math import inf
+from typing import Final
+
+from redraft.accel.scan import LOOSE, key_slot, scan_buffer_args, scan_commands
+from redraft.accel.words import split_request
+from redraft.base.apply_format import Format
+from redraft.base.resp import CommandError
+from redraft.commands.command import Command, CommandKind
+from redraft.commands.context import Context
+from redraft.commands.errors import DISKS_WITHOUT_ROOM
+from redraft.commands.generic.database_commands import rewritten_sizes
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_BY_NAME
+from redraft.commands.transaction import segments_of
+from redraft.replica.state import group_transactions, write_sets
+from redraft.replica.state.rehearsal import client_commands, joined_runs
+from redraft.storage.engine.value_record import collection_id, memory_bytes
+from redraft.storage.keyspace.group_votes import GroupVotes
+
+SPACE_PER_BYTE: Final[Format] = 2
+"""New data takes this much room until its checkpoint has been written and the old data is gone."""
+SMALL_BYTES: Final[Format] = 1 << 20
+"""A write that stores less needs no room of its own, because the reserve covers what is under way.
+
+C executes only such writes, and so needs no check.
+"""
+REWRITING: Final[Format] = frozenset(
+    b"""expire expireat getex hexpire hexpireat hgetex hpersist hpexpire hpexpireat json.numincrby
+    json.nummultby json.numpowby json.toggle persist pexpire pexpireat rename renamenx smove swapdb xautoclaim
+    xcfgset xclaim xgroup|setid xnack xreadgroup""".split()
+)
+_EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
+_STORING: Final = frozenset(
+    number | flag
+    for number, row in enumerate(COMMANDS)
+    for flag in (0, LOOSE)
+    if (row.cost.builds and row.denied_on_oom) or row.name in {b"rename", b"renamenx", b"swapdb", b"redraft"}
+)
+"""The commands that may store far more than their requests.  SWAPDB comes inside REDRAFT SLOTS."""
+_NO_VOTES: Final = GroupVotes()
+
+
+# ---- before the log ----
+
+
+def of_requests(requests: bytes) -> Iterator[int]:
+    """Yield the room that each request needs for the data that it brings, or 0 if it brings none."""
+    commands, spans = scan_buffer_args(requests)
+    begin = at = 0
+    for number, argc in zip(commands[::3], commands[2::3], strict=True):
+        at += 2 * argc
+        end, number = spans[at - 1] + len(b"\r\n"), number & (LOOSE - 1) if number >= 0 else -1  # noqa: PLW2901
+        if number in {_EXEC, _REDRAFT} and argc > 3:
+            yield _of_internal(split_request(bytes(requests[begin:end])))
+        else:
+            yield SPACE_PER_BYTE * (end - begin) if number >= 0 and COMMANDS[number].denied_on_oom else 0
+        begin = end
+
+
+def _of_internal(words: list[bytes]) -> int:
+    """Look inside a transaction, a PREPARE, a part of an upload, or the writes of a script."""
+    inner: Iterable[bytes] = ()
+    if words[0] == b"EXEC":
+        inner = (requests for _count, _proto, requests in segments_of(words))
+    elif words[1] == b"UPLOAD":
+        return SPACE_PER_BYTE * (int(words[4]) + len(words[5]))
+    elif words[1] == write_sets.NAME and len(words[4]) > SMALL_BYTES:
+        values = (value for each in write_sets.writes_of(words) for value in (each.record, *each.values))
+        size = sum(map(len, filter(None, values)))
+        return SPACE_PER_BYTE * size if size > SMALL_BYTES else 0
+    elif words[1:3] == [group_transactions.NAME, b"PREPARE"]:
+        inner = (b"".join(each.requests) for each in group_transactions.branches_of_step(_NO_VOTES, words))
+    return sum(sum(of_requests(requests)) for requests in inner)
+
+
+# ---- in an entry ----
+
+
+def admit(ctx: Context, requests: Sequence[bytes]) -> None:
+    """Do `take_room` for a transaction.  Each piece may hold several requests."""
+    numbers = (number for data in joined_runs(requests) for number in scan_commands(data)[::3])
+    if not (ctx.room_bytes and _STORING.isdisjoint(numbers)):
+        take_room(ctx, ((row, words) for row, words, _request in client_commands(requests)))
+
+
+def take_room(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]]) -> None:
+    """Charge a command or a whole transaction to the entry's room, or raise CommandError."""
+    size = largest = 0
+    for row, words in commands:
+        if row.name == b"redraft|slots":
+            row, words = COMMANDS_BY_NAME.get(words[3].lower(), row), words[3:]  # noqa: PLW2901
+        if row.name in REWRITING and not ctx.room_bytes:
+            raise CommandError(DISKS_WITHOUT_ROOM)
+        if row.kind is CommandKind.WRITE and (stored := _stored_bytes(ctx, row, words)) is not None:
+            largest = max(largest, stored)  # The command may use what an earlier one has stored.
+            size += largest
+    if size > SMALL_BYTES:
+        if SPACE_PER_BYTE * size > ctx.room_bytes:
+            raise CommandError(DISKS_WITHOUT_ROOM)
+        ctx.room_bytes = max(ctx.room_bytes - SPACE_PER_BYTE * size, 1)
+
+
+def _stored_bytes(ctx: Context, row: Command, words: Sequence[bytes]) -> int | None:
+    """Return how much a write stores beyond its request, or None if such writes never store much."""
+    get, on_disk = ctx.keyspace.engine.get, ctx.keyspace.budget.buffers_writes
+    if row.name == b"swapdb":
+        return sum(rewritten_sizes(ctx, list(words))) * on_disk
+    if row.name in {b"rename", b"renamenx"}:
+        record = get(slot := key_slot(words[1]), words[1]) if on_disk else None
+        moves_members = record and collection_id(record) and slot != key_slot(words[2])
+        return memory_bytes(record) if record and moves_members else len(record or b"")
+    if not (row.cost.builds and row.denied_on_oom and row.key_specs):
+        return None
+    records = [get(key_slot(words[at]), words[at]) for at in row.key_positions(words)]
+    size = sum(map(memory_bytes, filter(None, records)))
+    if len(records) != 1:
+        return size
+    extent = row.cost.estimate(words, 0, records[0])  # This is the offset of SETRANGE, for example.
+    return 0 if extent == inf else max(int(extent) - size, 0)

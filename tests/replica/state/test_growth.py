@@ -1,0 +1,131 @@
+"""A write must fit the room on the disks, however little its request says about that."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from redraft.commands.command import CommandKind
+from redraft.commands.semantics import FLOOR, NEWEST
+from redraft.commands.table.all_commands import COMMANDS
+from redraft.replica.request_batch import decode_batches, decode_header, encode_batch, encode_payload
+from redraft.replica.state import growth
+from redraft.storage.keyspace.budget import UNLIMITED
+from tests.rules import checks, storage_rules
+from tests.support.node.cluster_in_memory import leave_room
+from tests.support.node.engines import Mixed
+from tests.support.server.served_cluster import ServedCluster
+
+MIB = 1 << 20
+LARGE = "x" * (MIB // 2)
+REMOVING = """blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq flushall flushdb getdel hdel
+hgetdel json.arrpop json.arrtrim json.clear json.del json.forget lmpop lpop lrem ltrim move rpop spop srem
+unlink xack xackdel xdel xdelex xgroup|delconsumer xgroup|destroy xtrim zmpop zpopmax zpopmin zrem
+zremrangebylex zremrangebyrank zremrangebyscore"""
+"""MOVE reaches a group only if it is invalid.  It is RENAMENX otherwise."""
+
+
+@pytest.fixture
+def site(tmp_path):
+    """The keys "b" and "f" are in one group, and "c" is in another.  The list "b" has 3 MiB."""
+    with ServedCluster(kind=partial(Mixed, path=tmp_path, engines=("btree",))) as site, closing(site.cluster):
+        assert site.client().call("RPUSH", "b", *[LARGE] * 6) == 6
+        yield site
+
+
+def leave(site, room, *, is_overdrawn=False):
+    for node in site.cluster.nodes.values():
+        leave_room(node, room)
+        node.room.is_overdrawn = is_overdrawn
+    site.run(1000)
+    return site.client()
+
+
+def send(client, lines):
+    for line in lines.split("; "):
+        reply = client.call(*(LARGE * 10 if word == "LONG" else word for word in line.split()))
+    return str(reply)
+
+
+def logged_bytes(site):
+    return sum(replica.raft.log.bytes for replica in site.cluster.nodes[1].replicas.values())
+
+
+@checks(storage_rules.WRITES_FIT_THE_ROOM)
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "RENAME b f",
+        "RENAME b c",
+        "COPY b f",
+        "COPY b c",
+        "SORT b ALPHA STORE f",
+        "SETRANGE f 3000000 x",
+        "MULTI; SET f 1; RENAME b f; EXEC",
+        "MULTI; SET c 1; COPY b f; EXEC",
+        "EVAL redis.call('RENAME',KEYS[1],KEYS[2]) 2 b f",
+        "SET f LONG",
+        "MSET f LONG c 1",
+    ],
+)
+def test_write_that_does_not_fit_is_refused_whole_until_there_is_room(site, lines):
+    client = leave(site, 5 * MIB)
+    assert "MISCONF" in send(client, lines)
+    assert (client.call("LLEN", "b"), client.call("EXISTS", "f", "c")) == (6, 0)
+    assert "MISCONF" not in send(leave(site, 50 * MIB), lines)
+    assert client.call("EXISTS", "f", "c")
+
+
+def test_copies_add_up_before_the_disks_have_reported_them(site):
+    client = leave(site, 14 * MIB)
+    assert [str(client.call("COPY", "b", f"{{f}}{number}"))[:7] for number in range(3)] == [
+        "1",
+        "1",
+        "MISCONF",
+    ]
+    assert "MISCONF" in send(
+        leave(site, 14 * MIB), "MULTI; COPY b {f}a; COPY {f}a {f}b; COPY {f}b {f}c; EXEC"
+    )
+
+
+def test_rename_within_a_slot_needs_no_room(site):
+    assert leave(site, 0).call("RENAME", "b", "{b}old") == "OK"
+
+
+@checks(storage_rules.WRITES_FIT_THE_ROOM)
+@pytest.mark.parametrize(
+    "lines", ["SET f LONG", "MSET f LONG c LONG", "MSET f 1 c 1", "MULTI; SET f 1; EXEC"]
+)
+def test_denied_write_stays_out_of_the_log(site, lines):
+    for node in site.cluster.nodes.values():  # Otherwise a block is refused as its commands are queued.
+        node.api.group_denial = lambda _group: False
+    client, before = leave(site, 0), logged_bytes(site)
+    assert "MISCONF" in send(client, lines)
+    assert logged_bytes(site) - before <= (200 if lines == "SET f LONG" else 0), "only an upload is discarded"
+
+
+@pytest.mark.parametrize("lines", ["EXPIRE b 99", "RENAME b {b}old", "MULTI; LPOP b; EXPIRE b 99; EXEC"])
+def test_only_deletions_may_overdraw_the_reserve(site, lines):
+    client = leave(site, -1, is_overdrawn=True)
+    assert "MISCONF" in send(client, lines)
+    assert client.call("LTRIM", "b", 1, -1) == "OK"
+    assert client.call("LLEN", "b") == 5
+    assert "MISCONF" not in send(leave(site, -1), lines)
+
+
+def test_every_write_adds_or_rewrites_unless_it_is_known_to_remove():
+    rows = [each for row in COMMANDS for each in row.subcommands or [row]]
+    others = {row.name for row in rows if row.kind is CommandKind.WRITE and not row.denied_on_oom}
+    assert others - growth.REWRITING == set(REMOVING.encode().split())
+    assert others >= growth.REWRITING
+
+
+@pytest.mark.parametrize(("version", "room"), [(NEWEST, 7), (FLOOR, UNLIMITED)])
+def test_entry_has_the_room_once_all_members_can_read_it(version, room):
+    batch = encode_batch(1, 1, 1, 1, False, [], [])
+    payload = encode_payload(1, 2, {"hash": (b"a",)}, [batch], version, room_bytes=7)
+    header = decode_header(payload)
+    assert (header.room_bytes, header.deny_oom) == (room, {"hash": (b"a",)})
+    assert len(decode_batches(payload, header.batch_count)) == 1
