@@ -186,12 +186,14 @@ def plan(account: Account, lent: Lent, *, log_is_full: bool, needs_deletions: bo
     measures, segment = account.measures, account.measures.segment
     lent_bytes, spared = account.part(lent), 0 if needs_deletions else account.for_engine
     frees_segment = log_is_full or lent is Lent.ALL
-    kept = account.for_start + account.for_log * (not frees_segment) + max(spared - lent_bytes, 0)
+    # Long values don't fit scattered free pages.  What they take instead must not be missed by deletions.
+    for_start = max(account.for_start - measures.engines.credit(account.reserve), 0)
+    kept = for_start + account.for_log * (not frees_segment) + max(spared - lent_bytes, 0)
     # A user's quota makes writes fail although there seems to be space.
     may_have_quota = measures.free > account.reserve and (lent > Lent.NOTHING or frees_segment)
     usable = measures.held if may_have_quota else account.space
     size = max(usable - lent_bytes - segment * frees_segment, min(measures.held, kept))
-    size = min(size, account.for_start if lent is Lent.ALL else account.reserve)
+    size = min(size, for_start if lent is Lent.ALL else account.reserve)
     slack = account.reserve // SLACK_SHARE if account.has_plenty else segment // MARGIN_SHARE // 4
     # How much of its part a store has used is unknown, so a log that lacks its own may take it.
     shields = lent > Lent.NOTHING and (not measures.engines.has_stores or measures.log_surplus > 0)
