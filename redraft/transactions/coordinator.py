@@ -164,6 +164,8 @@ class Coordinator:
             write.then(outcome)
         elif write.watched and ways.suits_workspace(write):
             self._start_as_job(write)
+        elif isinstance(write, BundleTransaction) and ways.is_quicker_in_steps(write):
+            write.fall_apart()
         elif isinstance(queue := ways.queue_of(self.steps, self.contended, write), ways.RoundQueue):
             clients, sent = (0, write.count) if write.delegation else (write.clients, 0)
             self._rounds.add(queue, [write], clients, write.size, sent)

@@ -405,6 +405,12 @@ HEURISTICS = {
     "round-waits-for-other-nodes": Heuristic(
         returning(RunningBatch, "await_returning"), DELETES_AT_ALL_NODES, "rounds", 1.2
     ),
+    "short-pipeline-in-steps": Heuristic(
+        returning(ways, "is_quicker_in_steps", False),
+        on_six_nodes(("GET a{own}{1}; GET b{own}{2}; INCR c{own}{3}",), nodes=(4, 5, 6)),
+        "entries",
+        1.5,
+    ),
     "reads-join-rounds": Heuristic(
         returning(Coordinator, "_joins_round", False),
         on_six_nodes((MULTI_2, "; ".join(["GET count{1}; GET count{2}"] * 8)), nodes=(4, 5, 6)),

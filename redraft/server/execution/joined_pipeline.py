@@ -46,6 +46,7 @@ from redraft.server.execution.pipeline_jobs import PipelineJobs, reply_to
 from redraft.server.execution.stamped_exec import StampedExec
 from redraft.server.sessions.multi import COMMAND_COST
 from redraft.server.sessions.session import Session
+from redraft.transactions.divided.ways import STEPS_MAX
 from redraft.transactions.requests.outcomes import Outcome
 from redraft.transactions.requests.plan import ClientCommand
 
@@ -231,6 +232,8 @@ class JoinedPipeline(LightTask):
 
     def _next_batch(self, steps: deque[Step]) -> tuple[int, bool]:
         """Return how many of the leading steps run together, and whether they are divided among groups."""
+        if len(steps) <= STEPS_MAX and not self._may_divide and _has_one_write(steps):
+            return 1, False
         divided = on_workspace = weight = 0
         for step in self._fitting(steps, _DIVIDED) if self._may_divide else ():
             divided, weight = divided + 1, weight + len(step)
@@ -441,6 +444,12 @@ class JoinedPipeline(LightTask):
     def _take_replies(self) -> list[Reply]:
         replies, self._replies, self._reply_bytes = self._replies, [], 0
         return replies
+
+
+def _has_one_write(steps: Iterable[Step]) -> bool:
+    """Return whether each step needs one group, and only one of them writes."""
+    is_plain = all(step[0].group > 0 for step in steps)
+    return is_plain and sum(any(each.writes for each in step) for step in steps) <= 1
 
 
 def _elements_of(reply: Reply) -> list[bytes]:

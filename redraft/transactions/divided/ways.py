@@ -18,6 +18,7 @@ from redraft.accel.words import slots_of_keys
 from redraft.base.limits import DELEGATED_BYTES_MAX
 from redraft.commands.blocking.awaited_entries import ADD, Awaited, may_remove
 from redraft.commands.blocking.wait_conditions import may_cut_in
+from redraft.commands.command import CommandKind
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.node.node_api import NodeApi
 from redraft.storage.keyspace.group_votes import locks_of
@@ -29,6 +30,8 @@ from redraft.transactions.requests.transaction import WRITE_TRIES, Sharing, Tran
 
 SHARED_ADDITIONS: Final = 100
 """The number of entries that other writes of a round are assumed to add to a stream."""
+STEPS_MAX: Final = 4
+"""A pipeline with one write and at most this many commands is answered sooner in steps than by a round."""
 WATCHING_KEYS_MAX: Final = 512
 """A transaction that watches keys gains nothing from a workspace if it has more keys than this."""
 
@@ -98,6 +101,17 @@ def _has_rivals(steps: Steps, contended: ContendedKeys, write: Transaction) -> b
 def needs_all_locks(write: Transaction) -> bool:
     """Return whether a write must not be left out again, so that a turn in one group is not enough."""
     return write.conflicts >= 2 * WRITE_TRIES
+
+
+def is_quicker_in_steps(write: Transaction) -> bool:
+    """Return whether a lone client's pipeline is a few reads and one write, each of a single key.
+
+    Its steps need one entry, and its round two in each group.  Many clients that arrive together share those.
+    """
+    if write.clients > 1 or not 1 < write.count <= STEPS_MAX or write.delegation or write.conflicts:
+        return False
+    is_simple = len(write.divided_keys) == write.count
+    return is_simple and sum(each.row.kind is CommandKind.WRITE for each in write.parsed_commands()) == 1
 
 
 def suits_workspace(write: Transaction) -> bool:
