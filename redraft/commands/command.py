@@ -196,6 +196,8 @@ class Command:
     """
     keeps_expiry: Callable[[Sequence[bytes]], bool] | None = None
     """A predicate for requests that keep the key's expiry time, and therefore emit no `expire` event."""
+    rewrites: bool = False
+    """Whether the command can take disk space, although `maxmemory` allows it.  The others only delete."""
     verbatim: bool = False
     """Whether the command is sent unchanged to Redis replicas.
 

@@ -250,5 +250,5 @@ ONE_TIME: Final[Peers] = RELEASE_0_10
 """Votes and locks report their time, and commits and reads tell all their groups the time to use."""
 RECORDED_ROOM: Final[Replay] = RELEASE_0_10
 """An entry may have the room on the disks, which the commands that copy or move data must fit."""
-COMPARISONS: Final[Peers] = RELEASE_0_10
+COMPARED_REPLICAS: Final[Peers] = RELEASE_0_10
 """Replicas ask each other for their digests."""

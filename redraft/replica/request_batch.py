@@ -39,7 +39,7 @@ from redraft.accel.batches import (
     LENGTH,
     read_batches,
 )
-from redraft.base.apply_format import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN, Format
+from redraft.base.apply_format import EXPIRE_KEYS_MAX, REQUEST_MEMORY_BYTES_MIN, Format, Local
 from redraft.base.configuration.entry_settings import DEFAULT_SETTINGS, EntrySettings
 from redraft.base.denial import Denial
 from redraft.base.errors import OutdatedError
@@ -83,7 +83,8 @@ Since release 0.9, it also stands for disks without room.
 HAS_ROOM: Final[Format] = 1 << 13
 """Since release 0.10, the bit of an entry that limits what its commands may add to the disks."""
 ROOM: Final = struct.Struct("<Q")
-PAYLOAD_BATCHES_MAX: Final[Format] = HAS_ROOM - 1
+PAYLOAD_BATCHES_MAX: Final[Local] = HAS_ROOM - 1
+"""The most batches that a leader puts into an entry.  Those of earlier releases may have more."""
 
 PAYLOAD_HEADER: Final = struct.Struct("<BBHQQ")
 CLOCK_OFFSET: Final = struct.Struct("<q")

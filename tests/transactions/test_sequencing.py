@@ -59,7 +59,7 @@ def test_clients_keep_their_replies_and_protocols(site):
     with delegations(SEQUENCED):
         for proto, client in clients.items():
             post_all(
-                client, ("HSET", f"{{b}}{proto}", "n", proto), ("GET", "c"), ("HGETALL", f"{{b}}{proto}")
+                client, ("HSET", f"{{b}}{proto}", "n", proto), ("GETDEL", "c"), ("HGETALL", f"{{b}}{proto}")
             )
         assert [clients[2].next() for _ in range(3)] == [1, None, ["n", "2"]]
         assert [clients[3].next() for _ in range(3)] == [1, None, {"n": "3"}]

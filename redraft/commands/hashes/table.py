@@ -120,27 +120,28 @@ _EXPIRY_COMMANDS = (
     _expiry(
         "hexpire", -6, "write fast", key_flags="RW update", usage=f"key seconds {_IF}", event=_EMITTED,
         summary="Sets the time to live of hash fields in seconds",
-        handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=True),
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=True), rewrites=True,
     ),
     _expiry(
         "hpexpire", -6, "write fast", key_flags="RW update", usage=f"key milliseconds {_IF}", event=_EMITTED,
         summary="Sets the time to live of hash fields in milliseconds",
-        handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=True),
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=True), rewrites=True,
     ),
     _expiry(
         "hexpireat", -6, "write fast", key_flags="RW update", usage=f"key unix-time-seconds {_IF}",
         summary="Sets the expiry time of hash fields to a Unix time in seconds", event=_EMITTED,
-        handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=False),
+        handler=partial(field_expiry_commands.hexpire, unit_ms=1000, is_relative=False), rewrites=True,
     ),
     _expiry(
         "hpexpireat", -6, "write fast", key_flags="RW update", usage=f"key unix-time-milliseconds {_IF}",
         summary="Sets the expiry time of hash fields to a Unix time in milliseconds", event=_EMITTED,
         handler=partial(field_expiry_commands.hexpire, unit_ms=1, is_relative=False), idempotent=True,
+        rewrites=True,
     ),
     _expiry(
         "hpersist", -5, "write fast", key_flags="RW update", usage=f"key {_FIELDS}", event=_EMITTED,
         summary="Removes the expiry time of hash fields", handler=field_expiry_commands.hpersist,
-        idempotent=True,
+        idempotent=True, rewrites=True,
     ),
     _expiry(
         "httl", -5, "readonly fast", key_flags="RO access", usage=f"key {_FIELDS}", shows_time=True,
@@ -167,7 +168,7 @@ _EXPIRY_COMMANDS = (
         summary="Returns hash fields and optionally changes their expiry time",
         usage=f"key [{_TIME}|PERSIST] {_FIELDS}", handler=field_expiry_commands.hgetex,
         cost=costs.REPEATS_FIELDS,
-        returns_values=True,
+        returns_values=True, rewrites=True,
     ),
     _expiry(
         "hsetex", -6, "write denyoom fast", key_flags="RW update", since="8.0.0", event=_EMITTED,

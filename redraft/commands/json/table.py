@@ -88,19 +88,19 @@ _COMMANDS = (
     ),
     _write(
         "json.numincrby", 4, summary="Increments JSON numbers", usage="key path number",
-        run=number_commands.numincrby,
+        run=number_commands.numincrby, rewrites=True,
     ),
     _write(
         "json.nummultby", 4, summary="Multiplies JSON numbers", usage="key path number",
-        run=number_commands.nummultby,
+        run=number_commands.nummultby, rewrites=True,
     ),
     _write(
         "json.numpowby", 4, summary="Raises JSON numbers to a power", usage="key path number",
-        run=number_commands.numpowby,
+        run=number_commands.numpowby, rewrites=True,
     ),
     _write(
         "json.toggle", 3, since="2.0.0", summary="Negates JSON booleans", usage="key path",
-        run=write_commands.toggle,
+        run=write_commands.toggle, rewrites=True,
     ),
     _grow(
         "json.strappend", -3, summary="Appends to JSON strings", usage="key [path] value",

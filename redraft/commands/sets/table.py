@@ -68,7 +68,7 @@ _COMMANDS = (
         "smove", 4, "write fast", (1, 2, 1), "RW access delete/RW insert",
         since="1.0.0", summary="Moves a member from one set to another", usage="source destination member",
         handler=set_commands.smove, verbatim=True,
-        event=lambda words, _keys: [(b"srem", words[1]), (b"sadd", words[2])],
+        event=lambda words, _keys: [(b"srem", words[1]), (b"sadd", words[2])], rewrites=True,
     ),
     _set(
         "sscan", -3, "readonly", ONE_KEY, "RO access",

@@ -61,7 +61,7 @@ _XGROUP = (
         "xgroup|setid", -5, "write", _SECOND, "RW update",
         summary="Sets the ID after which a consumer group continues",
         usage="key group <id|$> [ENTRIESREAD entries-read]", handler=consumer_group_commands.xgroup_setid,
-        verbatim=True,
+        verbatim=True, rewrites=True,
     ),
 )  # fmt: skip
 
@@ -130,13 +130,14 @@ _COMMANDS = (
         "xnack", -7, "write fast", ONE_KEY, "RW update",
         since="8.8.0", summary="Releases pending entries so that any consumer can claim them",
         usage=f"key group <SILENT|FAIL|FATAL> {_IDS} [RETRYCOUNT count] [FORCE]", complexity=_BY_IDS,
-        handler=pending_entries.xnack,
+        handler=pending_entries.xnack, rewrites=True,
     ),
     _newer(
         "xcfgset", -2, "write fast", ONE_KEY, "RW update",
         since="8.6.0", summary="Configures how a stream detects duplicate messages",
         usage="key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]",
         complexity="O(N) where N is the number of messages that it forgets", handler=idempotence.xcfgset,
+        rewrites=True,
     ),
     _newer(
         "xidmprecord", 5, "write denyoom fast", ONE_KEY, "RW update",
@@ -171,7 +172,7 @@ _COMMANDS = (
         usage="key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] "
         "[RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]", complexity=_BY_IDS,
         tips="nondeterministic_output", handler=pending_entries.xclaim, cost=costs.REPEATS,
-        returns_values=True,
+        returns_values=True, rewrites=True,
     ),
     _stream(
         "xautoclaim", -6, "write fast", ONE_KEY, "RW delete",
@@ -179,7 +180,7 @@ _COMMANDS = (
         summary="Transfers pending entries that have been idle for a minimum time to a consumer",
         usage="key group consumer min-idle-time start [COUNT count] [JUSTID]",
         complexity="O(1) if COUNT is small", tips="nondeterministic_output",
-        handler=pending_entries.xautoclaim, cost=costs.SEARCHES, returns_values=True,
+        handler=pending_entries.xautoclaim, cost=costs.SEARCHES, returns_values=True, rewrites=True,
     ),
     _stream(
         "xread", -4, "readonly blocking movablekeys", key_specs=(read_request.XREAD_KEYS,),
@@ -193,7 +194,7 @@ _COMMANDS = (
         usage="GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] "
         "STREAMS key [key ...] id [id ...]", complexity=_BY_REPLY, handler=consumer_group_commands.xreadgroup,
         blocks=Blocking(STREAM, timeout_at=None),
-        cost=costs.REPEATS,
+        cost=costs.REPEATS, rewrites=True,
     ),
     _stream("xgroup", -2, summary="Manages consumer groups", complexity="By subcommand", subcommands=_XGROUP),
     _stream("xinfo", -2, summary="Describes streams and their consumer groups", complexity="By subcommand",

@@ -104,7 +104,7 @@ _COMMANDS = (
         "getex", -2, "write fast", ONE_KEY, _UPDATE,
         since="6.2.0", summary="Returns the value of a string key and sets or removes its expiry time",
         usage=f"key [{_EXPIRY}|PERSIST]", handler=string_commands.getex, event=b"expire",
-        returns_values=True,
+        returns_values=True, rewrites=True,
     ),
     _string(
         "getdel", 2, "write fast", ONE_KEY, "RW access delete",

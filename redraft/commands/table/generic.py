@@ -120,12 +120,12 @@ GENERIC: tuple[Command, ...] = (
     _generic(
         "rename", 3, "write", _PAIR, "RW access delete/OW update",
         since="1.0.0", summary="Renames a key and overwrites the destination", usage="key newkey",
-        handler=key_commands.rename, event=b"rename", verbatim=True, cost=costs.SEARCHES,
+        handler=key_commands.rename, event=b"rename", verbatim=True, cost=costs.SEARCHES, rewrites=True,
     ),
     _generic(
         "renamenx", 3, "write fast", _PAIR, "RW access delete/OW insert",
         since="1.0.0", summary="Renames a key, unless the destination exists", usage="key newkey",
-        handler=key_commands.renamenx, event=b"rename", verbatim=True, cost=costs.SEARCHES,
+        handler=key_commands.renamenx, event=b"rename", verbatim=True, cost=costs.SEARCHES, rewrites=True,
     ),
     _generic(
         "move", 3, "write fast", ONE_KEY, "RW access update",
@@ -142,25 +142,26 @@ GENERIC: tuple[Command, ...] = (
     _generic(
         "expire", -3, "write fast", ONE_KEY, "RW update",
         since="1.0.0", summary="Sets the time to live of a key in seconds", usage=f"key seconds {_COMPARE}",
-        handler=partial(expiry.expire, unit_ms=1000, is_relative=True), ttl_unit_ms=1000,
+        handler=partial(expiry.expire, unit_ms=1000, is_relative=True), ttl_unit_ms=1000, rewrites=True,
     ),
     _generic(
         "pexpire", -3, "write fast", ONE_KEY, "RW update",
         since="2.6.0", summary="Sets the time to live of a key in milliseconds",
         usage=f"key milliseconds {_COMPARE}",
         handler=partial(expiry.expire, unit_ms=1, is_relative=True), event=b"expire", ttl_unit_ms=1,
+        rewrites=True,
     ),
     _generic(
         "expireat", -3, "write fast", ONE_KEY, "RW update",
         since="1.2.0", summary="Sets the expiry time of a key to a Unix time in seconds",
         usage=f"key unix-time-seconds {_COMPARE}",
-        handler=partial(expiry.expire, unit_ms=1000, is_relative=False), event=b"expire",
+        handler=partial(expiry.expire, unit_ms=1000, is_relative=False), event=b"expire", rewrites=True,
     ),
     _generic(
         "pexpireat", -3, "write fast", ONE_KEY, "RW update",
         since="2.6.0", summary="Sets the expiry time of a key to a Unix time in milliseconds",
         usage=f"key unix-time-milliseconds {_COMPARE}",
-        handler=partial(expiry.expire, unit_ms=1, is_relative=False), event=b"expire",
+        handler=partial(expiry.expire, unit_ms=1, is_relative=False), event=b"expire", rewrites=True,
     ),
     _generic(
         "ttl", 2, "readonly fast", ONE_KEY, "RO access",
@@ -187,7 +188,7 @@ GENERIC: tuple[Command, ...] = (
     _generic(
         "persist", 2, "write fast", ONE_KEY, "RW update",
         since="2.2.0", summary="Removes the expiry time of a key", usage="key", handler=expiry.persist,
-        verbatim=True,
+        verbatim=True, rewrites=True,
     ),
     _generic(
         "object", -2,
@@ -286,5 +287,6 @@ GENERIC: tuple[Command, ...] = (
         handler=database_commands.swapdb,
         cost=costs.COPIES, semantics=semantics.RELEASE_0_2, merge=Merge.ALL_SUCCEEDED,
         categories="keyspace write fast dangerous", databases=lambda _words: (1, 2), audit=WITH_ARGUMENTS,
+        rewrites=True,
     ),
 )  # fmt: skip

@@ -82,7 +82,7 @@ class DiskRoom:
         self._log = node_log
         self._replicas = replicas
         self._store = store
-        self._file = path and ReserveFile(store.files, path)
+        self._file = None if path is None else ReserveFile(store.files, path)
         self.is_writing = self.is_denying = self.of_siblings = self.changed = unwired
         self.bytes: int | None = None
         """The room, which is negative if the reserve is incomplete."""

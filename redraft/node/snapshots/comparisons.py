@@ -21,7 +21,7 @@ from typing import Final
 
 from redraft.base.resp import encode_request
 from redraft.commands.blocking.reserved_keys import encode_priority
-from redraft.commands.gates import COMPARISONS
+from redraft.commands.gates import COMPARED_REPLICAS
 from redraft.node.hosting.hosted_replicas import HostedReplicas
 from redraft.node.hosting.jobs import SingleTask
 from redraft.node.peers.peer_questions import PeerQuestions, Results
@@ -88,7 +88,7 @@ class Comparisons:
         self._seen_ms = {group: self._seen_ms.get(group, now_ms) for group in groups}
         for gone in (self._tried_ms.keys() | self._confirmed_ms.keys() | self.undecided) - set(groups):
             self._forget(gone)
-        if groups and interval_ms and self._digests.idle and self._context.semantics >= COMPARISONS:
+        if groups and interval_ms and self._digests.idle and self._context.semantics >= COMPARED_REPLICAS:
             due_ms, group = min((self._due_ms(group, interval_ms), group) for group in groups)
             if due_ms <= now_ms:
                 self._requesting.start(group)
@@ -129,7 +129,7 @@ class Comparisons:
 
     def _judge(self, group: int) -> None:
         replica, (index, own) = self._hosted.replicas[group], self._digests.latest(group)
-        if group == TOPOLOGY_GROUP or self._context.semantics < COMPARISONS:
+        if group == TOPOLOGY_GROUP or self._context.semantics < COMPARED_REPLICAS:
             return
         voters, values = replica.raft.configuration, {self._context.node_id: own}
 

@@ -36,6 +36,7 @@ from redraft.node.hosting.replica_loader import ReplicaLoader
 from redraft.node.hosting.transfer_directories import KEEP_MS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
+from redraft.node.runtime.disk_account import Lent
 from redraft.node.runtime.disk_room import DiskRoom
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
@@ -275,7 +276,7 @@ class SnapshotReceiver:
             self._discard_state(incoming)
         applier = self._loader.stage(incoming.replica.group)
         if applier.disk is None:
-            self._room.lend(incoming.offer.size)
+            self._room.lend(Lent.ENGINE, incoming.offer.size, self._room.snapshot_failures)
             writer = incoming.writer = store.create(group, incoming.offer.index)
             defer(writer.abort)
             header = _load_stream(incoming, applier)

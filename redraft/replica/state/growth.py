@@ -14,17 +14,17 @@ reserve.  It knows no stored sizes then, and the group therefore asks again, in 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from math import inf
 from typing import Final
 
 from redraft.accel.scan import LOOSE, key_slot, scan_buffer_args, scan_commands
 from redraft.accel.words import split_request
-from redraft.base.apply_format import Format
+from redraft.base.apply_format import VALUE_BYTES_MAX, Format
 from redraft.base.resp import CommandError
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
-from redraft.commands.generic.database_commands import rewritten_sizes
+from redraft.commands.generic import key_commands
+from redraft.commands.generic.database_commands import rewritten_sizes, swapdb
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import segments_of
 from redraft.replica.state import group_transactions, write_sets
@@ -39,17 +39,13 @@ SMALL_BYTES: Final[Format] = 1 << 20
 
 C executes only such writes, and so needs no check.
 """
-REWRITING: Final[Format] = frozenset(
-    b"""expire expireat getex hexpire hexpireat hgetex hpersist hpexpire hpexpireat json.numincrby
-    json.nummultby json.numpowby json.toggle persist pexpire pexpireat rename renamenx smove swapdb xautoclaim
-    xcfgset xclaim xgroup|setid xnack xreadgroup""".split()
-)
+_RENAMING: Final = (key_commands.rename, key_commands.renamenx)
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
 _STORING: Final = frozenset(
     number | flag
     for number, row in enumerate(COMMANDS)
     for flag in (0, LOOSE)
-    if (row.cost.builds and row.denied_on_oom) or row.name in {b"rename", b"renamenx", b"swapdb", b"redraft"}
+    if (row.cost.builds and row.denied_on_oom) or row.handler in (*_RENAMING, swapdb) or number == _REDRAFT
 )
 """The commands that may store far more than their requests.  SWAPDB comes inside REDRAFT SLOTS."""
 _NO_VOTES: Final = GroupVotes()
@@ -104,7 +100,7 @@ def take_room(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]])
     for row, words in commands:
         if row.name == b"redraft|slots":
             row, words = COMMANDS_BY_NAME.get(words[3].lower(), row), words[3:]  # noqa: PLW2901
-        if row.name in REWRITING and not ctx.room_bytes:
+        if row.rewrites and not ctx.room_bytes:
             raise CommandError(DISKS_WITHOUT_ROOM)
         if row.kind is CommandKind.WRITE and (stored := _stored_bytes(ctx, row, words)) is not None:
             largest = max(largest, stored)  # The command may use what an earlier one has stored.
@@ -118,9 +114,9 @@ def take_room(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]])
 def _stored_bytes(ctx: Context, row: Command, words: Sequence[bytes]) -> int | None:
     """Return how much a write stores beyond its request, or None if such writes never store much."""
     get, on_disk = ctx.keyspace.engine.get, ctx.keyspace.budget.buffers_writes
-    if row.name == b"swapdb":
+    if row.handler is swapdb:
         return sum(rewritten_sizes(ctx, list(words))) * on_disk
-    if row.name in {b"rename", b"renamenx"}:
+    if row.handler in _RENAMING:
         record = get(slot := key_slot(words[1]), words[1]) if on_disk else None
         moves_members = record and collection_id(record) and slot != key_slot(words[2])
         return memory_bytes(record) if record and moves_members else len(record or b"")
@@ -131,4 +127,4 @@ def _stored_bytes(ctx: Context, row: Command, words: Sequence[bytes]) -> int | N
     if len(records) != 1:
         return size
     extent = row.cost.estimate(words, 0, records[0])  # This is the offset of SETRANGE, for example.
-    return 0 if extent == inf else max(int(extent) - size, 0)
+    return max(int(extent) - size, 0) if extent <= VALUE_BYTES_MAX else 0  # It is unknown, or an error.

@@ -23,6 +23,7 @@ from redraft.simulation.world.disk import SimulatedFileSystem
 from redraft.simulation.world.file_store import FileStore
 from redraft.simulation.world.patching import replaced
 from redraft.storage.engine.store_reader import StoreReader
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.snapshot import file_writer, store
 from redraft.storage.snapshot.file_writer import FileWriter
 from redraft.storage.snapshot.format import Footer, ModifiedIndexes, SessionState
@@ -293,5 +294,5 @@ def reserve_not_held() -> Iterator[None]:
 
 @mutation("a group denies new data before its disks have used up their reserves")
 def short_disks_deny_nothing() -> Iterator[None]:
-    with replaced(Heartbeat, _lacks_disks=lambda *_args: False):
+    with replaced(Heartbeat, room_of=lambda *_args: UNLIMITED):
         yield

@@ -89,7 +89,7 @@ def query_mixes_instants() -> Iterator[None]:
 
 @mutation("a transaction with a query is repeated if any key has changed meanwhile")
 def queued_query_not_isolated() -> Iterator[None]:
-    with replaced(WholeReads, _count_changed=lambda *_: 0):
+    with replaced(WholeReads, _changes=lambda *_: []):
         yield
 
 

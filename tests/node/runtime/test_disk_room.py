@@ -387,7 +387,7 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
         while cluster.run(100, until=bool) or jobs:
             job, done = jobs.pop(0)
             done(job())
-    assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (6 << 20, 0)]
+    assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (pytest.approx(6 << 20, rel=0.01), 0)]
 
 
 def room_with_a_snapshot(

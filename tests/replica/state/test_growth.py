@@ -11,7 +11,6 @@ from redraft.commands.command import CommandKind
 from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.commands.table.all_commands import COMMANDS
 from redraft.replica.request_batch import decode_batches, decode_header, encode_batch, encode_payload
-from redraft.replica.state import growth
 from redraft.storage.keyspace.budget import UNLIMITED
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import leave_room
@@ -117,9 +116,10 @@ def test_only_deletions_may_overdraw_the_reserve(site, lines):
 
 def test_every_write_adds_or_rewrites_unless_it_is_known_to_remove():
     rows = [each for row in COMMANDS for each in row.subcommands or [row]]
-    others = {row.name for row in rows if row.kind is CommandKind.WRITE and not row.denied_on_oom}
-    assert others - growth.REWRITING == set(REMOVING.encode().split())
-    assert others >= growth.REWRITING
+    writes = [row for row in rows if row.kind is CommandKind.WRITE]
+    assert {row.name for row in writes if not (row.denied_on_oom or row.rewrites)} == set(
+        REMOVING.encode().split()
+    )
 
 
 @pytest.mark.parametrize(("version", "room"), [(NEWEST, 7), (FLOOR, UNLIMITED)])

@@ -234,6 +234,7 @@ class FakeNode:
             has_dropped_index=False,
             is_in_wrong_cluster=bool,
         )
+        self.comparisons = SimpleNamespace(undecided=set())
         self.index_health = SimpleNamespace(review=lambda: None)
         self.index_files = SimpleNamespace(keep_only=lambda _is_wanted: None)
         self.timers, self.scheduler = Timers(), Scheduler(self.now_ms)
