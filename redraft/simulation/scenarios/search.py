@@ -97,7 +97,7 @@ def slow_hybrid_searches(stage: Stage) -> None:
     stage.until(lambda: not stage.searches.unanswered, "the queries")
 
 
-@scenario(replace(TWO_GROUPS, delegates=False))
+@scenario(TWO_GROUPS)
 def queries_under_transactions(stage: Stage) -> None:
     """A query must finish despite a continuous stream of overlapping transactions on its documents."""
     writers, shelf = stage.searches.writers, _indexed_shelf(stage)
@@ -106,7 +106,7 @@ def queries_under_transactions(stage: Stage) -> None:
     # A transaction with more keys than this limit forces a scan, and queries may fail while those go on.
     with replaced(key_watch, STALE_KEYS_MAX=searches.ALL):
         writers.start(6, think_ms=0, tags=shelf.tags)
-        stage.wait(20)
+        stage.wait(150)
         with replaced(searches, TIMEOUT_MS=600):
             stage.searches.query(stage.process(3), "count", must_succeed=True)
         stage.until(lambda: stage.searches.counts["query_count"], "the query")

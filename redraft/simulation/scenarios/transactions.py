@@ -281,10 +281,11 @@ def write_between_reads(stage: Stage) -> None:
 def _write_between_reads(stage: Stage) -> None:
     of, reader, writer = stage.transactions, stage.process(3), stage.process(1)
     keys = [b"string:between:" + name for name in lists_of(stage)]
+    of.list_strings(reader, ())
+    stage.await_sent(Match(sender=2, receiver=3, group=2))  # KEYS first lets the groups' clocks catch up.
     stage.network.block([(3, 2)])
     of.read(reader, lists_of(stage))
     of.get_strings(reader, keys)
-    of.list_strings(reader, ())
     stage.wait(20)
     of.write_some(writer, lists_of(stage), lists_of(stage))
     of.set_strings(writer, lists_of(stage), keys)

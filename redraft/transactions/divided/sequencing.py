@@ -184,7 +184,7 @@ def add_receipts(transaction: bytes, branches: Mapping[int, Branch], batch: Sequ
     for each in batch:
         if (sent := each.delegation) is not None:
             own_keys = each.branches[sent.session_group].keys
-            at = bisect_left(owners[sent.session_group].keys, write)
+            at = owners[sent.session_group].keys.index(write)
             assert branches[sent.session_group].keys[at : at + len(own_keys)] == own_keys, "a receipt's write"
             firsts = {group: bisect_left(owners[group].requests, write) for group in each.branches}
             checksums = {group: _checksum(branch.keys) for group, branch in each.branches.items()}
