@@ -97,8 +97,8 @@ class DiskRoom:
         """The size of the keys in all stores, or in the next snapshots."""
         self.snapshot_failures = 0
         """How many snapshots in a row found no space."""
-        self.unstored_until_ms: dict[int, float] = {}
-        """Maps each voter that had no space for a snapshot to the time until which the node is short."""
+        self.unstored: dict[int, tuple[float, int]] = {}
+        """Maps each voter that had no space for a snapshot to the time and the room that end the shortage."""
         self.memtable_bytes_max = self._log_bytes_max = UNLIMITED
         self._account: Account | None = None
         self._weights: dict[int, tuple[int, int]] = {}
@@ -275,7 +275,8 @@ class DiskRoom:
         # What another process has released from its reserve looks like room, so it must have room too.
         self.is_short = min(room, self.of_siblings()) < 2 * margin if was_short else room < margin
         # Such a voter commits nothing, so its peers must not count on its room.
-        self.is_short |= self._context.now_ms() < max(self.unstored_until_ms.values(), default=0)
+        now_ms = self._context.now_ms()
+        self.is_short |= any(now_ms < until_ms and room < ample for until_ms, ample in self.unstored.values())
         self.bytes = room
         level = 1 + int(math.log2(max(room, 1)) * LEVELS_PER_DOUBLING)
         self.flags = level << ROOM_SHIFT | DISK_SHORT * self.is_short | RESERVE_INCOMPLETE * (room < 0)

@@ -37,7 +37,7 @@ from redraft.node.hosting.transfer_directories import KEEP_MS
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.disk_account import Lent
-from redraft.node.runtime.disk_room import DiskRoom
+from redraft.node.runtime.disk_room import COPY_MARGIN_BYTES, DiskRoom
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.pacer import FLOOR_BYTES_PER_S
 from redraft.node.runtime.scheduler import Cancelled, defer, wait_until
@@ -202,7 +202,13 @@ class SnapshotReceiver:
             self._retry_ms[group] = self._context.now_ms() + RETRY_MS
             raft = incoming.replica.raft
             if error.errno in NO_SPACE and (raft.votes_uninitialized or not raft.is_uninitialized):
-                self._room.unstored_until_ms[group] = self._retry_ms[group] + 2 * RETRY_MS
+                # Deleting what has arrived makes some room too, which must not count.
+                ample = (
+                    max(self._room.bytes or 0, 0)
+                    + 2 * LOADED_FACTOR * incoming.offer.size
+                    + COPY_MARGIN_BYTES
+                )
+                self._room.unstored[group] = self._retry_ms[group] + 2 * RETRY_MS, ample
             log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
 
     def _check_room(self, incoming: IncomingSnapshot) -> None:
@@ -365,7 +371,7 @@ class SnapshotReceiver:
             raise
         assert applier.disk is not None or incoming.replica.applier is applier, "a kept file is installed"
         self._too_large.discard(incoming.group)
-        self._room.unstored_until_ms.pop(incoming.group, None)
+        self._room.unstored.pop(incoming.group, None)
         incoming.reply(incoming.offset, done=True)
 
 

@@ -147,6 +147,15 @@ def test_write_that_full_leaders_have_passed_on_is_answered_once_their_logs_have
     assert cluster.call(at, [b"STRLEN", b"k"], write=False) == [b":1\r\n" if short else b":2001\r\n"]
 
 
+def test_voter_without_space_for_a_snapshot_is_short_only_until_space_is_added() -> None:
+    cluster = short_cluster()
+    node = cluster.nodes[3]
+    node.room.unstored[1] = node.context.now_ms() + 15_000, 50 << 20
+    for room, is_short in (10 << 20, True), (60 << 20, False):
+        leave_room(node, room)
+        assert node.room.is_short == is_short
+
+
 def test_denied_writes_are_not_logged() -> None:
     """Clients that retry would otherwise fill the reserve."""
     cluster = short_cluster(2, 3)
