@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-import pytest
+from unittest.mock import Mock
 
+import pytest
+from msgspec import msgpack
+
+from redraft.base.resp import encode_request
 from redraft.commands.semantics import FLOOR
 from redraft.node.node_api import NodeApi
 from redraft.node.transport.node_messages import BatchReply, Delegate
+from redraft.replica.state.receipts import Receipt
+from redraft.topology.slots import SLOTS
 from redraft.transactions.commit.recovery import KEPT_MS
 from redraft.transactions.commit.steps import Steps
+from redraft.transactions.divided import sequencing
 from redraft.transactions.requests import delegation
+from redraft.transactions.requests.plan import plan_requests, plan_writes
 from tests.rules import checks, delegation_rules
 from tests.support.server.delegations import (
     DECLINED,
@@ -144,3 +152,14 @@ def test_sequencer_declines_a_tracking_origin_unless_it_leads_all_groups(site, m
     site.client(ORIGIN, proto=3).call("CLIENT", "TRACKING", "ON")
     with delegations(DECLINED):
         assert replies_of(send(site)) == REPLIES
+
+
+def test_receipt_is_filed_under_its_own_write_after_a_bundle_of_several_clients():
+    slot_map = [1] * 5000 + [2] * (SLOTS - 5000)
+    requests = [encode_request([b"DEL", b"{b}%d" % number, b"{c}%d" % number]) for number in range(4)]
+    branches = plan_writes(b"".join(requests), slot_map, [1] * 4, [False] * 4).by_group
+    sent = Mock(session_group=1, receipt=Receipt(3, 1, 1, 1))
+    message = Mock(delegation=sent, clients=1, branches=plan_requests(requests[3], 2, slot_map).by_group)
+    sequencing.add_receipts(b"1.1.1", branches, [Mock(delegation=None, clients=3), message])
+    assert list(msgpack.decode(branches[1].owners.receipts)) == [3]
+    assert sent.refer_to.call_args.args[0].firsts == {1: 3, 2: 3}

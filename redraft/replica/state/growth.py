@@ -4,7 +4,7 @@ A write is of one of three kinds:
 
     removes    It only deletes.  It is never refused for lack of room.
     adds       `maxmemory` would deny it.  A group without room denies it too (`redraft.base.denial`).
-    rewrites   Any other, such as EXPIRE and RENAME.  It is refused once the reserve is overdrawn.
+    rewrites   Any other, such as EXPIRE and RENAME.  With `btree`, an overdrawn reserve refuses it.
 
 A write that stores far more than its request, as COPY does, must also fit the room that the leader has
 recorded in its entry.  A node asks `of_requests` before the log, so that clients which retry can't fill the
