@@ -58,6 +58,7 @@ from redraft.replica.apply import Applier
 from redraft.replica.replica import Replica
 from redraft.replica.snapshot_conversion import SnapshotLoader, encode_checkpoint
 from redraft.storage.engine.disk_engine import DiskEngine
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.snapshot.format import Decoder, Header, SnapshotCorruptionError
 from redraft.storage.snapshot.store import SnapshotStore
 from redraft.topology.state import TOPOLOGY_GROUP
@@ -203,11 +204,8 @@ class SnapshotReceiver:
             raft = incoming.replica.raft
             if error.errno in NO_SPACE and (raft.votes_uninitialized or not raft.is_uninitialized):
                 # Deleting what has arrived makes some room too, which must not count.
-                ample = (
-                    max(self._room.bytes or 0, 0)
-                    + 2 * LOADED_FACTOR * incoming.offer.size
-                    + COPY_MARGIN_BYTES
-                )
+                room = UNLIMITED if self._room.bytes is None else max(self._room.bytes, 0)
+                ample = room + 2 * LOADED_FACTOR * incoming.offer.size + COPY_MARGIN_BYTES
                 self._room.unstored[group] = self._retry_ms[group] + 2 * RETRY_MS, ample
             log.error("group %d: a snapshot could not be stored: %s", group, error.strerror or error)
 
