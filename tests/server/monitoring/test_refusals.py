@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from redraft.accel.scan import key_slot
 from redraft.base.address import Address
 from redraft.base.limits import REFUSING_MS
 from redraft.cli.client.status_report import merge_reports, read_report
@@ -20,6 +21,7 @@ from redraft.server.ports.connection_room import Shortage
 from redraft.server.scripts.host import LongScripts
 from redraft.server.sessions.refusals import REASONS, refusals
 from redraft.storage.engine.count_check import MiscountError
+from redraft.storage.engine.value_record import string_body
 from redraft.topology.role import FENCED
 from tests.support.node.cluster_in_memory import leave_room
 from tests.support.server.served_cluster import WaitingClient
@@ -38,6 +40,14 @@ def disk_short(site, _patch):
 
 def miscounted(site, _patch):
     site.cluster.nodes[2].context.miscounts.note(1, MiscountError("slot 1 has 1 keys instead of 2"))
+
+
+def replicas_differ(site, _patch):
+    site.run(500)
+    for number in 2, 3:
+        engine = site.cluster.nodes[number].replicas[1].applier.keyspace.engine
+        engine.put(key_slot(b"k"), b"k", string_body(b"%d" % number))
+    site.cluster.call(1, [b"REDRAFT", b"DIGEST"], write=True)
 
 
 def maxmemory(site, _patch):
