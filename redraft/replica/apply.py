@@ -79,6 +79,8 @@ Select = Callable[[list[Entry]], Iterable[Entry]]
 """Yields the leading entries of a slice that may be applied.  It resumes after each has been applied."""
 ROOM_LAG_MS: Final[Local] = 2000
 """How long the voters may take to measure and report what an entry has added to their disks."""
+ROOM_STEP_MS: Final[Local] = 500
+"""The entries of such a period share one item of `Applier.taken_room`."""
 
 
 class BatchResult(msgspec.Struct, frozen=True, gc=False):
@@ -149,8 +151,8 @@ class Applier:
 
         The code that removes the cause resets this flag.
         """
-        self.taken_room = 0, 0
-        """The room that large writes have just taken, and the time by which the disks will show that."""
+        self.taken_room: dict[int, int] = {}
+        """The room that large writes have just taken, by the time at which the disks will show that."""
         self.wants_digest = False
         """Whether the last applied entry requested a state digest.  Starting the digest resets the flag."""
         self.guard = UNGUARDED
@@ -450,13 +452,18 @@ class Applier:
             results.append(BatchResult(batch.origin, batch.incarnation, batch.sequence, replies))
         self.clock_ms = context.now_ms
         if taken := header.room_bytes - context.room_bytes:
-            earlier, until_ms = self.taken_room
-            self.taken_room = taken + earlier * (self.clock_ms < until_ms), self.clock_ms + ROOM_LAG_MS
+            self.taken_room = recent = self.unshown_room(self.clock_ms)
+            shown_ms = self.clock_ms - self.clock_ms % ROOM_STEP_MS + ROOM_STEP_MS + ROOM_LAG_MS
+            recent[shown_ms] = recent.get(shown_ms, 0) + taken
         if is_stamp:
             stamps, index = self.keyspace.stamps, self.keyspace.index
             self.keyspace.stamps = range(stamps.start if stamps.stop == index else index, index + 1)
         if context.bugs:
             self._log_bugs(f"entry {self.applied_index + 1}")
+
+    def unshown_room(self, clock_ms: int) -> dict[int, int]:
+        """Return the part of `taken_room` that the disks may not show yet."""
+        return {shown_ms: size for shown_ms, size in self.taken_room.items() if shown_ms > clock_ms}
 
     def _execute(self, batch: RequestBatch) -> list[Reply]:
         """Execute a request batch of the current entry, and return one reply per command."""

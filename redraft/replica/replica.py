@@ -488,9 +488,8 @@ class Replica:
         # The copies of a large entry take memory that its requests then can't use.
         request_memory = max(request_memory - ENTRY_COPIES * (size - size % MIB), REQUEST_MEMORY_BYTES_MIN)
         seed, on_disk = self._random_seed(), self.applier.keyspace.engine.on_disk
-        taken_room, until_ms = self.applier.taken_room
-        if clock_ms < until_ms and 0 < room < UNLIMITED:
-            room = max(room - taken_room, 1)
+        if self.applier.taken_room and 0 < room < UNLIMITED:
+            room = max(room - sum(self.applier.unshown_room(clock_ms).values()), 1)
         payload = encode_payload(
             clock_ms, seed, deny_oom, taken, version, settings, reserved, request_memory, on_disk, room
         )

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from redraft.base.apply_format import BYTES_PER_STEP, STRING_PIECE_STEPS, VALUE_BYTES_MAX
+from redraft.base.apply_format import BYTES_PER_STEP, STRING_PIECE_STEPS, VALUE_BYTES_MAX, Format
 from redraft.base.resp import CommandError
 from redraft.commands import arguments
 from redraft.commands.context import Context
@@ -21,6 +21,9 @@ from redraft.commands.reply import NIL, array, integer
 from redraft.commands.strings.bitmaps import BAD_OFFSET, bit_offset
 from redraft.commands.strings.bits import read_field, write_field
 from redraft.commands.strings.string_value import find_value, overwrite
+
+COPIES: Final[Format] = 4
+"""How many copies of its string a request may hold in memory."""
 
 _BAD_TYPE: Final = (
     b"ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
@@ -148,7 +151,7 @@ def estimate(words: Sequence[bytes], _size: float, _record: bytes | None) -> flo
     bits = [
         (arguments.parse_integer(each.lstrip(b"#")) or 0) * (64 if b"#" in each else 1) for each in offsets
     ]
-    return 4 * (max([0, *bits]) // 8 + 9)
+    return COPIES * (max([0, *bits]) // 8 + 9)
 
 
 def edit_steps(words: Sequence[bytes]) -> int:

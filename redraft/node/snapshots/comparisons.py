@@ -155,7 +155,7 @@ class Comparisons:
         if agreed == own:
             self._confirmed_ms[group] = self._context.now_ms()
             self.undecided.discard(group)
-        elif agreed:
+        elif agreed and set(self._hosted.group(group).voters) - {self._context.node_id}:
             wait_until(lambda: not (is_current() and (replica.borrows or self._hosted.lends(group))))
             if is_current():
                 self._replace(replica, index, own)

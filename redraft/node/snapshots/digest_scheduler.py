@@ -43,6 +43,7 @@ class Digests:
         self._latest: dict[int, tuple[int, str]] = {}
         self.unhurried: dict[int, int] = {}
         """Maps each group to the log index of the last digest that no operator has requested."""
+        self._awaited: set[int] = set()
         self.on_finished: Callable[[int], object] = unwired
 
     @property
@@ -62,6 +63,14 @@ class Digests:
         """Return whether a group's state is being read for a digest."""
         return group in self._builders
 
+    def automatic(self) -> list[int]:
+        """Return the groups whose states are being read although no operator has asked for that."""
+        return [group for group, each in self._builders.items() if self.unhurried.get(group) == each.index]
+
+    def hurry(self, group: int) -> None:
+        """Note that other work waits for the read view of a group's digest, if it has one."""
+        self._awaited.add(group)
+
     def progress(self) -> Iterator[tuple[int, int, int]]:
         """Yield (group, keys read, total keys) for each digest in progress."""
         return ((group, each.keys_read, each.keys_total) for group, each in self._builders.items())
@@ -74,6 +83,7 @@ class Digests:
             self._latest[group] = index, BUSY
             return
         self._latest[group] = index, ""
+        self._awaited.discard(group)
         builder = self._builders[group] = DigestBuilder(replica.applier)
         if replica.disk is not None:
             self._checkpoints.begin(replica, lambda _is_written: self._open(group, builder))
@@ -91,7 +101,7 @@ class Digests:
             self._hash_slice()
 
     def _hash_slice(self) -> None:
-        is_unhurried = all(self.unhurried.get(group) == each.index for group, each in self._builders.items())
+        is_unhurried = self._builders.keys() <= set(self.automatic()) - self._awaited
         until_ms = self._now_ms() + (UNHURRIED_SLICE_MS if is_unhurried else SLICE_MS)
         for _ in range(TICK_STEPS_MAX):
             group = next((group for group, each in self._builders.items() if each.is_open), None)

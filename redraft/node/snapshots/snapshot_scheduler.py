@@ -102,7 +102,7 @@ class SnapshotScheduler:
             on_written=self._written,
             on_failure=self._checkpoint_failed,
         )
-        self.sources = SnapshotSources(context, loader.storage, self.checkpoints, self._is_read)
+        self.sources = SnapshotSources(context, loader.storage, self.checkpoints, self._must_wait)
         self.sender = SnapshotSender(
             context, hosted.replicas, sources=self.sources, links=links, work=work, room=room
         )
@@ -152,6 +152,13 @@ class SnapshotScheduler:
             # An in-memory replica can't write a snapshot while a stream holds its read view.
             if largest.disk is None:
                 self.sources.take_view(largest, f"the logs have outgrown {bytes_max} bytes")
+        for group in self.digests.automatic():
+            if (replica := self._replicas[group]).disk is not None:
+                continue
+            if self._log_bytes() > self._compactor.bytes_max or self._room.wants_snapshot(replica):
+                self.digests.give_up(group)
+            elif self._grown(replica):
+                self.digests.hurry(group)
 
     def make_way_for_repairs(self) -> None:
         """Take a read view that a repair needs from a digest or a backup, which might keep it for hours."""
@@ -352,6 +359,10 @@ class SnapshotScheduler:
         self.sources.take_view(replica, NO_ROOM)
         self.digests.give_up(replica.group.group_id)
         self._compactor.compact(replica)  # A restart may have come between the last checkpoint and this step.
+
+    def _must_wait(self, replica: Replica) -> bool:
+        self.digests.hurry(replica.group.group_id)
+        return self._is_read(replica)
 
     def _is_read(self, replica: Replica) -> bool:
         """Return whether a digest or a local snapshot is using a replica's read view."""

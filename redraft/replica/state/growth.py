@@ -24,7 +24,8 @@ from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.generic import key_commands
-from redraft.commands.generic.database_commands import rewritten_sizes, swapdb
+from redraft.commands.generic.database_commands import rewritten_sizes, swapdb, visits_of
+from redraft.commands.strings import bitfield
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import segments_of
 from redraft.replica.state import group_transactions, write_sets
@@ -96,35 +97,64 @@ def admit(ctx: Context, requests: Sequence[bytes]) -> None:
 
 def take_room(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]]) -> None:
     """Charge a command or a whole transaction to the entry's room, or raise CommandError."""
-    size = largest = 0
+    size = 0
+    grown: dict[bytes, int] = {}  # The keys don't show yet what the earlier commands have stored.
     for row, words in commands:
         if row.name == b"redraft|slots":
             row, words = COMMANDS_BY_NAME.get(words[3].lower(), row), words[3:]  # noqa: PLW2901
         if row.rewrites and not ctx.room_bytes:
             raise CommandError(DISKS_WITHOUT_ROOM)
-        if row.kind is CommandKind.WRITE and (stored := _stored_bytes(ctx, row, words)) is not None:
-            largest = max(largest, stored)  # The command may use what an earlier one has stored.
-            size += largest
+        if row.kind is not CommandKind.WRITE:
+            continue
+        if row.handler is swapdb:
+            size += _swapped_bytes(ctx, list(words))
+        elif extent := _extent(row, words):
+            known = max(grown.get(words[1], 0), _size(ctx, words[1]))
+            grown[words[1]] = max(known, extent)
+            size += max(extent - known, 0)
+        elif keys := _copying_keys(row, words):
+            copied = max(_copied_bytes(ctx, row, keys), *(grown.get(key, 0) for key in keys))
+            grown |= dict.fromkeys(keys, copied)
+            size += copied
     if size > SMALL_BYTES:
         if SPACE_PER_BYTE * size > ctx.room_bytes:
             raise CommandError(DISKS_WITHOUT_ROOM)
         ctx.room_bytes = max(ctx.room_bytes - SPACE_PER_BYTE * size, 1)
 
 
-def _stored_bytes(ctx: Context, row: Command, words: Sequence[bytes]) -> int | None:
-    """Return how much a write stores beyond its request, or None if such writes never store much."""
-    get, on_disk = ctx.keyspace.engine.get, ctx.keyspace.budget.buffers_writes
-    if row.handler is swapdb:
-        return sum(rewritten_sizes(ctx, list(words))) * on_disk
-    if row.handler in _RENAMING:
-        record = get(slot := key_slot(words[1]), words[1]) if on_disk else None
-        moves_members = record and collection_id(record) and slot != key_slot(words[2])
-        return memory_bytes(record) if record and moves_members else len(record or b"")
-    if not (row.cost.builds and row.denied_on_oom and row.key_specs):
-        return None
-    records = [get(key_slot(words[at]), words[at]) for at in row.key_positions(words)]
-    size = sum(map(memory_bytes, filter(None, records)))
-    if len(records) != 1:
-        return size
-    extent = row.cost.estimate(words, 0, records[0])  # This is the offset of SETRANGE, for example.
-    return max(int(extent) - size, 0) if extent <= VALUE_BYTES_MAX else 0  # It is unknown, or an error.
+def _size(ctx: Context, key: bytes) -> int:
+    record = ctx.keyspace.engine.get(key_slot(key), key)
+    return memory_bytes(record) if record else 0
+
+
+def _extent(row: Command, words: Sequence[bytes]) -> int:
+    """Return the size to which a command such as SETRANGE extends its key, or 0."""
+    if not (row.cost.has_offset or row.name == b"bitfield"):
+        return 0
+    extent = row.cost.estimate(words, 0, None) / (bitfield.COPIES if row.name == b"bitfield" else 1)
+    return int(extent) if extent <= VALUE_BYTES_MAX else 0  # A larger one is an error.
+
+
+def _copying_keys(row: Command, words: Sequence[bytes]) -> list[bytes]:
+    """Return a command's keys if it fills one of them from the others."""
+    if not (row.handler in _RENAMING or (row.cost.builds and row.denied_on_oom and len(row.key_specs) > 1)):
+        return []
+    keys = [words[at] for at in row.key_positions(words)]
+    return keys if len(keys) > 1 else []
+
+
+def _copied_bytes(ctx: Context, row: Command, keys: list[bytes]) -> int:
+    if row.handler not in _RENAMING:
+        return sum(_size(ctx, key) for key in keys)
+    record = ctx.keyspace.engine.get(slot := key_slot(keys[0]), keys[0])
+    if not (record and ctx.keyspace.budget.buffers_writes):
+        return 0
+    return memory_bytes(record) if collection_id(record) and slot != key_slot(keys[1]) else len(record)
+
+
+def _swapped_bytes(ctx: Context, words: list[bytes]) -> int:
+    """Return what a SWAPDB rewrites, or 0 if it will refuse to visit that many keys."""
+    budget = ctx.keyspace.budget
+    if not budget.buffers_writes or visits_of(ctx, words) > budget.steps_left:
+        return 0
+    return sum(rewritten_sizes(ctx, words))

@@ -8,6 +8,8 @@ import pytest
 
 from redraft.accel.scan import key_slot
 from redraft.node.hosting.replica_storage import SET_ASIDE
+from redraft.node.runtime.disk_room import DiskRoom
+from redraft.node.snapshots.digest_scheduler import Digests
 from redraft.storage.engine.value_record import string_body
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import Cluster
@@ -94,6 +96,16 @@ def test_nothing_is_compared_without_peers_or_an_interval(options):
     cluster = begin(Cluster(**options))
     cluster.run(2 * INTERVAL_MS)
     assert not digest_index(cluster)
+
+
+def test_comparison_gives_way_to_a_snapshot_that_would_make_room(monkeypatch):
+    monkeypatch.setattr(Digests, "_hash_slice", lambda _: None)
+    cluster = begin(Cluster(settings=SETTINGS))
+    node = cluster.nodes[1]
+    assert cluster.run(2 * INTERVAL_MS, until=node.snapshots.digests.automatic)
+    assert not cluster.run(1500, until=lambda: node.snapshots.digests.idle)
+    monkeypatch.setattr(DiskRoom, "wants_snapshot", lambda *_: True)
+    assert cluster.run(3000, until=lambda: node.snapshots.durable_index(node.replicas[1]) > 1)
 
 
 def test_digest_of_an_operator_counts_too():

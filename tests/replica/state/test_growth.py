@@ -62,6 +62,8 @@ def logged_bytes(site):
         "COPY b c",
         "SORT b ALPHA STORE f",
         "SETRANGE f 3000000 x",
+        "BITFIELD f SET u8 24000000 1",
+        "MULTI; SETRANGE {f}a 1500000 x; COPY {f}a f; EXEC",
         "MULTI; SET f 1; RENAME b f; EXEC",
         "MULTI; SET c 1; COPY b f; EXEC",
         "EVAL redis.call('RENAME',KEYS[1],KEYS[2]) 2 b f",
@@ -87,6 +89,34 @@ def test_copies_add_up_before_the_disks_have_reported_them(site):
     assert "MISCONF" in send(
         leave(site, 14 * MIB), "MULTI; COPY b {f}a; COPY {f}a {f}b; COPY {f}b {f}c; EXEC"
     )
+
+
+def test_steady_copies_stop_counting_once_the_disks_have_reported_them(site):
+    client = leave(site, 60 * MIB)
+    for _ in range(12):
+        assert client.call("COPY", "b", "f", "REPLACE") == 1
+        leave(site, 60 * MIB)
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "SETBIT f 24000000 1; BITFIELD f INCRBY u8 23000000 1",
+        "BF.MADD f " + " ".join(map(str, range(500))),
+        "MULTI; " + "SETBIT f 24000000 1; " * 9 + "EXEC",
+        "MULTI; COPY b f; " + "SINTERSTORE {f}a {f}b; JSON.SET {f}c $ 1; " * 9 + "EXEC",
+    ],
+    ids=["edit in place", "small filter", "one key grows once", "other keys"],
+)
+def test_write_is_charged_only_for_what_it_stores(site, lines):
+    assert "MISCONF" not in send(leave(site, 10 * MIB), lines)
+    assert site.client().call("EXISTS", "f")
+
+
+def test_swapdb_must_fit_too(site):
+    assert site.client().call("SET", "f", LARGE * 6) == "OK"
+    assert "MISCONF" in send(leave(site, 5 * MIB), "SWAPDB 0 1")
+    assert send(leave(site, 50 * MIB), "SWAPDB 0 1") == "OK"
 
 
 def test_rename_within_a_slot_needs_no_room(site):
