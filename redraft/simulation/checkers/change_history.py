@@ -52,6 +52,8 @@ class Ledgers:
     """The outcomes of the writes to ledgers, which several threads may record."""
 
     def __init__(self, database: int) -> None:
+        self.loaded_with: dict[bytes, set[bytes]] = {}
+        """The keys that any reader has loaded in a pipeline with each key."""
         self.database = database
         self.numbers = count(1)
         self.acknowledged: list[tuple[bytes, int]] = []

@@ -14,7 +14,7 @@ from hiredis import ReplyError
 
 from redraft.accel.scan import key_slot
 from redraft.base.apply_format import ENCODED_FIELDS_MIN
-from redraft.simulation.checkers.change_history import LEDGER, ChangeHistory, Ledgers, Rule, Value
+from redraft.simulation.checkers.change_history import LEDGER, ChangeHistory, Ledgers, Value
 from redraft.simulation.workloads.clients import outcome_of
 from redraft.simulation.workloads.values import SCRIPT
 from redraft.simulation.world.violations import Checker
@@ -121,7 +121,7 @@ def catch_up(history: ChangeHistory) -> Steps[bool]:
         for entry_id, fields in replies[0]:
             history.add(entry_id, _pairs(fields))
     history.synced(last, acknowledged)
-    if history.needs_load and (data := (yield from _load(rule))) is not None:
+    if history.needs_load and (data := (yield from _load(history))) is not None:
         history.copy, history.needs_load = data, False
         history.counts["change_load"] += 1
     return not history.needs_load
@@ -152,7 +152,7 @@ def compare(history: ChangeHistory) -> Steps[None]:
     """Require that the copy equals the data, once all writers and faults have stopped."""
     differences = [f"{history.rule.stream!r} or its keys can't be read"]
     for _ in range(EXPIRY_WAITS):
-        if (yield from catch_up(history)) and (data := (yield from _load(history.rule))) is not None:
+        if (yield from catch_up(history)) and (data := (yield from _load(history))) is not None:
             history.copy = {key: each for key, each in history.copy.items() if not key.startswith(STREAMS)}
             if not (differences := history.differences(data)):
                 history.counts["copied_key"] += len(data)
@@ -161,13 +161,16 @@ def compare(history: ChangeHistory) -> Steps[None]:
     Checker.CHANGES.require(not differences, "\n".join(differences[:10]))
 
 
-def _load(rule: Rule) -> Steps[dict[bytes, Value] | None]:
+def _load(history: ChangeHistory) -> Steps[dict[bytes, Value] | None]:
     """Read a rule's keys.  One that changes meanwhile may come out wrong, until its entry replaces it."""
+    rule = history.rule
     if outcome(replies := (yield Call(rule.database, [[b"KEYS", rule.prefix + b"*"]]))) is not Outcome.OK:
         return None
     keys = sorted((key for key in sorted(replies[0]) if not key.startswith(STREAMS)), key=key_slot)
     data = {}
     for page in (keys[at : at + PAGE] for at in range(0, len(keys), PAGE)):
+        for key in page:
+            history.ledgers.loaded_with.setdefault(key, set()).update(page)
         if outcome(types := (yield Call(rule.database, [[b"TYPE", key] for key in page]))) is not Outcome.OK:
             return None
         reads = [

@@ -88,6 +88,10 @@ class ChangeStreams:
     def stop(self) -> None:
         self._mean_ms = 0
 
+    def loaded_with(self, key: bytes) -> set[bytes]:
+        """Return the keys that any reader has loaded in a pipeline with a key."""
+        return self._ledgers.loaded_with.get(key, set())
+
     def settle(self) -> None:
         """Require that the outboxes empty without the help of SYNC, and compare each copy with the data."""
         if not self._histories:

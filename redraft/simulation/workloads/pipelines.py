@@ -96,7 +96,9 @@ class Pipelines:
     def companions_of(self, key: bytes) -> set[bytes] | None:
         """Return the keys that have been in a pipeline with a stored key, if they are known."""
         found = self._ledger.companions.get(name := name_of(key))
-        return found if found and name.startswith(OWN) and ANY_KEY not in found else None
+        if not found or not name.startswith(OWN) or ANY_KEY in found:
+            return None
+        return found | self._changes.loaded_with(name)
 
     def link(self, keys: list[bytes]) -> None:
         """Note the keys of a pipeline that a scenario sends."""
