@@ -208,7 +208,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
         if ctx.deny_oom and command.is_denied(ctx.deny_oom, words):
             return error(denied(ctx.deny_oom))
-        if ctx.room_bytes < UNLIMITED and not ctx.is_admitted:
+        if (room := ctx.room_bytes) < UNLIMITED and not ctx.is_admitted:
             growth.take_room(ctx, [(command, words)])
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
         budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
@@ -218,6 +218,8 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         budget.is_final = False
         budget.is_waived = ctx.is_admitted and command.kind is CommandKind.WRITE and not command.all_groups
         reply = handler(ctx, words) if interceptor is None else interceptor(ctx, command, words)
+        if ctx.room_bytes < room:
+            growth.return_room(ctx, command, words, room)
     except CommandError as refused:
         keyspace.undo_command()
         if (

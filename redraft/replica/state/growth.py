@@ -122,6 +122,14 @@ def take_room(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]])
         ctx.room_bytes = max(ctx.room_bytes - SPACE_PER_BYTE * size, 1)
 
 
+def return_room(ctx: Context, row: Command, words: Sequence[bytes], room_before: int) -> None:
+    """Keep only the room for what a command has stored, which may be a small part of its sources."""
+    if _copying_keys(row, words):
+        written = (spec for spec in row.key_specs if "RO" not in spec.flags_of(words))
+        size = sum(_size(ctx, words[at]) for spec in written for at in spec.positions(words) or ())
+        ctx.room_bytes = max(ctx.room_bytes, room_before - SPACE_PER_BYTE * size)
+
+
 def _size(ctx: Context, key: bytes) -> int:
     record = ctx.keyspace.engine.get(key_slot(key), key)
     return memory_bytes(record) if record else 0

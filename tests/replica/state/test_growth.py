@@ -113,6 +113,12 @@ def test_write_is_charged_only_for_what_it_stores(site, lines):
     assert site.client().call("EXISTS", "f")
 
 
+def test_small_results_of_a_large_source_leave_the_room(site):
+    client = leave(site, 10 * MIB)
+    for _ in range(3):
+        assert client.call("SORT", "b", "ALPHA", "LIMIT", 0, 1, "STORE", "f") == 1
+
+
 def test_swapdb_must_fit_too(site):
     assert site.client().call("SET", "f", LARGE * 6) == "OK"
     assert "MISCONF" in send(leave(site, 5 * MIB), "SWAPDB 0 1")
