@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [tests, slow, lint, manual, wheel, image, programs, oracles, branches, releases, drills, sanitizers, libraries, spread]
+        stage: [tests, slow, lint, manual, wheel, image, programs, oracles, releases, drills, sanitizers, branches, libraries, spread]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -27,7 +27,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [commands, nodes, simulator, faults, clusters, copies, upgrades, programs]
+        part: [commands, nodes, simulator, planted, room, faults, clusters, copies, upgrades, programs]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -37,6 +37,7 @@ def test_an_extreme_request_harms_no_node(capped, case):
     extremes.run_case(capped, case, campaign.first_seed())
 
 
+@pytest.mark.campaign
 def test_the_generated_request_that_ends_a_node_of_release_0_3_is_refused(capped):
     assert "request budget" in extremes.run_case(capped, "bf.madd multi", seed=16)
 
@@ -59,6 +60,7 @@ def test_a_transaction_beyond_the_budget_leaves_nothing(client, other):
     assert (client.incr(other), client.execute_command("BF.CARD", "{a}f")) == (1, 0)
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("tag", ["{a}", ""], ids=["one group", "three groups"])
 def test_a_node_that_holds_much_accepts_a_large_transaction(client, tag):
     for _ in range(130):
@@ -76,6 +78,7 @@ def test_many_commands_on_all_keys_fit_into_one_transaction(client):
     assert pipeline.execute() == [0] * 1500
 
 
+@pytest.mark.campaign
 def test_a_document_at_its_limit_is_restored_under_the_same_cap(capped, client, tmp_path):
     client.execute_command("JSON.SET", "doc", "$", "[]")
     for _ in range(19):

@@ -21,7 +21,7 @@ from tests.compatibility.write_data_directories import (
 )
 from tests.support import contents
 from tests.support.backup.founding import founders
-from tests.support.campaign import first_then_slow
+from tests.support.campaign import first_then_slow, sample
 from tests.support.cluster.digests import groups, wait_for_digests
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.operator import status
@@ -29,6 +29,11 @@ from tests.support.cluster.slot_moves import until_no_moves
 from tests.support.cluster.wait import wait_until
 
 pytestmark = pytest.mark.live
+SAMPLE = sample([{release, (engine, end)} for release, engine, end in WAYS_TO_END.values()])
+"""CI opens a directory of each release, and one for each engine and way to end.  A campaign opens all."""
+DIRECTORIES = first_then_slow(name for at, name in enumerate(WAYS_TO_END) if at in SAMPLE) + [
+    pytest.param(name, marks=pytest.mark.campaign) for at, name in enumerate(WAYS_TO_END) if at not in SAMPLE
+]
 
 
 def unpack(name: str, directory: Path) -> None:
@@ -37,7 +42,7 @@ def unpack(name: str, directory: Path) -> None:
         archive.extractall(directory)
 
 
-@pytest.mark.parametrize("name", first_then_slow(WAYS_TO_END))
+@pytest.mark.parametrize("name", DIRECTORIES)
 def test_data_directory_of_the_release_opens_whole(name: str, tmp_path: Path) -> None:
     """All data is there; the node accepts writes and keeps them over a restart."""
     number, engine, _end = WAYS_TO_END[name]

@@ -75,6 +75,7 @@ def test_each_command_of_the_release_has_a_form() -> None:
     assert {row.name.upper() for row in new} - used <= NOT_IN_ENTRIES
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("engine", first_then_slow(["hash", "btree", "rocksdb"]))
 @pytest.mark.parametrize("subject", SUBJECTS)
 @pytest.mark.slow

@@ -60,9 +60,8 @@ def log(request: pytest.FixtureRequest, recorder: EntryRecorder) -> RecordedLog:
     return recorder.record(request.param, proposals, every=len(proposals))
 
 
-@pytest.mark.parametrize(
-    "engine", ["hash", *(pytest.param(each, marks=pytest.mark.campaign) for each in ("btree", "rocksdb"))]
-)
+@pytest.mark.campaign
+@pytest.mark.parametrize("engine", ["hash", "btree", "rocksdb"])
 def test_refused_request_is_refused_again(log: RecordedLog, engine: str, tmp_path: Path) -> None:
     assert any(EXCEEDED in reply for entry in log.entries for reply in replies_of(entry))
     check(log, engine, tmp_path)

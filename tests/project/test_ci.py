@@ -13,7 +13,7 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 STAGES = sorted(re.findall(r"(?m)^stage_(\w+)\(\)", SCRIPT))
-DEFAULT_STAGES = [name for name in STAGES if name != "spread"]
+DEFAULT_STAGES = [name for name in STAGES if name not in {"branches", "libraries", "spread"}]
 
 
 def run(folder: Path, *arguments: str, **steps: str) -> tuple[int, list[str]]:
@@ -30,7 +30,7 @@ def run(folder: Path, *arguments: str, **steps: str) -> tuple[int, list[str]]:
     return result.returncode, sorted(re.findall(r"(?m)^completed (\w+)$", result.stdout))
 
 
-def test_all_stages_are_listed_and_all_but_one_run_by_default(tmp_path: Path) -> None:
+def test_all_stages_are_listed_and_all_but_the_long_ones_run_by_default(tmp_path: Path) -> None:
     listed = subprocess.check_output(["bash", ROOT / ".ci/run", "--list"], text=True)
     assert sorted(line.split()[0] for line in listed.splitlines()) == STAGES
     assert run(tmp_path) == (0, DEFAULT_STAGES)

@@ -38,7 +38,7 @@ def test_each_pattern_of_an_area_has_files():
         assert all(any(branches.PACKAGE.glob(pattern)) for pattern in each["files"]), each
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_one_seed_of_the_log_takes_some_branches_and_fails_the_check():
     command = [sys.executable, "-m", branches.__name__, "--seeds", "1-1", "--way", "log", "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -111,7 +111,7 @@ def test_search_of_the_state_machines_finds_mutation(name):
         assert first_failure(Search(Way.STATE), 30).checker is not Checker.ASSERTIONS
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_races_find_reads_that_are_not_validated(monkeypatch):
     monkeypatch.setattr(ReadSet, "validate", lambda _reads: None)
     assert (
@@ -119,7 +119,8 @@ def test_races_find_reads_that_are_not_validated(monkeypatch):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
+@pytest.mark.timeout(1800)
 def test_races_find_a_watch_that_misses_a_key_that_comes_and_goes(monkeypatch):
     monkeypatch.setattr(workspace, "_PLACEHOLDER", None)
     monkeypatch.setattr(random_run, "AGES", [None])
@@ -127,6 +128,7 @@ def test_races_find_a_watch_that_misses_a_key_that_comes_and_goes(monkeypatch):
     monkeypatch.setitem(random_run.FEATURES, "gathered slots", (0, 1))
     monkeypatch.setitem(random_run.FEATURES, "unordered pipelines", (0, 1))
     monkeypatch.setitem(random_run.FEATURES, "frozen clocks", (0, 1))  # A migration would wait for minutes.
+    monkeypatch.setitem(random_run.FEATURES, "disk engines", (0, 1))  # They would only make the runs slower.
     results = (run_seed(seed, RunOptions(steps=5000, kind=Kind.RACES)) for seed in range(55, 150))
     assert any(isinstance(each, Failure) and each.checker is Checker.WATCH for each in results)
 

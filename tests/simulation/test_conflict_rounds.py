@@ -57,7 +57,7 @@ def _load(layout, mix, keys):
     return layout._replace(clients=clients, nodes=(1,), warm_up_rounds=WARM_UP_ROUNDS, measured_rounds=40)
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("mix", MIXES)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_neighbors_differ_at_most_twofold_and_no_client_starves(layout, mix):

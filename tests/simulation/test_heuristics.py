@@ -477,7 +477,7 @@ def costs_with_all(load: Load, given: Switch, seed: int) -> Costs:
 
 
 @pytest.mark.parametrize("name", HEURISTICS)
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_heuristic_lowers_a_cost(name: str) -> None:
     off, load, cost, gain_min, given, seeds = HEURISTICS[name]
     with_it = mean(getattr(costs_with_all(load, given, seed), cost) for seed in seeds)

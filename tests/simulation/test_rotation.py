@@ -43,7 +43,7 @@ def test_two_hundred_plain_seeds_have_every_kind_age_site_and_threshold(first):
     assert sum(run.shape.wrong_clocks is not None for run in runs) > len(runs) / 2
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_every_site_has_its_rare_outcome(monkeypatch):
     """A site that the server has ceased to call would rest unnoticed."""
     monkeypatch.setattr(random_run, "SITES_SHARES", [(1, 2)])

@@ -95,7 +95,7 @@ def test_groups_of_the_large_run_follow_its_machines() -> None:
     assert [each.moves for each in phases] == [0, 3, 1, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_large_run_waits_until_a_merged_group_is_forgotten() -> None:
     """With twelve nodes, the last merge leaves a dropped group, which outlasts the time of rest."""
     phases: list[Phase] = []
@@ -141,7 +141,7 @@ def test_simulation_of_caches_detects_a_step_that_is_left_out(owner, name, monke
     assert result.checker is Checker.CACHES
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_clients_of_queues_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """The floors are a fraction of the usual means per run, so that no timer decides."""
     monkeypatch.setitem(FEATURES, "backups", ALWAYS)
@@ -155,7 +155,7 @@ def test_clients_of_queues_meet_each_other_often(monkeypatch: pytest.MonkeyPatch
         assert totals.counts[name] >= floor * totals.seeds, name
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_transactions_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """Likewise; with faults at their steps, in the runs whose nodes compete for locks."""
     monkeypatch.setitem(FEATURES, "delegation", NEVER)
@@ -165,7 +165,7 @@ def test_transactions_meet_each_other_often(monkeypatch: pytest.MonkeyPatch) -> 
         assert totals.counts[name] >= floor * totals.seeds, name
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_simulation_holds_while_the_controller_gathers_and_spreads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(FEATURES, "adaptive layout", ALWAYS)
     monkeypatch.setattr(random_run, "AGES", [None])

@@ -425,6 +425,7 @@ def world(tmp_path, s3_url, seaweedfs, monkeypatch, capsys):
     print("\n".join(made.transcript))
 
 
+@pytest.mark.campaign
 @pytest.mark.timeout(1500)  # In a campaign, another test may overload the machine.
 @pytest.mark.parametrize("seed", campaign.seeds(1, 4))
 def test_a_copy_is_right_or_says_that_it_is_not(world, seed):

@@ -253,6 +253,7 @@ def test_acknowledged_request_is_retried_and_not_skipped(tmp_path, redraft, lose
         assert cluster.call("GET", POISON[1]) == b"x"
 
 
+@pytest.mark.campaign
 def test_second_fatal_request_of_an_entry_needs_a_second_decision(tmp_path, redraft):
     with Supervised(tmp_path, size=1, settings=plant(tmp_path, "os.abort()")) as cluster:
         with cluster.client(0) as client:

@@ -52,7 +52,7 @@ def place_group_on(pods: StatefulSet, members: list[dict[str, Any]]) -> None:
     pods.members()
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 def test_no_write_is_lost_in_the_life_of_the_pods(tmp_path: Path) -> None:
     pods, options, authority = install(tmp_path)
     with pods:

@@ -146,6 +146,7 @@ def test_nodes_that_each_hold_all_keys_restore_them_into_one_group(old, tmp_path
         cluster.discard()
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("engine", ["hash", "rocksdb"])
 def test_no_cluster_exists_until_killed_nodes_have_loaded_all_their_keys(old, tmp_path, engine):
     cluster = founders(tmp_path, old[0], "--engine", engine, size=3)
@@ -206,6 +207,7 @@ def test_a_configured_password_survives_a_backup_without_one(old, tmp_path, data
         cluster.discard()
 
 
+@pytest.mark.campaign
 def test_a_node_that_cannot_restore_exits_and_leaves_no_keys_for_a_later_start(old, tmp_path):
     damaged = shutil.copytree(old[0] / "plain", tmp_path / "damaged")
     with (damaged / "group-2.snapshot").open("r+b") as file:
@@ -267,6 +269,7 @@ def test_a_lost_first_state_is_not_taken_for_an_empty_one(old, tmp_path):
     assert "the entries in between are missing" in refusal(cluster)
 
 
+@pytest.mark.campaign
 def test_an_emptied_node_and_further_processes_join_without_reading_the_backup(old, tmp_path):
     backups = shutil.copytree(old[0], tmp_path / "backups")
     with founders(tmp_path, backups, "--auto-join", "yes", size=3) as cluster:

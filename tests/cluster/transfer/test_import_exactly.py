@@ -92,7 +92,7 @@ def test_what_would_differ_is_reported_by_key(node, tmp_path, capsys, server, be
     assert node.call("EXISTS", "own") == is_found_first
 
 
-@pytest.mark.slow
+@pytest.mark.campaign
 @pytest.mark.parametrize("start", ["BF.MADD f", "BF.INSERT f NOCREATE ITEMS"])
 def test_a_batch_beyond_the_work_of_one_command_is_added(tmp_path: Path, start: str) -> None:
     """Each item needs about 1,000 hashes, which further replicas would only repeat."""

@@ -141,7 +141,7 @@ class Journey:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", campaign.seeds(1, 4))
-@pytest.mark.parametrize("size", campaign.first_then_campaign(["ordinary", "sample", "extreme"], 2))
+@pytest.mark.parametrize("size", campaign.first_then_campaign(["ordinary", "sample", "extreme"]))
 def test_every_value_survives_every_way(tmp_path, size, seed):
     recipes = [RECIPES[each.name] for each in DATA_TYPES]
     ordinary = [each.ordinary for each in recipes] * (len(DATABASES) * len(NAMES) // len(recipes))

@@ -241,6 +241,7 @@ def test_randomkey_chooses_by_rank_over_all_slots() -> None:
         assert execute_one(ctx, [b"RANDOMKEY"]) == bulk(names[SplitMix64(seed).below(len(names))])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("database", [0, 1])
 @pytest.mark.parametrize("line", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "KEYS *", "RANDOMKEY", "SCAN 0"])
 @pytest.mark.parametrize("kind", ENGINES)
