@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from redraft.base.errors import CorruptionError, DirectoryError
+from redraft.base.errors import CorruptionError, DirectoryError, StorageFailedError
 from redraft.base.rare_states import reached
 from redraft.base.wiring import unwired
 from redraft.commands.context import Restored
@@ -272,9 +272,11 @@ class HostedReplicas:
         """Replace a running replica with a blank one, and keep its files.  Its group needs other voters."""
         group = replica.group.group_id
         self._remove(replica)
-        self._loader.storage.set_aside(group)
         try:
+            self._loader.storage.set_aside(group)
             self.add(blank := self._loader.replace_damaged(self.group(group), CorruptionError(why)))
+        except OSError as error:  # A retry could load the same files again.
+            raise StorageFailedError(f"{why}  That has failed: {error}; this node stops.") from error
         except DirectoryError as failure:  # The leader's next message will retry creating the replica.
             self._log_failure(str(failure))
         else:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from math import inf
 from typing import Final
 
 from redraft.base.resp import encode_request
@@ -35,6 +36,8 @@ from redraft.topology.state import TOPOLOGY_GROUP
 
 RETRY_MS_MAX: Final = 600_000.0
 """How long a replica waits for its first comparison, and after one without a result."""
+REVIEWS_PER_PAUSE: Final = 20
+"""How often in that time a node looks for a replica that is due, unless it has just found one."""
 POLL_MS: Final = 500.0
 """The interval at which a replica asks the voters that have yet to finish their digests."""
 _REQUEST: Final = encode_request([b"REDRAFT", b"DIGEST"])
@@ -59,6 +62,7 @@ class Comparisons:
         """Maps each group to the time since which its replica has been here."""
         self._tried_ms: dict[int, float] = {}
         self._confirmed_ms: dict[int, float] = {}
+        self._reviewed_ms, self._is_behind = -inf, False
         self.undecided: set[int] = set()
         """The groups whose replicas have differed without a majority in their last comparison."""
         self.replaced_count = 0
@@ -68,30 +72,40 @@ class Comparisons:
     @property
     def age_ms(self) -> float:
         """The longest time for which a replica with peers has not been confirmed."""
-        now_ms = self._context.now_ms()
+        now_ms = self._follow_replicas()
         return now_ms - min((self._confirmed_ms.get(*each) for each in self._seen_ms.items()), default=now_ms)
 
     @property
     def are_all_confirmed(self) -> bool:
+        self._follow_replicas()
         return bool(self._seen_ms) and self._seen_ms.keys() <= self._confirmed_ms.keys() - self.undecided
 
     # ---- requests ----
 
     def review(self) -> None:
         """Request the digest that is most overdue, unless this node is still computing one."""
-        now_ms, interval_ms = self._context.now_ms(), self._context.config.compare_interval_ms
-        groups = [
-            group
+        interval_ms = self._context.config.compare_interval_ms
+        pause_ms = min(interval_ms or RETRY_MS_MAX, RETRY_MS_MAX) / REVIEWS_PER_PAUSE
+        if not self._is_behind and self._context.now_ms() < self._reviewed_ms + pause_ms:
+            return
+        self._reviewed_ms, self._is_behind = self._follow_replicas(), False
+        if self._seen_ms and interval_ms and self._context.semantics >= COMPARED_REPLICAS:
+            due_ms, group = min((self._due_ms(group, interval_ms), group) for group in self._seen_ms)
+            self._is_behind = due_ms <= self._reviewed_ms
+            if self._is_behind and self._digests.idle:
+                self._requesting.start(group)
+
+    def _follow_replicas(self) -> float:
+        """Note which replicas have peers, and return the time."""
+        now_ms = self._context.now_ms()
+        self._seen_ms = {
+            group: self._seen_ms.get(group, now_ms)
             for group, replica in self._hosted.replicas.items()
             if group != TOPOLOGY_GROUP and len(replica.raft.configuration.voters) > 1
-        ]
-        self._seen_ms = {group: self._seen_ms.get(group, now_ms) for group in groups}
-        for gone in (self._tried_ms.keys() | self._confirmed_ms.keys() | self.undecided) - set(groups):
+        }
+        for gone in {*self._tried_ms, *self._confirmed_ms, *self.undecided} - self._seen_ms.keys():
             self._forget(gone)
-        if groups and interval_ms and self._digests.idle and self._context.semantics >= COMPARED_REPLICAS:
-            due_ms, group = min((self._due_ms(group, interval_ms), group) for group in groups)
-            if due_ms <= now_ms:
-                self._requesting.start(group)
+        return now_ms
 
     def _due_ms(self, group: int, interval_ms: float) -> float:
         """A new request ends the last one, so the voters with higher IDs wait a little longer."""

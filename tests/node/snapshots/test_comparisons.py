@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import errno
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from redraft.accel.scan import key_slot
+from redraft.base.errors import StorageFailedError
 from redraft.node.hosting.replica_storage import SET_ASIDE
 from redraft.node.runtime.disk_room import DiskRoom
 from redraft.node.snapshots.digest_scheduler import Digests
 from redraft.storage.engine.value_record import string_body
+from redraft.storage.snapshot.store import SnapshotStore
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import Cluster
 from tests.support.node.engines import Mixed
@@ -77,6 +81,14 @@ def test_nothing_is_deleted_without_a_majority(is_third_down):
         assert node.comparisons.age_ms > 2 * INTERVAL_MS
     falsify(cluster, 2, b"new")
     assert cluster.run(2 * INTERVAL_MS, until=lambda: not cluster.nodes[1].comparisons.undecided)
+
+
+def test_node_stops_if_it_cannot_set_the_wrong_files_aside(monkeypatch):
+    cluster = begin(Cluster(settings=SETTINGS))
+    falsify(cluster, 2)
+    monkeypatch.setattr(SnapshotStore, "set_aside", Mock(side_effect=OSError(errno.EIO, "I/O error")))
+    with pytest.raises(StorageFailedError, match=r"differs from a majority.*I/O error"):
+        cluster.run(2 * INTERVAL_MS)
 
 
 def test_one_digest_in_each_interval_confirms_all_replicas():
