@@ -44,6 +44,7 @@ def chores_of(node: NodeParts) -> Periodic:
         (SECOND_MS, node.snapshots.sender.announce),
         (EVERY_TICK, node.snapshots.sources.renew_slice),
         (SELDOM_MS, node.snapshots.checkpoints.find_garbage),
+        (SECOND_MS, node.snapshots.defrag.make_room),
         (SELDOM_MS, node.snapshots.free_logs),
         (SECOND_MS, node.snapshots.make_way_for_repairs),
         (SELDOM_MS, node.snapshots.writing_due.start),

@@ -29,11 +29,13 @@ from redraft.base.denial import denies_all
 from redraft.base.limits import APPLY_SLICE_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.plurals import counted
+from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.blocking.awaited_entries import Awaited, awaited_in
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Restored, Usage
+from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.gates import IMPORTS_BY_ONE_BASE, TIMELINES, WRITE_REPLY_LIMITS
 from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
@@ -56,7 +58,7 @@ from redraft.replica.request_batch import (
     expired_keys_max,
 )
 from redraft.replica.sessions import ENDED, Sessions
-from redraft.replica.state import change_streams
+from redraft.replica.state import change_streams, rewrites
 from redraft.replica.state.change_recorder import ChangeRecorder
 from redraft.replica.state.eviction import evict
 from redraft.replica.state.execute import execute_batch
@@ -472,6 +474,16 @@ class Applier:
             return execute_batch(context, batch.commands, batch.marks)
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
         self.keyspace.budget.begin_batch()
+        if rewrites.is_tight(context):
+            count, end = rewrites.fitting(context, batch.commands)
+            if end < len(batch.commands):
+                refusal: list[Reply] = [error(DISKS_WITHOUT_ROOM)]
+                replies = self._execute_all(batch.first(count, end)) if count else refusal
+                return postpone_rest(replies, batch.marks)
+        return self._execute_all(batch)
+
+    def _execute_all(self, batch: RequestBatch) -> list[Reply]:
+        context = self._context
         if batch.has_authors:
             replies = self._execute_by_author(batch, self.keyspace.changes or ChangeRecorder(self.keyspace))
         else:

@@ -106,6 +106,15 @@ class RequestBatch(msgspec.Struct, frozen=True, gc=False):
     commands: bytes
     has_authors: bool = False
 
+    def first(self, count: int, end: int) -> RequestBatch:
+        """Return a batch with the first `count` commands, which end at that offset."""
+        marks = []
+        for own, proto in self.marks:
+            if count > 0:
+                marks.append((min(own, count), proto))
+            count -= own
+        return msgspec.structs.replace(self, marks=marks, commands=self.commands[:end])
+
 
 class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
     version: int

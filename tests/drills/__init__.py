@@ -13,7 +13,7 @@ SHORT_FORMS = {
     "tests.drills.load_balancer": "--members 30000 --impatient 60 --backoff 1.5 --outdated-s 2",
     "tests.drills.layout": "--keys 5000 --stay 3 --split-mb 16",
     "tests.drills.lost_group": "--losses 2 --change-rule",
-    "tests.drills.full_disks": "--tmpfs --disk-mb 100",
+    "tests.drills.full_disks": "--file-system tmpfs --disk-mb 100",
     "tests.drills.machine_drill": "",
     "tests.drills.restore_drill": f"--keys 10000 --clock-error 0.5 --phase 2 {STORE_FAULTS}",
     "tests.drills.standby_drill": "--round-trip-ms 10 --seconds 0.2 --outage 0.5 --keys 100 --west-nodes 1",

@@ -4,7 +4,7 @@ Three nodes are filled until writes keep failing, and are all restarted.  A rand
 deleted, after which a tenth as many new keys must be accepted.  At the end, every acknowledged value must be
 there, and no deleted key.  Anything else ends the drill with exit code 1, and shows the nodes' logs.
 
-Each disk is a file with ext4, which takes root, or else a tmpfs.  The mounts end with the drill.
+Each disk is a tmpfs, or a file with another file system, which takes root.  The mounts end with the drill.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import errno
 import itertools
 import os
 import random
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -83,13 +84,15 @@ class Keys:
         return wrong
 
 
-def mount(disk, megabytes, *, tmpfs):
+def mount(disk, megabytes, file_system):
     disk.mkdir()
-    if tmpfs:
+    if file_system == "tmpfs":
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "none", disk], check=True)
         return
     image = disk.with_suffix(".img")
-    subprocess.run(["mkfs.ext4", "-q", "-m", "0", image, f"{megabytes}m"], check=True, capture_output=True)
+    subprocess.run(["truncate", f"--size={megabytes}M", image], check=True)
+    options = ["-m", "0"] if file_system == "ext4" else []  # Nothing is set aside for root.
+    subprocess.run([f"mkfs.{file_system}", "-q", *options, image], check=True, capture_output=True)
     subprocess.run(["mount", "-o", "loop", image, disk], check=True)
 
 
@@ -127,7 +130,8 @@ def run(cluster, disks, value_bytes, neighbor_at, rng):
         click.echo(f"{time.monotonic() - began:5.0f} s  {what}; MiB free {free}, in reserve {held}")
 
     error = fill(keys, disks, neighbor_at)
-    report(f"writes fail after {keys.count * value_bytes // MIB} MiB: {error}")
+    size, total = keys.count * value_bytes, shutil.disk_usage(disks[0]).total
+    report(f"writes fail after {size // MIB} MiB, {size / total:.0%} of a disk: {error}")
     cluster.kill(cluster.nodes[0])
     for node in cluster.nodes[1:]:
         cluster.terminate(node)
@@ -156,7 +160,13 @@ def run(cluster, disks, value_bytes, neighbor_at, rng):
 @click.command(help=__doc__)
 @click.option("--engine", "engines", multiple=True, default=("hash", "rocksdb", "btree"), show_default=True)
 @click.option("--disk-mb", default=2048, show_default=True, help="The size of each disk.")
-@click.option("--tmpfs", is_flag=True, help="Keep the disks in memory, with small log segments.")
+@click.option(
+    "--file-system",
+    type=click.Choice(["ext4", "xfs", "btrfs", "tmpfs"]),
+    default="ext4",
+    show_default=True,
+    help="With tmpfs, the disks are in memory, and the log has small segments.",
+)
 @click.option("--value-bytes", default=4000, show_default=True)
 @click.option("--groups", default=1, show_default=True)
 @click.option(
@@ -167,7 +177,7 @@ def run(cluster, disks, value_bytes, neighbor_at, rng):
     help="Let another program take the space once this much is written. With 0, clients fill the disks.",
 )
 @click.option("--seed", default=1, show_default=True)
-def main(engines, disk_mb, tmpfs, value_bytes, groups, neighbors_mb, seed):
+def main(engines, disk_mb, file_system, value_bytes, groups, neighbors_mb, seed):
     if HAS_OWN_MOUNTS not in os.environ:
         unshare = ["unshare", "--mount", *["--map-root-user"] * bool(os.geteuid())]
         line = [*unshare, sys.executable, "-m", __spec__.name, *sys.argv[1:]]
@@ -178,11 +188,11 @@ def main(engines, disk_mb, tmpfs, value_bytes, groups, neighbors_mb, seed):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
             disks = [directory / f"disk-{number}" for number in range(NODES)]
             for number, disk in enumerate(disks):
-                mount(disk, disk_mb, tmpfs=tmpfs)
+                mount(disk, disk_mb, file_system)
                 stack.callback(subprocess.run, ["umount", disk], check=True)
                 (disk / "node").mkdir()
                 (directory / f"node-{number}").symlink_to(disk / "node")
-            settings = {"REDRAFT_ENGINE": engine} | (SMALL_LOG if tmpfs else {})
+            settings = {"REDRAFT_ENGINE": engine} | (SMALL_LOG if file_system == "tmpfs" else {})
             cluster = stack.enter_context(Cluster(directory, size=NODES, groups=groups, settings=settings))
             run(cluster, disks, value_bytes, neighbor_mb * MIB // value_bytes, random.Random(seed))
 

@@ -92,7 +92,7 @@ RESERVE_OUTLASTS_FULL_DISKS = Rule(
     mutations=("reserve-not-held", "short-disks-deny-nothing"),
 )
 WRITES_FIT_THE_ROOM = Rule(
-    "A write that stores more than 1 MiB needs twice as much room, whether it brings that data or copies it. "
+    "A large write needs twice as much room as it stores, whether it brings, moves or builds that data. "
     "A node refuses what it can judge before the log, also inside a transaction, an upload or `PREPARE`.",
     without_it="One `RENAME` or a retried `SET` uses up the reserve, and no key can be deleted.",
 )

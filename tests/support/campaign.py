@@ -5,16 +5,18 @@ worker processes of pytest-xdist inherit.
 
 The tests marked `campaign` are too long for CI.  They cover these subjects:
 
-- Simulator: new seeds.
+- Simulator: new seeds; how often rare states occur; what each heuristic gains; planted races.
 - Backups: restores to random times amid transactions, splits and merges; a split at each step of a backup;
   random backup chains against a model.
 - Copies: faults that must break their law; backups, archives and standbys through an upgrade.
 - Imports, backups and Redis replicas: steady writes while the logs are compacted many times.
 - Redis replicas: kills, splits and merges; the limit on the number of Redis replicas.
 - Compatibility: rolling upgrades from the previous release, and rollbacks, on each engine, with snapshots and
-  splits; whole-cluster upgrades from each release; nodes that skip one; a 0.2 store on a nearly full disk.
+  splits; whole-cluster upgrades from each release; nodes that skip one; a 0.2 store on a nearly full disk;
+  the data directories that the sample lacks.
 - Full disks: a tmpfs that runs out of blocks or inodes at each step of a split or transfer (needs `unshare`,
-  `nsenter` and a mount namespace); the drill of full disks with larger disks and other values.
+  `nsenter` and a mount namespace); the drill of full disks with larger disks and other values; drawn writes.
+- Restores and pods: new nodes that fail or are killed while they restore; the whole life of pods.
 - Slots, groups and blocked clients: `CLUSTER MIGRATION`, empty groups, splits and merges under load; random
   changes while nodes are killed; clusters that use only `hash`.
 - Scripts: counting through kills, migrations and splits, and through a rolling upgrade.
@@ -48,6 +50,13 @@ PARTS = {
     "commands": ("accel", "base", "commands", "search", "server", "storage", "transactions"),
     "nodes": ("node", "raft", "replica", "rules", "topology"),
     "simulator": ("simulation",),
+    # These plant a bug or switch a heuristic off, and require the simulator to notice.
+    "planted": (
+        "simulation/test_campaign.py",
+        "simulation/test_heuristics.py",
+        "simulation/test_mutations.py",
+    ),
+    "room": ("cluster/faults/test_deleting_makes_room.py",),
     "faults": ("cluster/faults",),
     "clusters": ("cli", "cluster", "deploy", "project", "testing"),
     "copies": ("cluster/transfer", "tools"),

@@ -7,19 +7,22 @@ checkpoint.
 
 The copy begins with a check of the tree's pages, which also runs alone after a miscount.  Damage stops the
 node.
+
+A node whose disk is full does this by itself, because free pages serve neither the log nor another group.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from redraft.node.hosting.jobs import run_job
+from redraft.node.runtime.disk_account import Lent
 from redraft.node.runtime.measurements import LongOperation
 from redraft.node.runtime.scheduler import sleep, wait_until
 from redraft.storage.engine.disk_engine import DiskEngine
@@ -30,6 +33,12 @@ if TYPE_CHECKING:
     from redraft.node.runtime.context import NodeContext
     from redraft.replica.replica import Replica
 
+FREE_SHARE: Final = 4
+FREE_BYTES_MIN: Final = 1 << 20
+"""A short node shrinks a file whose free pages exceed 1/FREE_SHARE of its data by this much."""
+RETRY_MS: Final = 10_000.0
+"""How long it waits after a failure."""
+
 log = logging.getLogger("redraft.node")
 
 
@@ -37,7 +46,7 @@ class DefragProgress(msgspec.Struct):
     """The reply to REDRAFT DEFRAG."""
 
     is_begun: bool = False
-    """Whether a defragmentation has been requested since the node started."""
+    """Whether a defragmentation has begun since the node started."""
     waiting: list[int] = []
     """The groups that remain to be defragmented.  The first is in progress."""
     sizes: dict[int, tuple[int, int]] = {}
@@ -53,6 +62,7 @@ class Defrag:
         self._replicas = replicas
         self._checkpoints = checkpoints
         self.progress = DefragProgress()
+        self._retry_ms = 0.0
         context.miscounts.on_first = self._begin_check
 
     def _begin_check(self, group: int) -> None:
@@ -66,15 +76,28 @@ class Defrag:
                 run_job(self._checkpoints.run_next, tree[1].check_rows)
 
     def begin(self) -> None:
-        """Start defragmenting all local replicas, unless a run is already in progress."""
+        """Start defragmenting all local replicas, or add them to the run that is in progress."""
+        self._add(filter(self._tree_of, self._replicas))
+
+    def make_room(self) -> None:
+        """If the node is short, defragment the files that would shrink much and whose copies fit."""
+        room = self._checkpoints.room
+        if room.is_short and not self.progress.waiting and self._context.now_ms() >= self._retry_ms:
+            stores = {group: tree[1] for group in self._replicas if (tree := self._tree_of(group))}
+            if groups := [group for group, each in stores.items() if _is_worth_copying(each, room.lendable)]:
+                self._add(groups)
+
+    def _add(self, groups: Iterable[int]) -> None:
         if not self.progress.waiting:
-            self.progress = DefragProgress(
-                is_begun=True, waiting=sorted(filter(self._tree_of, self._replicas))
-            )
+            self.progress = DefragProgress(is_begun=True, waiting=sorted(groups))
             self._context.scheduler.spawn(self._shrink_all)
+        else:
+            progress = self.progress
+            progress.waiting += sorted({*groups} - {*progress.waiting, *progress.sizes, *progress.failures})
 
     def _shrink_all(self) -> None:
-        for group in list(self.progress.waiting):
+        while self.progress.waiting:
+            group = self.progress.waiting[0]
             try:
                 self._wait_for_worker()
                 while (tree := self._tree_of(group)) is not None and not self._shrink(group, *tree):
@@ -83,6 +106,7 @@ class Defrag:
                     self._wait_for_worker()
             except OSError as error:
                 self.progress.failures[group] = error.strerror or str(error)
+                self._retry_ms = self._context.now_ms() + RETRY_MS
                 log.warning("group %d is not defragmented: %s", group, self.progress.failures[group])
             self.progress.waiting.remove(group)
 
@@ -100,6 +124,8 @@ class Defrag:
             engine.collected_tombstones < tombstones or engine.has_read_view
         ):
             self._wait_for_worker()
+        if store.copy_bytes <= checkpoints.room.lendable:
+            checkpoints.room.lend(Lent.ALL, store.copy_bytes)
         if not checkpoints.is_current(replica, engine):
             return False
         try:
@@ -126,6 +152,13 @@ class Defrag:
         if isinstance(engine, DiskEngine) and isinstance(engine.store, BTreeStore):
             return engine, engine.store
         return None
+
+
+def _is_worth_copying(store: BTreeStore, space: int) -> bool:
+    usage = store.usage(0)
+    return (
+        usage.reusable_bytes > usage.live_bytes // FREE_SHARE + FREE_BYTES_MIN and store.copy_bytes <= space
+    )
 
 
 def _log_leftover(error: OSError | None) -> None:

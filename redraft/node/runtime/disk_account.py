@@ -155,6 +155,11 @@ class Account(NamedTuple):
         return self.space - self.reserve + self.measures.engines.credit(self.reserve)
 
     @property
+    def never_lent(self) -> int:
+        """The part for a start, less the credit, which long values may have taken from the disk instead."""
+        return max(self.for_start - self.measures.engines.credit(self.reserve), 0)
+
+    @property
     def log_bytes_max(self) -> int:
         return max((self.room + self.measures.log_files) // LOG_SHARE, self.measures.segment // 4)
 
@@ -186,8 +191,7 @@ def plan(account: Account, lent: Lent, *, log_is_full: bool, needs_deletions: bo
     measures, segment = account.measures, account.measures.segment
     lent_bytes, spared = account.part(lent), 0 if needs_deletions else account.for_engine
     frees_segment = log_is_full or lent is Lent.ALL
-    # Long values don't fit scattered free pages.  What they take instead must not be missed by deletions.
-    for_start = max(account.for_start - measures.engines.credit(account.reserve), 0)
+    for_start = account.never_lent
     kept = for_start + account.for_log * (not frees_segment) + max(spared - lent_bytes, 0)
     # A user's quota makes writes fail although there seems to be space.
     may_have_quota = measures.free > account.reserve and (lent > Lent.NOTHING or frees_segment)

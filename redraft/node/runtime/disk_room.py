@@ -111,6 +111,11 @@ class DiskRoom:
         """The setting of that name, or less if the disk has little room."""
         return min(self._context.config.log_bytes_max, self._log_bytes_max)
 
+    @property
+    def lendable(self) -> int:
+        """The free space once the engine has borrowed all that it may."""
+        return self._account.space - self._account.never_lent if self._account else 0
+
     # ---- the size of a replica ----
 
     def note_snapshot(self, group: int, index: int, keys_weight: int) -> None:

@@ -44,6 +44,7 @@ from redraft.commands.gates import COSTS_PER_WORD, EDIT_FORECASTS, MEASURED_REPL
 from redraft.commands.generic.database_commands import flushall, flushdb, visits_of
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import Execute, replies_bytes_max
+from redraft.replica.state import growth
 from redraft.replica.state.rehearsal import client_commands, joined_runs, measure_replies, rehearse
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.budget import too_much_memory
@@ -80,7 +81,7 @@ _Repeated = tuple[Command, list[bytes], int]
 
 
 def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
-    """Raise CommandError if a transaction exceeds the budget.  Each piece may hold several requests."""
+    """Raise CommandError if a transaction exceeds the budget or the room.  A piece may hold many requests."""
     numbers = [number for data in joined_runs(requests) for number in scan_commands(data)[::3]]
     if not _PER_WORD.keys().isdisjoint(numbers) and _has_many_words(ctx, requests):
         fits = False
@@ -94,7 +95,9 @@ def admit(ctx: Context, requests: Sequence[bytes], execute: Execute) -> None:
             <= ctx.keyspace.budget.steps_left
         )
     else:
-        fits = all(starmap(_Forecast(ctx).add, _worst_commands(requests, numbers, ctx.semantics)))
+        forecast = _Forecast(ctx)
+        fits = all(starmap(forecast.add, _worst_commands(requests, numbers, ctx.semantics)))
+        fits = fits and growth.is_negligible(ctx, forecast.built_bytes)
     if not fits:
         rehearse(ctx, requests, execute)
 
@@ -233,7 +236,7 @@ class _Forecast:
     def __init__(self, ctx: Context) -> None:
         self._ctx, self._budget, self._get = ctx, ctx.keyspace.budget, ctx.keyspace.engine.get
         self._bounds: dict[bytes, _Bound] = {}
-        self._steps = self._built_bytes = self._shifted_bytes = 0.0
+        self._steps = self.built_bytes = self._shifted_bytes = 0.0
         self._edited_bytes: dict[bytes, float] = {}
         """Maps keys to the memory that edits in place have built since the key's last other write."""
         self._known_bytes = 0
@@ -265,7 +268,7 @@ class _Forecast:
             self._steps += size / (BYTES_PER_STEP if cost.builds else ELEMENT_BYTES_PER_STEP)
         else:
             self._steps += estimate / ESTIMATED_BYTES_PER_STEP
-        if self._steps > self._budget.steps_left or self._built_bytes + estimate > self._budget.bytes_left:
+        if self._steps > self._budget.steps_left or self.built_bytes + estimate > self._budget.bytes_left:
             return False
         moves_values = not row.divides_by_key and len({*read, *written}) > 1
         for key in written:
@@ -284,7 +287,7 @@ class _Forecast:
                 # A command that doesn't read the key either replaces its value or fails.
                 built = estimate if key in read else max(0.0, estimate - bound.built_bytes)
                 bound.built_bytes += built
-                self._built_bytes += built
+                self.built_bytes += built
             elif cost.visits and bound.shifted_bytes < 2 * bound.size:
                 self._shifted_bytes += 2 * bound.size - bound.shifted_bytes
                 bound.shifted_bytes = 2 * bound.size
@@ -295,12 +298,12 @@ class _Forecast:
         record, kept = self._get(key_slot(key), key), self._edited_bytes.get(key, 0.0)
         bound = self._bound_of(key, record)
         estimate = estimate_of(words, bound.size + request_bytes, record)
-        if self._built_bytes + estimate > self._budget.bytes_left:
+        if self.built_bytes + estimate > self._budget.bytes_left:
             return False
         steps, built = edit(words, estimate, kept, record)
         self._steps += steps if count == 1 else steps + (count - 1) * edit(words, estimate, inf, record)[0]
         self._known_bytes += request_bytes
-        self._built_bytes += built
+        self.built_bytes += built
         bound.built_bytes += built
         self._edited_bytes[key] = kept + built
         bound.size += request_bytes + (built and min(built, estimate_of(words, 0, record)))

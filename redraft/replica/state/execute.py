@@ -208,8 +208,8 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         assert ctx.write or command.kind is not CommandKind.WRITE, f"{command.name!r} in a batch of reads"
         if ctx.deny_oom and command.is_denied(ctx.deny_oom, words):
             return error(denied(ctx.deny_oom))
-        if (room := ctx.room_bytes) < UNLIMITED and not ctx.is_admitted:
-            growth.take_room(ctx, [(command, words)])
+        if ctx.room_bytes < UNLIMITED and not ctx.is_admitted:
+            growth.before(ctx, [(command, words)])
         interceptor, budget, size = keyspace.interceptor, keyspace.budget, keyspace.data_bytes
         budget.member_steps, budget.counts_bytes = command.cost.member_steps, command.cost.builds
         if ctx.semantics < REVISED_COSTS:
@@ -218,8 +218,9 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         budget.is_final = False
         budget.is_waived = ctx.is_admitted and command.kind is CommandKind.WRITE and not command.all_groups
         reply = handler(ctx, words) if interceptor is None else interceptor(ctx, command, words)
-        if ctx.room_bytes < room:
-            growth.return_room(ctx, command, words, room)
+        built = keyspace.data_bytes - size - sum(map(len, words)) if command.cost.builds else 0
+        if ctx.room_bytes < UNLIMITED and command.cost.builds and command.denied_on_oom:
+            growth.after(ctx, command, words, built)
     except CommandError as refused:
         keyspace.undo_command()
         if (
@@ -235,10 +236,7 @@ def _execute(ctx: Context, number: int, words: list[bytes]) -> Reply:
         keyspace.undo_command()
         ctx.bugs.append(bug)
         return error(INTERNAL_ERROR)
-    if (
-        command.cost.builds
-        and (built := keyspace.data_bytes - size - sum(map(len, words))) > FREE_GROWTH_BYTES
-    ):
+    if built > FREE_GROWTH_BYTES:
         budget.keep(built)
     if (
         command.kind is CommandKind.READ
@@ -328,9 +326,9 @@ def _as_transaction(
 
 def _admit(ctx: Context, requests: Sequence[bytes], shared: Branch | None = None) -> None:
     if ctx.write and ctx.semantics >= REQUEST_BUDGET:
-        admission.admit(ctx, requests, execute_served)
         if ctx.room_bytes < UNLIMITED:
             growth.admit(ctx, requests)
+        admission.admit(ctx, requests, execute_served)
         if shared is not None:
             admission.check_shared_replies(ctx, shared, execute_served)
 

@@ -4,11 +4,18 @@ A write is of one of three kinds:
 
     removes    It only deletes.  It is never refused for lack of room.
     adds       `maxmemory` would deny it.  A group without room denies it too (`redraft.base.denial`).
-    rewrites   Any other, such as EXPIRE and RENAME.  With `btree`, an overdrawn reserve refuses it.
+    rewrites   Any other, such as EXPIRE and RENAME.  It is refused once the reserve is overdrawn.
 
-A write that stores far more than its request, as COPY does, must also fit the room that the leader has
-recorded in its entry.  A node asks `of_requests` before the log, so that clients which retry can't fill the
-reserve.  It knows no stored sizes then, and the group therefore asks again, in `take_room`.
+A write must also fit the room, and there are three ways in which it can need much:
+
+    It brings data, as SET does.       A node asks `of_requests` before the log, so that clients which retry
+                                       can't fill the reserve.
+    It moves data, as RENAME does.     The group finds the sizes `before` the command, which can't be undone.
+                                       `rewrites` adds up the small amounts of many commands.
+    It builds data, as COPY does.      The group measures that `after` the command, and undoes it.  A
+                                       transaction can't be undone, and is rehearsed instead (`admission`).
+
+The group takes what a write needs from the room that the leader has recorded in the entry.
 """
 
 from __future__ import annotations
@@ -18,37 +25,40 @@ from typing import Final
 
 from redraft.accel.scan import LOOSE, key_slot, scan_buffer_args, scan_commands
 from redraft.accel.words import split_request
-from redraft.base.apply_format import VALUE_BYTES_MAX, Format
+from redraft.base.apply_format import FREE_GROWTH_BYTES, Format
 from redraft.base.resp import CommandError
-from redraft.commands.command import Command, CommandKind
+from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.generic import key_commands
 from redraft.commands.generic.database_commands import rewritten_sizes, swapdb, visits_of
-from redraft.commands.strings import bitfield
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_BY_NAME
 from redraft.commands.transaction import segments_of
-from redraft.replica.state import group_transactions, write_sets
+from redraft.replica.state import group_transactions, rewrites, write_sets
 from redraft.replica.state.rehearsal import client_commands, joined_runs
 from redraft.storage.engine.value_record import collection_id, memory_bytes
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.group_votes import GroupVotes
 
 SPACE_PER_BYTE: Final[Format] = 2
 """New data takes this much room until its checkpoint has been written and the old data is gone."""
 SMALL_BYTES: Final[Format] = 1 << 20
-"""A write that stores less needs no room of its own, because the reserve covers what is under way.
+"""A write that moves or replaces less needs no room of its own, because the reserve covers what is under way.
 
-C executes only such writes, and so needs no check.
+C executes only such writes, and builds at most FREE_GROWTH_BYTES, so it needs no check.
 """
+FORECAST_SHARE: Final[Format] = 128
+"""A transaction is rehearsed if it may build more than 1/FORECAST_SHARE of the room.  Smaller ones take their
+room only as they are executed, so those that have voted at the same time must fit together."""
 _RENAMING: Final = (key_commands.rename, key_commands.renamenx)
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
-_STORING: Final = frozenset(
+_MOVING: Final = frozenset(
     number | flag
     for number, row in enumerate(COMMANDS)
     for flag in (0, LOOSE)
-    if (row.cost.builds and row.denied_on_oom) or row.handler in (*_RENAMING, swapdb) or number == _REDRAFT
+    if row.handler in (*_RENAMING, swapdb) or number == _REDRAFT
 )
-"""The commands that may store far more than their requests.  SWAPDB comes inside REDRAFT SLOTS."""
+"""The commands that write stored data again.  SWAPDB comes inside REDRAFT SLOTS."""
 _NO_VOTES: Final = GroupVotes()
 
 
@@ -89,75 +99,69 @@ def _of_internal(words: list[bytes]) -> int:
 
 
 def admit(ctx: Context, requests: Sequence[bytes]) -> None:
-    """Do `take_room` for a transaction.  Each piece may hold several requests."""
+    """Do `before` for a whole transaction.  Each piece may hold several requests."""
+    if rewrites.is_tight(ctx):
+        size = rewrites.Rewrites(ctx.keyspace).add(client_commands(requests))
+        if size > rewrites.BATCH_BYTES_MIN:
+            _take(ctx, size, may_refuse=True)
     numbers = (number for data in joined_runs(requests) for number in scan_commands(data)[::3])
-    if not (ctx.room_bytes and _STORING.isdisjoint(numbers)):
-        take_room(ctx, ((row, words) for row, words, _request in client_commands(requests)))
+    if not (ctx.room_bytes and _MOVING.isdisjoint(numbers)):
+        before(ctx, ((row, words) for row, words, _request in client_commands(requests)))
 
 
-def take_room(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]]) -> None:
-    """Charge a command or a whole transaction to the entry's room, or raise CommandError."""
+def is_negligible(ctx: Context, built_bytes: float) -> bool:
+    """Return whether a transaction that builds at most this much is admitted without a rehearsal."""
+    return ctx.room_bytes == UNLIMITED or built_bytes <= max(ctx.room_bytes // FORECAST_SHARE, SMALL_BYTES)
+
+
+def before(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]]) -> None:
+    """Take the room for the data that commands will move, or raise CommandError."""
     size = 0
-    grown: dict[bytes, int] = {}  # The keys don't show yet what the earlier commands have stored.
+    moved: dict[bytes, int] = {}  # The keys don't show yet what the earlier commands have moved to them.
     for row, words in commands:
         if row.name == b"redraft|slots":
             row, words = COMMANDS_BY_NAME.get(words[3].lower(), row), words[3:]  # noqa: PLW2901
         if row.rewrites and not ctx.room_bytes:
             raise CommandError(DISKS_WITHOUT_ROOM)
-        if row.kind is not CommandKind.WRITE:
-            continue
         if row.handler is swapdb:
             size += _swapped_bytes(ctx, list(words))
-        elif extent := _extent(row, words):
-            known = max(grown.get(words[1], 0), _size(ctx, words[1]))
-            grown[words[1]] = max(known, extent)
-            size += max(extent - known, 0)
-        elif keys := _copying_keys(row, words):
-            copied = max(_copied_bytes(ctx, row, keys), *(grown.get(key, 0) for key in keys))
-            grown |= dict.fromkeys(keys, copied)
-            size += copied
+        elif row.handler in _RENAMING and ctx.keyspace.budget.buffers_writes:
+            source, target = words[1:3]
+            if row.handler is key_commands.rename or target in moved or not _record(ctx, target):
+                moved[target] = max(moved.get(source, 0), _size(ctx, source))
+                record = _record(ctx, source)
+                keeps_members = key_slot(source) == key_slot(target) and record and collection_id(record)
+                size += len(record) if keeps_members else moved[target]
     if size > SMALL_BYTES:
-        if SPACE_PER_BYTE * size > ctx.room_bytes:
-            raise CommandError(DISKS_WITHOUT_ROOM)
-        ctx.room_bytes = max(ctx.room_bytes - SPACE_PER_BYTE * size, 1)
+        _take(ctx, size, may_refuse=True)
 
 
-def return_room(ctx: Context, row: Command, words: Sequence[bytes], room_before: int) -> None:
-    """Keep only the room for what a command has stored, which may be a small part of its sources."""
-    if _copying_keys(row, words):
-        written = (spec for spec in row.key_specs if "RO" not in spec.flags_of(words))
-        size = sum(_size(ctx, words[at]) for spec in written for at in spec.positions(words) or ())
-        ctx.room_bytes = max(ctx.room_bytes, room_before - SPACE_PER_BYTE * size)
+def after(ctx: Context, row: Command, words: Sequence[bytes], built_bytes: int) -> None:
+    """Take the room for what a command has built, or raise CommandError if it is to be undone.
+
+    `built_bytes` is what the data has grown by, which leaves out a value that has replaced another.
+    """
+    replacing = (spec for spec in row.key_specs if "OW" in spec.flags_of(words))
+    replaced = sum(_size(ctx, words[at]) for spec in replacing for at in spec.positions(words) or ())
+    if built_bytes > FREE_GROWTH_BYTES or replaced > SMALL_BYTES:
+        may_refuse = not (ctx.is_admitted or ctx.keyspace.budget.is_final)
+        _take(ctx, max(built_bytes, replaced), may_refuse=may_refuse)
+
+
+def _take(ctx: Context, size: int, *, may_refuse: bool) -> None:
+    if may_refuse and SPACE_PER_BYTE * size > ctx.room_bytes:
+        ctx.keyspace.budget.refusal = DISKS_WITHOUT_ROOM  # This ends a rehearsal.
+        raise CommandError(DISKS_WITHOUT_ROOM)
+    # A room of 0 means that the reserve is overdrawn, which only the leader can know.
+    ctx.room_bytes = max(ctx.room_bytes - SPACE_PER_BYTE * size, min(ctx.room_bytes, 1))
+
+
+def _record(ctx: Context, key: bytes) -> bytes:
+    return ctx.keyspace.engine.get(key_slot(key), key) or b""
 
 
 def _size(ctx: Context, key: bytes) -> int:
-    record = ctx.keyspace.engine.get(key_slot(key), key)
-    return memory_bytes(record) if record else 0
-
-
-def _extent(row: Command, words: Sequence[bytes]) -> int:
-    """Return the size to which a command such as SETRANGE extends its key, or 0."""
-    if not (row.cost.has_offset or row.name == b"bitfield"):
-        return 0
-    extent = row.cost.estimate(words, 0, None) / (bitfield.COPIES if row.name == b"bitfield" else 1)
-    return int(extent) if extent <= VALUE_BYTES_MAX else 0  # A larger one is an error.
-
-
-def _copying_keys(row: Command, words: Sequence[bytes]) -> list[bytes]:
-    """Return a command's keys if it fills one of them from the others."""
-    if not (row.handler in _RENAMING or (row.cost.builds and row.denied_on_oom and len(row.key_specs) > 1)):
-        return []
-    keys = [words[at] for at in row.key_positions(words)]
-    return keys if len(keys) > 1 else []
-
-
-def _copied_bytes(ctx: Context, row: Command, keys: list[bytes]) -> int:
-    if row.handler not in _RENAMING:
-        return sum(_size(ctx, key) for key in keys)
-    record = ctx.keyspace.engine.get(slot := key_slot(keys[0]), keys[0])
-    if not (record and ctx.keyspace.budget.buffers_writes):
-        return 0
-    return memory_bytes(record) if collection_id(record) and slot != key_slot(keys[1]) else len(record)
+    return memory_bytes(record) if (record := _record(ctx, key)) else 0
 
 
 def _swapped_bytes(ctx: Context, words: list[bytes]) -> int:

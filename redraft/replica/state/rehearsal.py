@@ -123,12 +123,13 @@ def client_commands(requests: Sequence[bytes]) -> Iterator[tuple[Command, list[b
 
 
 def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> int:
-    """Return the size of a transaction's replies, or raise CommandError if it exceeds the budget."""
+    """Return the size of a transaction's replies, or raise CommandError if it lacks budget or room."""
     real, source = ctx.keyspace.budget, StoredKeys(ctx.keyspace.engine)
     # Release 0.4 measured an overlay in Python, and its entries must keep their results.
     is_release_0_4 = ctx.semantics < REVISED_COSTS
     overlay = OverlayEngine(source, MEMBER_BYTES) if is_release_0_4 else NativeOverlay(source)
     stage = _stage(ctx, overlay)
+    stage.room_bytes = ctx.room_bytes
     budget, footprint = stage.keyspace.budget, _Footprint(stage.keyspace)
     databases, reply_bytes = _Databases(), 0
     try:
@@ -158,6 +159,7 @@ def rehearse(ctx: Context, requests: Sequence[bytes], execute: Execute) -> int:
                 budget.bytes_left = max(budget.bytes_left, REQUEST_MEMORY_BYTES_MIN)
     finally:
         _close(ctx, stage, overlay)
+    ctx.room_bytes = stage.room_bytes  # A vote must hold its room until COMMIT.
     return reply_bytes
 
 

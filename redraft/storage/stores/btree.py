@@ -350,15 +350,20 @@ class BTreeStore:
         """The size of the tree, with its free pages."""
         return (self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"]
 
+    @property
+    def copy_bytes(self) -> int:
+        """The free space that a copy needs, with some to spare for other writes."""
+        size = self._pages.inner + self._pages.overflow
+        return size + min(size, SPARE_BYTES)
+
     def write_copy(self) -> None:
         """Write a durable copy without free pages.  Runs in a worker; raises OSError."""
         self.check_rows()
         self._copy_pages(self._path / NEW)
 
     def _copy_pages(self, target: Path) -> None:
-        needed = self._pages.inner + self._pages.overflow + SPARE_BYTES
-        if shutil.disk_usage(self._path).free < needed:
-            raise OSError(errno.ENOSPC, f"its copy needs {needed / 1e6:.0f} MB of free space")
+        if shutil.disk_usage(self._path).free < (needed := self.copy_bytes):
+            raise OSError(errno.ENOSPC, f"its copy needs {needed / 1e6:.1f} MB of free space")
         with target.open("wb") as file, _errors(self._path):
             shutil.copymode(self._path / DATA, target)
             self._env.copyfd(file.fileno(), compact=True)

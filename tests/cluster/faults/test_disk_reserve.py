@@ -119,6 +119,7 @@ def test_only_new_data_is_denied_after_another_program_has_taken_the_space(
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("options", ["", "--value-bytes 200 --groups 3", "--neighbor-mb 60"])
 def test_drill_passes_with_larger_disks(options: str) -> None:
-    command = [sys.executable, "-m", "tests.drills.full_disks", *f"--tmpfs --disk-mb 250 {options}".split()]
+    line = f"-m tests.drills.full_disks --file-system tmpfs --disk-mb 250 {options}"
+    command = [sys.executable, *line.split()]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -19,7 +19,8 @@ def test_defrag_keeps_the_replica_equal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
     """Whatever happens between the copy and the switch; no copy is left."""
-    monkeypatch.setattr(btree, "SPARE_BYTES", 1 << 60 if trouble == "space" else 0)
+    if trouble == "space":
+        monkeypatch.setattr(btree.BTreeStore, "copy_bytes", 1 << 60)
     with closing(Trees(path=tmp_path, engines=("btree",), settings=SETTINGS)) as cluster:
         cluster.elect()
         cluster.call(1, [b"SET", b"before", b"1"], write=True)

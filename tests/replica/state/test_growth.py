@@ -15,7 +15,7 @@ from redraft.storage.keyspace.budget import UNLIMITED
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import leave_room
 from tests.support.node.engines import Mixed
-from tests.support.server.served_cluster import ServedCluster
+from tests.support.server.served_cluster import ServedCluster, call_lines
 
 MIB = 1 << 20
 LARGE = "x" * (MIB // 2)
@@ -43,9 +43,13 @@ def leave(site, room, *, is_overdrawn=False):
 
 
 def send(client, lines):
-    for line in lines.split("; "):
+    for line in lines.replace("MANY", " ".join(map(str, range(2000)))).split("; "):
         reply = client.call(*(LARGE * 10 if word == "LONG" else word for word in line.split()))
     return str(reply)
+
+
+def entries(site):
+    return sum(replica.raft.log.last_index for replica in site.cluster.nodes[1].replicas.values())
 
 
 def logged_bytes(site):
@@ -69,6 +73,11 @@ def logged_bytes(site):
         "EVAL redis.call('RENAME',KEYS[1],KEYS[2]) 2 b f",
         "SET f LONG",
         "MSET f LONG c 1",
+        "BF.INSERT f CAPACITY 5000000 ITEMS MANY",
+        "MULTI; BF.RESERVE f 0.01 5000000; BF.MADD f MANY; EXEC",
+        "MULTI; RENAME b {b}old; COPY {b}old f; EXEC",
+        "MULTI; RENAME b {b}old; RENAME {b}old f; EXEC",
+        "MULTI; " + "".join(f"SETRANGE {{f}}{each} 500000 x; " for each in range(9)) + "SET f 1; EXEC",
     ],
 )
 def test_write_that_does_not_fit_is_refused_whole_until_there_is_room(site, lines):
@@ -113,10 +122,40 @@ def test_write_is_charged_only_for_what_it_stores(site, lines):
     assert site.client().call("EXISTS", "f")
 
 
-def test_small_results_of_a_large_source_leave_the_room(site):
-    client = leave(site, 10 * MIB)
-    for _ in range(3):
-        assert client.call("SORT", "b", "ALPHA", "LIMIT", 0, 1, "STORE", "f") == 1
+@pytest.mark.parametrize("form", ["{}", "MULTI; {}; EXEC", "MULTI; SET c 1; {}; EXEC"])
+def test_small_results_of_a_large_source_leave_the_room(site, form):
+    assert site.client().call("LPUSH", "b", "a") == 7
+    client = leave(site, 5 * MIB)
+    for _ in range(5):
+        assert "MISCONF" not in send(client, form.format("SORT b ALPHA LIMIT 0 1 STORE f"))
+    assert client.call("LRANGE", "f", 0, -1) == ["a"]
+
+
+def test_path_that_matches_many_places_must_fit(site):
+    assert site.client().call("JSON.SET", "f", "$", str([0] * 4000)) == "OK"
+    line = f'JSON.SET f $[*] "{"x" * 1000}"'
+    assert "MISCONF" in send(leave(site, 5 * MIB), line)
+    assert site.client().call("JSON.GET", "f", "$[0]") == "[0]"
+    assert send(leave(site, 50 * MIB), line) == "OK"
+
+
+def test_many_small_rewrites_are_cut_into_entries_unless_they_are_a_transaction(site):
+    keys = [f"{{f}}{each}" for each in range(200)]
+    for key in keys:
+        assert site.client().call("SET", key, "x" * 60_000) == "OK"
+    client, lines = leave(site, 5 * MIB), "|".join(f"EXPIRE {key} 99" for key in keys)
+    assert "MISCONF" in str(call_lines(client, f"MULTI|{lines}|EXEC")[-1])
+    assert client.call("TTL", keys[0]) == -1
+    client, before = leave(site, 5 * MIB), entries(site)
+    assert call_lines(client, lines) == [1] * len(keys)
+    assert entries(site) - before >= 5
+
+
+def test_element_that_does_not_fit_is_not_moved(site):
+    assert site.client().call("RPUSH", "{f}long", LARGE * 7) == 1
+    replies = call_lines(leave(site, 5 * MIB), "RPOPLPUSH {f}long f|SET {f}short 1")
+    assert (str(replies[0])[:7], replies[1]) == ("MISCONF", "OK")
+    assert leave(site, 50 * MIB).call("RPOPLPUSH", "{f}long", "f") == LARGE * 7
 
 
 def test_swapdb_must_fit_too(site):

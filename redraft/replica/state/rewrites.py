@@ -1,0 +1,79 @@
+"""Bounds the stored data that many small requests make a disk engine write again.
+
+EXPIRE rewrites a value of up to 64 KiB, SETBIT a piece of a string, and LMOVE a whole element.  A thousand
+such requests fit into one entry, and no measurement of the disk comes between them.  So while the room is
+tight, a batch ends before it would rewrite half of it, and its other requests are postponed.  A transaction
+can't be cut, and has to fit (`growth`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from redraft.accel.scan import LOOSE, key_slot
+from redraft.base.apply_format import Format
+from redraft.commands.command import Command, CommandKind
+from redraft.commands.context import Context
+from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
+from redraft.commands.transaction import segments_of
+from redraft.replica.state.rehearsal import client_commands
+from redraft.replica.state.slot_guard import requests_of
+from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
+from redraft.storage.keyspace.keyspace import Keyspace
+
+TIGHT_BYTES: Final[Format] = 1 << 30
+"""With more room than this, nothing is counted."""
+BATCH_BYTES_MIN: Final[Format] = 2 << 20
+"""A batch may rewrite this much without any room, because the reserve covers it."""
+_EXEC: Final = COMMAND_IDS[b"exec"]
+
+
+class Rewrites:
+    """Adds up a key's record and one average member for each further argument, but at most the whole key."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._by_key: dict[bytes, int] = {}
+        self.bytes = 0
+
+    def add(self, commands: Iterable[tuple[Command, Sequence[bytes], object]]) -> int:
+        """Add client commands, and return the total."""
+        for row, words, _request in commands:
+            if row.kind is not CommandKind.WRITE or not (row.denied_on_oom or row.rewrites):
+                continue
+            # A command that only reads or replaces its first key rewrites nothing of it.
+            if not row.key_specs or "RW" not in row.key_specs[0].flags_of(words):
+                continue
+            for at in row.key_positions(words)[:1]:
+                self._add(words[at], 0 if row.group == "generic" else max(len(words) - 2, 1))
+        return self.bytes
+
+    def _add(self, key: bytes, members: int) -> None:
+        keyspace, slot = self._keyspace, key_slot(key)
+        if keyspace.serves(slot) and (record := keyspace.engine.get(slot, key)):
+            count, size = collection_size(record) if collection_id(record) else (0, 0)
+            known = self._by_key.get(key, 0)
+            total = min(max(known, len(record)) + members * size // max(count, 1), memory_bytes(record))
+            self._by_key[key] = total
+            self.bytes += total - known
+
+
+def is_tight(ctx: Context) -> bool:
+    return ctx.room_bytes < TIGHT_BYTES and ctx.keyspace.budget.buffers_writes
+
+
+def fitting(ctx: Context, data: bytes) -> tuple[int, int]:
+    """Return how many of a batch's requests fit the room, and where they end.  The first may not fit."""
+    rewrites, bytes_max = Rewrites(ctx.keyspace), max(ctx.room_bytes // 2, BATCH_BYTES_MIN)
+    count = end = 0
+    for request in requests_of(data):
+        words = request.words
+        if is_block := request.number == _EXEC and len(words) > 3:
+            rewrites.add(client_commands([segment[2] for segment in segments_of(words)]))
+        elif request.number >= 0 and (row := COMMANDS[request.number & (LOOSE - 1)]).accepts(len(words)):
+            rewrites.add([(row, words, None)])
+        if rewrites.bytes > bytes_max and (count or not is_block):
+            break
+        count, end = count + 1, request.end
+    return count, end
