@@ -252,17 +252,23 @@ class Checkpoints:
         ]
 
     def _collect_garbage(self) -> None:
+        failure = ""
         while littered := [
             (replica, engine) for replica, engine in self._awake_engines() if engine.has_garbage
         ]:
             for replica, engine in littered:
-                self.room.lend(Lent.ENGINE)
+                self.room.lend(Lent.ENGINE, failures=2 * bool(failure))
                 wait_until(self.may_begin)
                 if self.is_current(replica, engine):
                     engine.recover()
                     try:
                         run_job(self.run_next, partial(_write_store, engine, engine.collect_garbage))
-                    except OSError:
+                        failure = ""
+                    except OSError as error:
+                        if (why := error.strerror or str(error)) != failure:
+                            group = replica.group.group_id
+                            log.warning("group %d: deleted data can't be removed yet: %s", group, why)
+                        failure = why
                         sleep(RETRY_MS)
                     sleep(GARBAGE_MS)
 

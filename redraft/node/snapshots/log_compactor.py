@@ -139,7 +139,10 @@ class LogCompactor:
     def compact(self, replica: Replica) -> None:
         """Compact a log up to the replica's durable state, keeping the tail and what other readers need."""
         group, raft_log = replica.group.group_id, replica.raft.log
-        index = min(self.durable_index(replica), raft_log.tail_index(self.tail_bytes))
+        # The entry with which the tail begins may be far larger than the tail.  A tight disk can't keep it.
+        index = raft_log.tail_index(self.tail_bytes)
+        index += self._is_tight and raft_log.bytes > self.tail_bytes
+        index = min(self.durable_index(replica), index)
         self._delayed.discard(group)
         if (quorum_index := self._quorum_index(group)) is not None and quorum_index < index:
             index = quorum_index

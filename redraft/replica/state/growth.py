@@ -50,13 +50,12 @@ C executes only such writes, and builds at most FREE_GROWTH_BYTES, so it needs n
 FORECAST_SHARE: Final[Format] = 128
 """A transaction is rehearsed if it may build more than 1/FORECAST_SHARE of the room.  Smaller ones take their
 room only as they are executed, so those that have voted at the same time must fit together."""
-_RENAMING: Final = (key_commands.rename, key_commands.renamenx)
 _EXEC, _REDRAFT = COMMAND_IDS[b"exec"], COMMAND_IDS[b"redraft"]
 _MOVING: Final = frozenset(
     number | flag
     for number, row in enumerate(COMMANDS)
     for flag in (0, LOOSE)
-    if row.handler in (*_RENAMING, swapdb) or number == _REDRAFT
+    if row.handler in (*rewrites.RENAMING, swapdb) or number == _REDRAFT
 )
 """The commands that write stored data again.  SWAPDB comes inside REDRAFT SLOTS."""
 _NO_VOTES: Final = GroupVotes()
@@ -125,12 +124,12 @@ def before(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]]) ->
             raise CommandError(DISKS_WITHOUT_ROOM)
         if row.handler is swapdb:
             size += _swapped_bytes(ctx, list(words))
-        elif row.handler in _RENAMING and ctx.keyspace.budget.buffers_writes:
+        elif row.handler in rewrites.RENAMING and ctx.keyspace.budget.buffers_writes:
             source, target = words[1:3]
             if row.handler is key_commands.rename or target in moved or not _record(ctx, target):
                 moved[target] = max(moved.get(source, 0), _size(ctx, source))
                 record = _record(ctx, source)
-                keeps_members = key_slot(source) == key_slot(target) and record and collection_id(record)
+                keeps_members = record and collection_id(record) and not rewrites.moves_members(row, words)
                 size += len(record) if keeps_members else moved[target]
     if size > SMALL_BYTES:
         _take(ctx, size, may_refuse=True)

@@ -15,17 +15,20 @@ from redraft.accel.scan import LOOSE, key_slot
 from redraft.base.apply_format import Format
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
+from redraft.commands.generic import key_commands
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of
 from redraft.replica.state.rehearsal import client_commands
 from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
+from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.keyspace import Keyspace
 
 TIGHT_BYTES: Final[Format] = 1 << 30
 """With more room than this, nothing is counted."""
 BATCH_BYTES_MIN: Final[Format] = 2 << 20
 """A batch may rewrite this much without any room, because the reserve covers it."""
+RENAMING: Final = (key_commands.rename, key_commands.renamenx)
 _EXEC: Final = COMMAND_IDS[b"exec"]
 
 
@@ -45,8 +48,9 @@ class Rewrites:
             # A command that only reads or replaces its first key rewrites nothing of it.
             if not row.key_specs or "RW" not in row.key_specs[0].flags_of(words):
                 continue
+            members = 0 if row.group == "generic" else max(len(words) - 2, 1)
             for at in row.key_positions(words)[:1]:
-                self._add(words[at], 0 if row.group == "generic" else max(len(words) - 2, 1))
+                self._add(words[at], UNLIMITED if moves_members(row, words) else members)
         return self.bytes
 
     def _add(self, key: bytes, members: int) -> None:
@@ -57,6 +61,11 @@ class Rewrites:
             total = min(max(known, len(record)) + members * size // max(count, 1), memory_bytes(record))
             self._by_key[key] = total
             self.bytes += total - known
+
+
+def moves_members(row: Command, words: Sequence[bytes]) -> bool:
+    """Return whether a command renames a key to another slot.  Members are stored by slot."""
+    return row.handler in RENAMING and key_slot(words[1]) != key_slot(words[2])
 
 
 def is_tight(ctx: Context) -> bool:

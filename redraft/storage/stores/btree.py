@@ -354,7 +354,7 @@ class BTreeStore:
     def copy_bytes(self) -> int:
         """The free space that a copy needs, with some to spare for other writes."""
         size = self._pages.inner + self._pages.overflow
-        return size + min(size, SPARE_BYTES)
+        return size + min(size // 8, SPARE_BYTES)
 
     def write_copy(self) -> None:
         """Write a durable copy without free pages.  Runs in a worker; raises OSError."""

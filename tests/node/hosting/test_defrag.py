@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from redraft.node.runtime.disk_room import DiskRoom
 from redraft.storage.snapshot.worker import Worker
 from redraft.storage.stores import btree
 from tests.support.node.btree_clusters import Trees
+from tests.support.node.cluster_in_memory import leave_room
 from tests.support.node.engines import SETTINGS, contents, in_step
 
 
@@ -61,3 +63,22 @@ def test_defrag_keeps_the_replica_equal(
         assert len(kept) == 2
         assert kept == contents(cluster.nodes[1].replicas[1])
         assert not list(tmp_path.rglob(btree.NEW))
+
+
+def test_short_node_shrinks_a_file_of_free_pages_once_the_copy_fits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(Trees(path=tmp_path, engines=("btree",), settings=SETTINGS)) as cluster:
+        cluster.elect()
+        node, keys = cluster.nodes[2], [b"%d" % number for number in range(60)]
+        store = node.replicas[1].disk.store
+        cluster.call(1, *([b"SET", key, bytes(60_000)] for key in keys), write=True)
+        assert cluster.run(5000, until=lambda: store.file_bytes > 3 << 20)
+        cluster.call(1, [b"DEL", *keys], write=True)
+        for room, lendable in (1 << 30, 1 << 30), (0, 0):
+            monkeypatch.setattr(DiskRoom, "lendable", lendable)
+            leave_room(node, room)
+            assert not cluster.run(3000, until=lambda: node.snapshots.defrag.progress.is_begun)
+        monkeypatch.setattr(DiskRoom, "lendable", 1 << 20)
+        assert cluster.run(5000, until=lambda: store.file_bytes < 1 << 20)
+        assert cluster.run(5000, until=lambda: not cluster.workers[2].busy)

@@ -92,3 +92,17 @@ def test_replica_comes_back_once_the_disk_has_space() -> None:
     assert cluster.memories[3].dropped == set()
     cluster.crash(1)
     assert cluster.call(3, [b"GET", b"k29"], write=False)[0].endswith(b"v\r\n")
+
+
+@pytest.mark.parametrize("is_tight", [False, True])
+def test_tight_disk_keeps_no_long_entry_for_the_tail_of_its_log(is_tight: bool) -> None:
+    cluster = Cluster(size=1, settings={"log_tail_bytes": 100_000, "snapshot_log_bytes": 200_000})
+    cluster.elect()
+    node = cluster.nodes[1]
+    if is_tight:
+        node.room._log_bytes_max = 1 << 20
+    cluster.call(1, [b"SET", b"long", bytes(900_000)], write=True)
+    cluster.call(1, [b"SET", b"short", b"1"], write=True)
+    assert cluster.run(5000, until=lambda: node.snapshots.durable_index(node.replicas[1]))
+    cluster.run(1000)
+    assert (node.replicas[1].raft.log.bytes < 100_000) == is_tight
