@@ -273,10 +273,10 @@ class Replica:
     def is_checkpointing(self) -> bool:
         return self.disk is not None and self.disk.checkpointing
 
-    def keeps_large_replies(self) -> bool:
+    def keeps_large_replies(self, bytes_max: int) -> bool:
         """Return whether a snapshot would have to copy large replies, which are normally dropped soon."""
         voted_bytes = sum(len(vote.reply) for vote in self.transactions.votes.values())
-        return voted_bytes + self.applier.sessions.reply_bytes > REQUEST_MEMORY_BYTES_MIN
+        return voted_bytes + self.applier.sessions.reply_bytes > bytes_max
 
     def begin_snapshot(self) -> SnapshotBuilder:
         """Start a snapshot of the applied state, or of the newest checkpoint if the state is on disk."""

@@ -241,7 +241,9 @@ class Checkpoints:
         for replica, engine in self._awake_engines():
             is_stored = engine.durable_index == replica.applier.applied_index
             engine.shrinkage.note(replica.data_bytes, is_stored=is_stored, is_short=self.room.is_short)
-            if engine.shrinkage.is_due or (engine.slows_reads and not engine.checkpointing):
+            is_due = engine.shrinkage.is_due or (engine.slows_reads and not engine.checkpointing)
+            # The replies to GETDEL and LPOP contain what has just been deleted.
+            if is_due and not replica.keeps_large_replies(self.room.reply_bytes_max):
                 self._due.add(replica.group.group_id)
         self._collecting.start()
 

@@ -196,7 +196,9 @@ def plan(account: Account, lent: Lent, *, log_is_full: bool, needs_deletions: bo
     # A user's quota makes writes fail although there seems to be space.
     may_have_quota = measures.free > account.reserve and (lent > Lent.NOTHING or frees_segment)
     usable = measures.held if may_have_quota else account.space
-    size = max(usable - lent_bytes - segment * frees_segment, min(measures.held, kept))
+    # A segment takes a little more than its size, and the file isn't resized for a small difference.
+    for_segment = (segment + segment // MARGIN_SHARE) * frees_segment
+    size = max(usable - lent_bytes - for_segment, min(measures.held, kept))
     size = min(size, for_start if lent is Lent.ALL else account.reserve)
     slack = account.reserve // SLACK_SHARE if account.has_plenty else segment // MARGIN_SHARE // 4
     # How much of its part a store has used is unknown, so a log that lacks its own may take it.

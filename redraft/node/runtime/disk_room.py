@@ -116,6 +116,11 @@ class DiskRoom:
         """The free space once the engine has borrowed all that it may."""
         return self._account.space - self._account.never_lent if self._account else 0
 
+    @property
+    def reply_bytes_max(self) -> int:
+        """The size of the unacknowledged replies that a snapshot or a checkpoint can afford to store."""
+        return max(self.lendable // 2, MEMTABLES_BYTES_MIN // 2) if self._account else UNLIMITED
+
     # ---- the size of a replica ----
 
     def note_snapshot(self, group: int, index: int, keys_weight: int) -> None:

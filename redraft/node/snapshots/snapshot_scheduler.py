@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from redraft.base.apply_format import REQUEST_MEMORY_BYTES_MIN
 from redraft.base.files import NO_SPACE
 from redraft.base.rare_states import reached
 from redraft.node.hosting.checkpoints import Checkpoints
@@ -187,7 +188,8 @@ class SnapshotScheduler:
             self.saves.begin_if_due()
             if (replica := self._find_due()) is None:
                 return
-            waits = waits + 1 if waits < REPLY_TICKS_MAX and replica.keeps_large_replies() else 0
+            bytes_max = min(REQUEST_MEMORY_BYTES_MIN, self._room.reply_bytes_max)
+            waits = waits + 1 if waits < REPLY_TICKS_MAX and replica.keeps_large_replies(bytes_max) else 0
             if waits:
                 sleep()
                 continue

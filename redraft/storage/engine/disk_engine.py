@@ -580,11 +580,11 @@ class DiskEngine(LayeredStore, Engine):
         return bytes(stored)
 
     def recover(self, *, frees_pool: bool = False) -> None:
-        """Repair and grow the store's files ahead of a write, unless a read view is open.
+        """Repair and grow the store's files ahead of a write, unless a view is open.
 
         Runs in the node's thread while no worker uses the engine.  Raises StorageFailedError.
         """
-        if not self.has_read_view:
+        if not self.has_read_view and self._before_checkpoint is None:
             self.store.recover(self._batch.size if self._batch is not None else 0, frees_pool=frees_pool)
 
     def write_checkpoint(self) -> None:

@@ -109,6 +109,8 @@ CLOSING_S: Final = 3600
 
 Closing waits for the store's own compactions, which may be queued behind those of other stores.
 """
+REOPENING_BYTES: Final = 2 << 20
+"""The free space that a store must find before it is reopened."""
 FULL_REFUSALS: Final = 10
 """The number of batches that a store may refuse after a full disk, before the space is checked.
 
@@ -259,14 +261,12 @@ class RocksDBStore:
         `pause` is called between slices to release the GIL.  With `is_foreign`, the files may be of another
         version of RocksDB, so any error in opening them counts as damage.
         """
-        self._pause = pause
+        self._pause, self._path = pause, path
         path.mkdir(parents=True, exist_ok=True)
         (path / BATCH).unlink(missing_ok=True)
-        self._path = path
         if not (path / "CURRENT").exists() and any(path.glob("*.sst")):
             # RocksDB would begin a new database here, and delete the tables.
             raise StoreCorruptionError(f"{path} is damaged: its file CURRENT is missing.")
-        is_new_copy = (path / "CURRENT").exists() and not (path / "LOG").exists()
         self._filled = 0
         self._checked_ns = 0
         """The directory's modification time when it last had all its files."""
@@ -275,6 +275,11 @@ class RocksDBStore:
         self._write_options = WriteOptions()
         vars_of: Any = self._write_options  # The type stub wrongly declares `disable_wal` as a method.
         vars_of.disable_wal = True
+        self._open(is_foreign=is_foreign)
+
+    def _open(self, *, is_foreign: bool = False) -> None:
+        path = self._path
+        is_new_copy = (path / "CURRENT").exists() and not (path / "LOG").exists()
         with _errors(path, of_copy=is_foreign), unlocked_syncs(reads_too=True):
             # Without options for the column family rocksdict reads them from the store, but loses some.
             try:
@@ -482,8 +487,20 @@ class RocksDBStore:
     def verify_copy(self, path: Path, *, is_own: bool, check: CheckRows) -> Generator[int, None, None]:
         return verify_files(path, check, self._path if is_own else None)
 
-    def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:
-        """Do nothing, since RocksDB either resumes by itself or `write` stops the node."""
+    def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:  # noqa: ARG002
+        """Reopen the store if it has failed to reclaim space.
+
+        Once a compaction has found no space, an open store refuses any whose input would not fit again,
+        however little it would write.
+        """
+        if not self._compactions.is_stuck or lacks_space(self._path, REOPENING_BYTES):
+            return
+        self.close()
+        try:
+            self._open()
+        except OSError as error:
+            raise StorageFailedError(f"{self._path} can't be reopened: {error}; this node stops") from error
+        self.reclaim(anew=True)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
         with _errors(self._path):

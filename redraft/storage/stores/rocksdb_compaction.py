@@ -98,6 +98,8 @@ HURRY_S: Final = 10
 """How long compactions run unthrottled after a write finds their debt above `PACED_DEBT_MAX`."""
 STALL_FILES: Final = 64
 """The number of level 0 files at which RocksDB slows down a bulk load, which holds the GIL as it waits."""
+FAILURES_MAX: Final = 2
+"""A store is reopened after this many attempts in a row to reclaim space have failed."""
 _UNLIMITED: Final = 1 << 62
 _EVERYTHING: Final = (b"", b"\xff" * 16)
 
@@ -163,9 +165,9 @@ class Compactions:
     """Compacts one store.  The thread that writes to the store calls the methods."""
 
     __slots__ = (
-        "_batches", "_closed", "_db", "_deleted", "_deleted_rows", "_failed", "_failure", "_is_queued",
-        "_levels", "_path", "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running", "_state",
-        "_steps", "_upper_bytes", "_wanted", "changing",
+        "_batches", "_closed", "_db", "_deleted", "_deleted_rows", "_failed", "_failure", "_failures",
+        "_is_queued", "_levels", "_path", "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running",
+        "_state", "_steps", "_upper_bytes", "_wanted", "changing",
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path, *, is_paused: bool = False) -> None:
@@ -186,6 +188,8 @@ class Compactions:
         self._is_queued = self._failed = False
         self._failure = ""
         """The last unexpected error, which is logged once."""
+        self._failures = 0
+        """How many attempts in a row to reclaim space have failed."""
         self._requested = self._reclaimed = 0
         self._deleted: list[KeyRange] = []
         """The key ranges deleted since space was last reclaimed.  An empty list means the whole store."""
@@ -335,12 +339,18 @@ class Compactions:
 
     # ---- in the background ----
 
+    @property
+    def is_stuck(self) -> bool:
+        """Whether reclaiming keeps failing, while no copy is being sent."""
+        return self._failures >= FAILURES_MAX and not self._pauses
+
     def reclaim(self, *, anew: bool, only: Sequence[KeyRange]) -> bool:
         if anew:
             self._request(only)
         with self._state:
             failed, self._failed = self._failed, False
             is_done = self._reclaimed == self._requested
+        self._failures = 0 if is_done else self._failures + failed
         if failed:
             self._wanted = [_EVERYTHING]
             raise OSError(errno.EIO, "A compaction failed", str(self._path))

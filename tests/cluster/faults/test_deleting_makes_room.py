@@ -38,7 +38,8 @@ PIPELINE_BYTES, PIPELINE_COMMANDS = 400_000, 500
 BURST_BYTES, BURST_COMMANDS = 6 * MIB, 2500
 OTHER_ROWS = 8
 """How many commands for other types than the application's are drawn each time."""
-RESUMED_BYTES = DISK_BYTES // 10
+RESUMED_BYTES = DISK_BYTES // 16
+"""On so small a disk, RocksDB takes twice its size in reserve, and may keep a few MiB of deleted keys."""
 FULL_S, RECOVERY_S = 1.5, 60.0
 """The disks are full once writes have failed for FULL_S.  No deletion may fail for RECOVERY_S."""
 SCRIPT = """

@@ -14,7 +14,7 @@ from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.resp import error
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.semantics import FLOOR
-from redraft.node.runtime.disk_account import STORE_WORKING_BYTES, Lent
+from redraft.node.runtime.disk_account import STORE_WORKING_BYTES, Account, Engines, Lent, Measures, plan
 from redraft.node.runtime.disk_room import PLENTY_MS, YIELD_MS, DiskRoom
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.replica.request_batch import decode_header, encode_payload
@@ -592,3 +592,13 @@ def test_short_node_reclaims_space_only_at_its_start_or_after_a_deletion(starts_
     assert shrinkage.is_due == starts_short
     shrinkage.note(6200, is_short=True)
     assert shrinkage.is_due
+
+
+@pytest.mark.parametrize("lacking", [1, 4096, 100_000])
+def test_full_log_gets_a_segment_that_lacks_only_a_few_blocks(lacking: int) -> None:
+    segment = 4 << 20
+    held, free = 15 << 20, segment - lacking
+    measures = Measures(held, free, 2 * segment, segment, segment, 2, Engines([], [], segment), 0)
+    size = plan(Account.of(measures), Lent.NOTHING, log_is_full=True, needs_deletions=False).file_bytes
+    assert size is not None
+    assert free + held - size > segment

@@ -13,7 +13,9 @@ import lmdb
 import pytest
 
 from redraft.storage.stores import btree
+from redraft.storage.stores.rocksdb import RocksDBStore
 from tests.support.cluster.small_disk import BLOCKS, small_disk
+from tests.support.cluster.wait import wait_until
 from tests.support.storage.syscall_recorder import TREE, compiled
 
 BEGINNING = """
@@ -133,3 +135,24 @@ def test_btree_on_a_full_disk_gets_to_use_the_pages_that_its_last_write_freed(tm
             assert (disk.path / btree.DATA).stat().st_size < size + (40 << 10)
         with closing(btree.BTreeStore(disk.path)) as store:
             assert list(store.range(b"", b"\xff")) == rows[:300] + rows[600:]
+
+
+@pytest.mark.slow
+def test_rocksdb_drops_deleted_keys_after_a_compaction_has_found_no_space(tmp_path):
+    """From then on, RocksDB refuses a compaction unless all of its input would fit once more."""
+
+    def reclaim():
+        store.recover()
+        return store.reclaim(anew=False)
+
+    with small_disk(tmp_path / "disk") as disk, closing(RocksDBStore(disk.path / "store")) as store:
+        for _ in range(2):
+            store.write((b"k%05d" % number, os.urandom(900)) for number in range(20_000))
+        disk.fill(BLOCKS, 2000)
+        store.reclaim(anew=True)
+        with pytest.raises(OSError, match="A compaction failed"):
+            wait_until(lambda: store.reclaim(anew=False), timeout_s=60, what="a failure")
+        store.delete_ranges([(b"k", b"l")])
+        store.reclaim(anew=True)
+        wait_until(reclaim, timeout_s=20, what="the compaction", expected=(OSError,))
+        assert store.usage(0).live_bytes < 1 << 20
